@@ -1,6 +1,6 @@
-"""The cluster's index definitions, as one node finds and changes them.
+"""A node's cache of the cluster's index definitions, and the means to change them.
 
-Every node has a catalog, so this file imports none of the libraries that indexes need.
+Every node has a catalog even if search is never used, so this module imports none of the search libraries.
 """
 
 from __future__ import annotations
@@ -24,8 +24,6 @@ UNKNOWN_INDEX: Final = b"Unknown index name"
 
 
 class IndexCatalog(VersionedHash[Definition]):
-    """Holds the definitions by name."""
-
     def __init__(self, node: NodeApi) -> None:
         super().__init__(node, INDEXES, Definition, DEFINITIONS_BYTES_MAX, _change_command)
         self._refresh: Task | None = None
@@ -41,10 +39,10 @@ class IndexCatalog(VersionedHash[Definition]):
             self.current()
 
     def using(self, name: bytes, reply_for: Callable[[Definition], bytes]) -> bytes | None:
-        """Return a reply that is made from an index's current definition, or None if there is no such index.
+        """Return `reply_for` applied to an index's current definition, or None if there is no such index.
 
-        The reply is made from the cached definition while the version is read, and again if that was
-        outdated.
+        The reply is computed optimistically from the cached definition while the catalog's version is being
+        read, and recomputed if that definition turns out to be stale.
         """
         asked = self.ask_version()
         assumed = None if self.is_behind() else find(self.cached, name)
@@ -62,7 +60,7 @@ def _reply_or_error(reply_for: Callable[[Definition], bytes], definition: Defini
 
 
 def find(definitions: Mapping[bytes, Definition], name: bytes) -> Definition | None:
-    """Return the definition that has a name or an alias."""
+    """Look up an index definition by name or alias."""
     return definitions.get(name) or next(
         (each for each in definitions.values() if name in each.aliases), None
     )

@@ -1,4 +1,4 @@
-"""Executes the `FT.*` commands of a node's clients.  The methods wait, so they are called in a task."""
+"""Executes the `FT.*` commands of a node's clients.  The methods block, so call them from a task."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
 
-LISTED_KEYS: Final = 5000  # With 1 KB each, these fit into the lowest request_memory.
+LISTED_KEYS: Final = 5000  # Even keys of 1 KB each fit into the lowest request_memory.
 DELETED_KEYS: Final = 500
-"""FT.DROPINDEX DD finds `LISTED_KEYS` documents with one query, and deletes this many with one command."""
+"""The number of documents that FT.DROPINDEX DD deletes with one UNLINK."""
 
 Authorize = Callable[[Definition, int], None]
-"""Raises CommandError unless the client has an access to all keys that an index can cover."""
+"""A callback that raises CommandError unless the client has the given access to all of an index's keys."""
 
 
 class Search:
-    """Holds all that a node needs for search.  Each method takes the words of a whole command."""
+    """A node's search command handlers.  `words` is always the whole command, including its name."""
 
     def __init__(self, coordinator: Coordinator, catalog: IndexCatalog, cursor_ids: Iterator[int]) -> None:
         self._coordinator, self._catalog = coordinator, catalog
@@ -98,7 +98,7 @@ class Search:
         return self._memory.run(run, until_ms)
 
     def cursor_reply(self, page: bytes, proto: int) -> bytes:
-        """Return the reply to FT.CURSOR READ for a page that the cursor's node has handed out."""
+        """Return the reply to FT.CURSOR READ, given the encoded page from the node that owns the cursor."""
         return encode_page(msgpack.decode(page, type=Page), proto, self.groups.pause)
 
     def info(self, definition: Definition, _words: list[bytes], proto: int) -> bytes:
@@ -122,7 +122,7 @@ class Search:
         self._catalog.change(edit)
 
     def alter(self, words: list[bytes], authorize: Authorize) -> None:
-        """Execute FT.ALTER.  The index is built anew."""
+        """Execute FT.ALTER, which rebuilds the index from scratch."""
 
         def edit(definitions: dict[bytes, Definition]) -> None:
             definition = _existing(definitions, words[1], UNKNOWN_INDEX)
@@ -170,14 +170,14 @@ class Search:
     def drop(self, words: list[bytes], authorize: Authorize, *, deletes: bool) -> None:
         """Drop an index.  `deletes` says whether the command deletes the documents by default.
 
-        The documents go first, so the command can be repeated after a failure.
+        The documents are deleted before the definition, so the command can be retried after a failure.
         """
         arguments = Arguments(words[2:])
         if arguments.accept(b"KEEPDOCS" if deletes else b"DD"):
             deletes = not deletes
         if arguments and (
             arguments.keyword() or arguments
-        ):  # Older clients send an empty word for no option.
+        ):  # Older clients send an empty argument in place of the option.
             raise arguments.unknown()
         definition = _existing(self._catalog.current(), words[1])
         authorize(definition, READ | WRITE if deletes else READ)
@@ -213,7 +213,10 @@ class Search:
 def _existing(
     definitions: Mapping[bytes, Definition], name: bytes, complaint: bytes = b"Unknown Index name"
 ) -> Definition:
-    """Return a definition.  Clients compare the complaint exactly, and expect the capital I from a drop."""
+    """Return an index's definition, or raise `complaint` as a CommandError.
+
+    Clients match the error text exactly, and expect "Index" to be capitalized when they drop an index.
+    """
     if (definition := find(definitions, name)) is None:
         raise CommandError(complaint)
     return definition

@@ -1,4 +1,4 @@
-"""Builds the reply to FT.INFO.  Some clients read it by position, so the order is that of Redis."""
+"""Builds the reply to FT.INFO, in Redis's field order because some clients read it by position."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SHOWN_TUNING: Final[dict[str, dict[bytes, bytes]]] = {
         b"compression": b"NO_COMPRESSION",
     },
 }
-"""Redis shows these parameters of each algorithm, and has these defaults."""
+"""The tuning parameters that Redis's FT.INFO shows for each vector algorithm, with their defaults."""
 _STRUCTURE_SIZES: Final = (
     "offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb key_table_size_mb tag_overhead_sz_mb "
     "text_overhead_sz_mb"
@@ -33,7 +33,7 @@ _GC_STATS: Final = (
 
 
 def info_reply(definition: Definition, figures: Figures, proto: int) -> bytes:
-    """Return the reply.  Figures that only Redis keeps are 0."""
+    """Return the reply to FT.INFO.  Statistics about Redis's internals are reported as 0."""
     failed_key, failure = figures.last_failure
     info = {
         "index_name": definition.name,
@@ -100,13 +100,14 @@ def _attribute(field: Field, proto: int) -> object:
         for name, default in _SHOWN_TUNING[field.algorithm].items():
             value = dict(field.tuning).get(name.upper(), default)
             shown[name] = int(value) if value.isdigit() and name != b"compression" else value
-    elif field.is_sortable and not field.is_unnormalized:  # Numbers are never normalized.
+    # Numeric fields are never normalized, so report UNF.
+    elif field.is_sortable and not field.is_unnormalized:
         flags.insert(1, b"UNF")
     return {**shown, "flags": flags} if proto == 3 else [*chain(*shown.items()), *flags]
 
 
 def _encode(value: Any, proto: int) -> bytes:
-    """Encode nested values, and leave out the entries of maps that are None."""
+    """Encode nested values as RESP, omitting dict items whose value is None."""
     if isinstance(value, dict):
         return mapping(
             proto,

@@ -1,4 +1,7 @@
-"""Loads the libraries and grammars of search in a thread, because that can outlast an election timeout."""
+"""Loads the search libraries and grammars in a thread, because that can outlast an election timeout.
+
+A node loads them on first use, and only search commands wait for them.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from threading import Thread
 
 
 def load_in_background() -> bool:
-    """Begin to load search unless that has begun, and return whether it has ended."""
+    """Start loading the search libraries if necessary, and return whether loading has finished."""
     return not _started_thread().is_alive()
 
 

@@ -1,1 +1,4 @@
-"""FT.AGGREGATE, which runs at the client's node on the hits of one selection."""
+"""FT.AGGREGATE, which runs on the client's node over the merged hits of all groups.
+
+Start with `execution.py`.
+"""

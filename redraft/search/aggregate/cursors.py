@@ -18,17 +18,20 @@ from redraft.search.model.limits import (
 
 
 class Page(Struct, array_like=True):
-    """A page holds the rows of one reply, and may travel between nodes."""
+    """The rows of one FT.AGGREGATE or FT.CURSOR reply, in a form that can be sent between nodes."""
 
     total: int
     rows: list[bytes]
-    """Each row is a map in MessagePack, because the reader may use another protocol than the first client."""
+    """The rows as MessagePack maps.
+
+    They aren't RESP yet, because a cursor's readers may differ in protocol.
+    """
     cursor_id: int | None = None
-    """This is 0 on the last page of a cursor, and None without a cursor."""
+    """The id of the cursor to read next: 0 on the last page, and None if no cursor was requested."""
 
 
 class Cursor(Struct):
-    """A cursor holds the unread rows of a result, with the next one last."""
+    """The unread rows of an aggregation, stored in reverse so that the next row can be popped."""
 
     index_id: int
     total: int
@@ -40,14 +43,14 @@ class Cursor(Struct):
 
 
 class Cursors:
-    """Holds the open cursors of a node.  No other node or process may use any of the same `ids`."""
+    """A node's open cursors.  The cursor ids drawn from `ids` must be unique across nodes and restarts."""
 
     def __init__(self, scheduler: Scheduler, ids: Iterator[int], room: Callable[[], int]) -> None:
         self._scheduler, self._ids, self._room = scheduler, ids, room
         self.open: dict[int, Cursor] = {}
 
     def add(self, cursor: Cursor) -> Page:
-        """Return the first page of a result, and keep the rest."""
+        """Return the first page of a result, and keep the cursor open if rows remain."""
         cursor_id, bytes_max = next(self._ids), min(CURSOR_BYTES_MAX, self._room())
         page = self._next_page(cursor_id, cursor)
         if len(self.open) > CURSORS_MAX or sum(each.size_bytes for each in self.open.values()) > bytes_max:
@@ -58,9 +61,9 @@ class Cursors:
         return page
 
     def read(self, index_id: int, cursor_id: int, count: int | None) -> bytes:
-        """Return the next page in MessagePack, or no bytes if the index has no such cursor here.
+        """Return a cursor's next page as MessagePack, or b"" if this node has no such cursor for the index.
 
-        A count of 0 stands for the cursor's last count, and None deletes the cursor.
+        A `count` of 0 reuses the cursor's previous page size, and None deletes the cursor.
         """
         if cursor_id not in self.open or self.open[cursor_id].index_id != index_id:
             return b""

@@ -1,6 +1,7 @@
 """Runs an aggregation: selects the hits, passes them through the steps, and writes the reply.
 
-All rows come from one selection, so they show one state.  A result is complete or it is an error.
+All rows come from a single query, so they have that query's consistency.  An aggregation that exceeds a limit
+fails rather than returning a partial result.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ PROBE_ROWS: Final = 1000
 
 
 def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors, budget: Budget) -> Page:
-    """Return the result of a plan, or its first page if it asks for a cursor."""
+    """Run an aggregation and return all its rows, or only the first page if it requests a cursor."""
     match plan.steps:
         case [Group([], reducers), *steps] if set(reducers.values()) == {count_rows}:
             count = select(replace(plan.selection, limit=0, scorer=None)).total
@@ -38,7 +39,7 @@ def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors
     for step in steps:
         rows = step.run(rows, budget)
         total = total if isinstance(step, Apply | Arrange) else len(rows)
-    budget.used_bytes = 0  # The packed rows replace the others.
+    budget.used_bytes = 0  # Start counting again, because each row is freed as it is encoded.
     packed = [budget.charge(msgpack.encode(row)) for row in budget.drain(rows)]
     if plan.cursor is None:
         return Page(total, packed)
@@ -50,7 +51,7 @@ def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors
 
 
 def _narrowed(plan: Plan) -> Selection:
-    """Return a selection of only the rows that the first SORTBY or LIMIT keeps, if the index knows them."""
+    """Return the plan's selection, with the first SORTBY or LIMIT pushed down to the index if possible."""
     applied, orders = set(), plan.index_orders()
     for step in plan.steps:
         match step:
@@ -69,7 +70,10 @@ def _narrowed(plan: Plan) -> Selection:
 
 
 def _select_all(selection: Selection, select: Callable[[Selection], Found]) -> Found:
-    """Return all hits of a selection.  A small one comes first, so that too many are refused unread."""
+    """Return all hits of a selection.
+
+    Probe with a small limit first, to reject an oversized result before loading it.
+    """
     if selection.limit > AGGREGATE_ROWS_MAX:
         found = select(replace(selection, limit=PROBE_ROWS))
         check_rows(found.total)
@@ -94,7 +98,7 @@ def _row(plan: Plan, hit: Hit, budget: Budget) -> Row:
 
 
 def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> bytes:
-    """Return the reply that carries a page."""
+    """Encode a page of rows as a RESP reply."""
     first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause)))
     return LongReply.of(first, rest) if rest else bytes(first)
 

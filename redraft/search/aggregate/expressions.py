@@ -18,7 +18,7 @@ from redraft.search.model.limits import EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_M
 
 Expression: TypeAlias = Callable[[Row], Value]
 
-# A run of operators with the same precedence is one node, so a long list of alternatives is not deep.
+# Consecutive operators of equal precedence share one tree node, which keeps long `||` chains shallow.
 _GRAMMAR: Final = r"""
 ?any: all ("||" all)*
 ?all: equality ("&&" equality)*
@@ -70,7 +70,7 @@ def _property(name: bytes, row: Row) -> Value:
 
 
 class Compiler(Struct):
-    """Compiles expressions, and tells `require` the name of each property that they use."""
+    """An expression compiler, which calls `require` with the name of each property that it encounters."""
 
     require: Callable[[bytes], object]
     pause: Callable[[], None]

@@ -22,7 +22,7 @@ from redraft.search.model.limits import (
 )
 
 _DAY_S: Final = 86_400
-_TIMESTAMP_MAX: Final = 2.0**55  # Later years don't fit into C's struct tm.
+_TIMESTAMP_MAX: Final = 2.0**55  # Larger timestamps could overflow the year in C's struct tm.
 _DIRECTIVE: Final = re.compile(rb"(%.?)", re.DOTALL)
 _TIME_SHORTHANDS: Final = {b"%F": b"%Y-%m-%d", b"%T": b"%H:%M:%S", b"%D": b"%m/%d/%y", b"%R": b"%H:%M"}
 
@@ -122,7 +122,7 @@ def _parse_time(text: Value, template: Value) -> Value:
 
 
 class Function(NamedTuple):
-    """A function takes a number of arguments within these bounds."""
+    """A built-in function of the expression language, with the number of arguments that it accepts."""
 
     call: Callable[..., Value]
     arguments_min: int = 1

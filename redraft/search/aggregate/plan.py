@@ -1,4 +1,4 @@
-"""Turns the words of FT.AGGREGATE into a selection and a list of steps."""
+"""Parses the arguments of FT.AGGREGATE into a selection of documents and a list of pipeline steps."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SCORE: Final = b"__score"
 
 
 class Load(NamedTuple):
-    """A load makes a property from a hash field, a JSON path or the key."""
+    """The source of a row's property (a hash field, a JSON path or the key) and its conversion."""
 
     source: bytes
     convert: Callable[[bytes], Value] = bytes
@@ -39,7 +39,7 @@ def _folded(text: bytes) -> Value:
 
 
 def _load_of(field: Field, *, is_implicit: bool) -> Load:
-    """As in Redis, a sortable string that LOAD does not name is in lower case."""
+    """Return how to load a field.  As in Redis, a SORTABLE string is lowercased unless LOAD names it."""
     if isinstance(field, NumericField):
         return Load(field.source, _number_or_text)
     return Load(
@@ -48,7 +48,7 @@ def _load_of(field: Field, *, is_implicit: bool) -> Load:
 
 
 class Plan:
-    """Holds one parsed FT.AGGREGATE.  Everything is loaded before the first step."""
+    """A parsed FT.AGGREGATE command.  All fields are loaded before the first step runs."""
 
     def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
         self.definition, self.options = definition, QueryOptions()
@@ -58,7 +58,7 @@ class Plan:
         self._loads_all = self._adds_scores = self._is_grouped = False
         self._computed: set[bytes] = set()
         self._needed: dict[bytes, None] = {}
-        """The steps use these properties without having computed them."""
+        """The properties that a step reads but no earlier step computes, as an ordered set."""
         self._arrange: Arrange | None = None
         self._compile, self._pause = Compiler(self._require, pause).compile, pause
         arguments = Arguments(words[3:])
@@ -140,7 +140,7 @@ class Plan:
             arrange.count = arguments.integer() or arrange.count
 
     def _require(self, word: bytes) -> bytes:
-        """Note that the next step uses a property, and return its name."""
+        """Record that the step being parsed reads a property, and return its name without the `@`."""
         if (name := word.removeprefix(b"@")) not in self._computed:
             if self._is_grouped:
                 raise CommandError(b"Property `%b` not loaded nor in pipeline" % name[:QUOTED_BYTES])
@@ -167,7 +167,7 @@ class Plan:
         )
 
     def index_orders(self) -> dict[tuple[bytes, bool], bytes | None]:
-        """Return the `sort_by` for each property and direction that the index sorts as SORTBY would."""
+        """Map each (property, is_descending) order that the index can produce to its `Selection.sort_by`."""
         columns = {
             _load_of(field, is_implicit=True): field.name
             for field in self.definition.fields

@@ -18,7 +18,6 @@ Reducer: TypeAlias = Callable[[list[Row], Budget], Value]
 
 
 def count_rows(rows: list[Row], _budget: Budget) -> Value:
-    """Reduce rows to their number."""
     return float(len(rows))
 
 

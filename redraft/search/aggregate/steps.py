@@ -15,7 +15,7 @@ from redraft.search.index.sorted_rows import untracked
 
 
 def _evaluate(expression: Expression, row: Row, rows: list[Row], budget: Budget) -> Value:
-    """Evaluate an expression for one of some rows.  After an error, the rows are freed with pauses."""
+    """Evaluate an expression on `row`.  On an error, free all `rows` incrementally before re-raising."""
     try:
         return expression(row)
     except CommandError:
@@ -30,7 +30,6 @@ class Apply(Struct):
     name: bytes
 
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
-        """Return the same rows with the new property."""
         for row in rows:
             row[self.name] = budget.charge(_evaluate(self.expression, row, rows, budget))
         return rows
@@ -42,21 +41,22 @@ class Filter(Struct):
     expression: Expression
 
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
-        """Return the remaining rows."""
         verdicts = [bool(_evaluate(self.expression, row, rows, budget)) for row in budget.each(rows)]
         return list(compress(budget.drain(rows), verdicts))
 
 
 class Arrange(Struct):
-    """As in Redis, a SORTBY and a LIMIT form one step, which sorts first."""
+    """A SORTBY and a LIMIT, which form one step as in Redis.
+
+    The rows are sorted before the limit applies.
+    """
 
     order: list[tuple[bytes, bool]] = []
-    """Each pair is a property and whether it is sorted in descending order."""
+    """The sort keys as (property, is_descending), most significant first."""
     offset: int = 0
     count: int = 10
 
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
-        """Return the rows within the limit, in order."""
         for name, is_descending in reversed(self.order):
             rows[:] = budget.sorted(rows, partial(sort_key, name, is_descending), reverse=is_descending)
         return [row for at, row in enumerate(budget.drain(rows), -self.offset) if 0 <= at < self.count]
@@ -69,7 +69,6 @@ class Group(Struct):
     reducers: dict[bytes, Reducer] = {}
 
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
-        """Return one row for each group."""
         groups: dict[tuple[Value, ...], list[Row]] = {}
         for row in budget.drain(rows):
             for key in product(*(elements(row.get(name)) or (None,) for name in self.names)):

@@ -13,7 +13,7 @@ from redraft.base.resp import CommandError
 from redraft.search.model.limits import AGGREGATE_ROWS_MAX
 
 Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
-"""A tuple is a list of values, and contains no other tuples."""
+"""The value of a row's property.  Lists are represented as tuples and are never nested."""
 Row: TypeAlias = dict[bytes, Value]
 
 VALUE_OVERHEAD_BYTES: Final = 64
@@ -23,7 +23,7 @@ _Item = TypeVar("_Item")
 
 
 def as_number(value: Value) -> float | None:
-    """Return a number, or the number that a string spells, or else None.  The empty string is 0."""
+    """Convert a value to a number, or return None if it isn't numeric.  The empty string is 0."""
     if isinstance(value, bytes) and len(value) <= _NUMBER_BYTES_MAX and b"_" not in value:
         try:
             return float(value or 0)
@@ -40,14 +40,17 @@ def as_text(value: Value) -> bytes:
 
 
 def elements(value: Value) -> tuple[Value, ...]:
-    """Return the elements of a list.  Null has none, and any other value is its own only element."""
+    """Return a value as a tuple: a list's elements, nothing for null, or else the value alone."""
     if isinstance(value, tuple):
         return value
     return () if value is None else (math.nan if value != value else value,)  # noqa: PLR0124 - NaN must be one key
 
 
 def compare(left: Any, right: Any) -> int | None:
-    """Return -1, 0 or 1, or None if only one value is a number.  As in Redis, NaN equals every number."""
+    """Compare two values and return -1, 0 or 1.
+
+    Return None if a number is compared with a non-numeric value.  As in Redis, NaN equals every number.
+    """
     if left is None or right is None:
         return (left is not None) - (right is not None)
     if isinstance(left, tuple) and isinstance(right, tuple):
@@ -66,20 +69,20 @@ def sort_key(name: bytes, is_descending: bool, row: Row) -> tuple[int, Value]:
 
 
 def check_rows(count: int) -> None:
-    """Refuse an aggregation that needs too many rows."""
+    """Raise CommandError if `count` exceeds the row limit of an aggregation."""
     if count > AGGREGATE_ROWS_MAX:
         raise CommandError(f"ERR The aggregation needs more than {AGGREGATE_ROWS_MAX} rows; narrow the query")
 
 
 class Budget:
-    """Counts the memory that one aggregation allocates, and lets the node do other work during its loops."""
+    """Memory accounting for one aggregation, and loop helpers that yield to the node's other work."""
 
     def __init__(self, pause: Callable[[], None], need: Callable[[int], None] = lambda _size: None) -> None:
         self.pause, self._need = pause, need
         self.used_bytes = 0
 
     def charge(self, value: _Item) -> _Item:
-        """Count a value that the aggregation keeps, and return it."""
+        """Add a value's size to the aggregation's memory use, and return the value."""
         self.pause()
         self.used_bytes += VALUE_OVERHEAD_BYTES + (len(value) if isinstance(value, bytes) else 0)
         self._need(self.used_bytes)
@@ -88,7 +91,7 @@ class Budget:
         return value
 
     def each(self, items: Iterable[_Item]) -> Iterator[_Item]:
-        """Yield items, with pauses between them."""
+        """Iterate over `items`, letting the node do other work in between."""
         for item in items:
             self.pause()
             yield item
@@ -101,13 +104,13 @@ class Budget:
             yield items.pop()
 
     def discard(self, items: list[_Item]) -> None:
-        """Free the items of a list, with pauses."""
+        """Empty a list incrementally, so that freeing its items doesn't stall the node."""
         deque(self.drain(items), maxlen=0)
 
     def sorted(
         self, items: list[_Item], key: Callable[[_Item], Any], *, reverse: bool = False
     ) -> list[_Item]:
-        """Sort stably, with pauses."""
+        """Sort stably, in blocks, letting the node do other work in between."""
         remaining = self.each(items)
         blocks = [
             sorted(islice(remaining, _SORT_BLOCK), key=key, reverse=reverse)

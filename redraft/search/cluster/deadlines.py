@@ -14,22 +14,22 @@ from zlib import crc32
 from redraft.storage.engine.value_record import NEVER
 
 SHARDS: Final = 1024
-"""The times are spread over this many dicts, so that none takes long to search or to grow."""
+"""The number of dicts that share the expiry times, so that none takes long to scan or resize."""
 DEADLINE_BYTES: Final = 140
 
 
 class Deadlines:
-    """Keeps the time at which each document, or the next of its fields, expires."""
+    """A map from each document's key to the earliest expiry time of the key or any of its fields."""
 
     def __init__(self) -> None:
         self.shards: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         self._bounds: dict[int, int] = {}
-        """No document of a shard expires before its bound."""
+        """A lower bound on the expiry times in each shard."""
         self._earliest_ms = NEVER
         self.memory_bytes = 0
 
     def put(self, key: bytes, deadline_ms: int) -> None:
-        """Replace the time of a key.  NEVER removes it."""
+        """Set a key's expiry time, or forget the key if the time is NEVER."""
         shard = crc32(key) % SHARDS
         if shard in self.shards and self.shards[shard].pop(key, None) is not None:
             self.memory_bytes -= DEADLINE_BYTES
@@ -40,11 +40,14 @@ class Deadlines:
             self._earliest_ms = min(deadline_ms, self._earliest_ms)
 
     def may_be_due(self, clock_ms: int) -> bool:
-        """Whether a document or field may have expired by a time.  `due` ends a false alarm."""
+        """Return whether a document or field may have expired by `clock_ms`.
+
+        False positives last until `due` recomputes the bounds.
+        """
         return self._earliest_ms <= clock_ms
 
     def due(self, clock_ms: int, limit: int, pause: Callable[[], None]) -> list[bytes]:
-        """Return up to `limit` keys that have expired by a time, or have such a field."""
+        """Return up to `limit` keys that have expired by `clock_ms` or contain an expired field."""
         keys: list[bytes] = []
         for shard in [shard for shard, bound in self._bounds.items() if bound <= clock_ms]:
             if len(keys) < limit:

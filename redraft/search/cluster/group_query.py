@@ -1,4 +1,11 @@
-"""Answers a query for one group, as of one instant after its read index (docs/internals/search.md)."""
+"""Answers one group's part of a query, as of a single instant after its read index.
+
+The query's *instant* is the first moment at which the index is safe to read (`GroupQuery._obstacle`).
+Matching then runs in time slices on the frozen index while writes continue, and the hits are loaded from the
+keys.  If a hit changed before it was loaded, the query makes another pass, which reloads only the changed
+documents.  Applying entries is suspended at the start of that pass, so even documents that are written
+constantly usually cost only one more pass.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +34,9 @@ from redraft.search.model.schema import Definition
 from redraft.search.model.selection import Found, Hit
 
 WAIT_MS: Final = 250.0
-"""A query waits this long for its instant, which is less than a node waits for a forwarded read."""
+"""How long a query waits for the index to become readable.  Must be below a forwarded read's timeout."""
 VALUE_BYTES: Final = 100
-"""A hit or a loaded value takes about this much memory besides its own bytes."""
+"""The estimated memory overhead of each hit and each loaded value."""
 TOO_SLOW: Final = b"TRYAGAIN The query did not finish within its timeout"
 _CONFLICT: Final = b"conflict"
 _STALE: Final = b"TRYAGAIN The index is being brought up to date (%d%% done)"
@@ -59,7 +66,7 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
 
 
 class GroupQuery:
-    """Holds the state of one query in one group."""
+    """The execution of one query on one group's replica."""
 
     def __init__(
         self,
@@ -79,19 +86,19 @@ class GroupQuery:
         self._delays_apply_until_ms = 0.0
 
     def figures(self) -> GroupReply:
-        """Return exact figures, or the progress of a rebuild that does not end soon."""
+        """Return the group's statistics for FT.INFO: exact counts, or the progress of a long rebuild."""
         live = self._live
         self._wait_for_instant()
         if not (
             live.is_fresh() or live.unscanned_keys
-        ):  # Clients count the documents that they have written.
+        ):  # Clients expect the count to include their own writes.
             raise CommandError(TOO_SLOW)
         figures = live.index.figures()
         figures.pending = 0 if live.is_fresh() else max(1, live.unscanned_keys + len(live.watch.keys))
         return GroupReply(self._applier.applied_index, figures=figures)
 
     def select(self) -> GroupReply:
-        """Make passes until all hits are loaded as they were at the instant of the selection."""
+        """Run the query, retrying until the loaded documents match the state in which they were selected."""
         changes = None
         while True:
             if (obstacle := self._wait_for_instant()) == _CONFLICT:
@@ -132,10 +139,10 @@ class GroupQuery:
             raise CommandError(self._live.failure)
 
     def _wait_for_instant(self) -> bytes | None:
-        """Return None at an instant that the query may show, or else what has stood in its way."""
+        """Wait until the index is safe to read and return None, or give up and return the obstacle."""
         self._indexes.slices.pause()
         live, until_ms, self._delays_apply_until_ms = self._live, self._until_ms, 0.0
-        if not self._loaded:  # A query that was sent again would have to load its documents again.
+        if not self._loaded:  # Give up early only if a retry wouldn't have to reload any documents.
             until_ms = min(until_ms, self._now_ms() + WAIT_MS)
         live.wanted.notify()
         while (obstacle := self._obstacle()) and obstacle != _CONFLICT and self._now_ms() < until_ms:
@@ -181,7 +188,10 @@ class GroupQuery:
         return found
 
     def _load_hits(self, hits: list[Hit], changes: KeyWatch) -> list[Raw] | None:
-        """Take out the hits and encode them with their values.  Return None if one was loaded too late."""
+        """Consume `hits` and encode them in batches with their values.
+
+        Return None if a document changed between being selected and being loaded.
+        """
         encoded, is_late = [], False
         while batch := hits[-BATCH_KEYS:]:
             del hits[-BATCH_KEYS:]
@@ -201,10 +211,13 @@ class GroupQuery:
         return bool(changes.slots) or not changes.keys.keys().isdisjoint(keys)
 
     def _reload(self, changes: KeyWatch) -> bool:
-        """Bring the documents of earlier passes up to date, and return whether the instant has lasted."""
+        """Reload the documents that changed since the last pass.
+
+        Return whether the index is still safe to read afterwards.
+        """
         if changes.slots:
             raise CommandError(REPLACED)
-        # Steady writes would spoil every pass, so they wait during the beginning of this one.
+        # Steady writes would invalidate every pass, so briefly suspend applying entries.
         self._delays_apply_until_ms = self._now_ms() + APPLY_DELAY_MS_MAX
         keys, changes.keys = list(filter(self._loaded.__contains__, changes.keys)), {}
         self._load(keys)

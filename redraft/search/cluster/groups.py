@@ -1,7 +1,12 @@
-"""Asks all groups for their part of a query, in rounds that are repeated after a conflict or a migration.
+"""Sends a query to all groups and merges their answers, retrying after a conflict or a migration.
 
-A group answers only if its last transaction on the index was known before the round.  So a transaction that
-one group shows was prepared in all its groups by then, and these have waited for it.
+Each request carries a log index that the group was known to have applied before the round began.  The group
+reports a conflict if it has committed a transaction on the indexed keys since then.  Any transaction that one
+answer includes was therefore prepared in all its groups before the round, and the other groups have waited
+for its locks and include it too.
+
+After `OPTIMISTIC_TRIES` conflicts, new transactions are briefly held back so that the query can't starve.  If
+several groups have documents, a scored text query takes a second round with their combined statistics.
 """
 
 from __future__ import annotations
@@ -32,7 +37,10 @@ from redraft.transactions.lulls import Lulls
 
 OPTIMISTIC_TRIES: Final = 3
 LULL_MS: Final = 5
-"""Transactions are held back this long for a query's instant, and twice as long after each conflict."""
+"""How long a query that keeps conflicting holds back new transactions.
+
+The time doubles with each further conflict, and is checked only at ticks.
+"""
 
 _decode_reply = msgpack.Decoder(GroupReply).decode
 _decode_hits = msgpack.Decoder(list[Hit]).decode
@@ -43,7 +51,7 @@ class _SearchQuestion(Question):
 
 
 class _Answers(Round):
-    """Ends early if the query has no room for the answers."""
+    """The groups' answers to one round of a query.  The round fails early if they exceed the memory limit."""
 
     def __init__(self, groups: Iterable[int], need: Callable[[int], None]) -> None:
         super().__init__(groups)
@@ -60,7 +68,7 @@ class _Answers(Round):
 
 
 class Groups:
-    """Runs the queries of a node's clients.  Its methods wait, so they are called in a task."""
+    """The scatter-gather executor for a node's queries.  Its methods block, so call them from a task."""
 
     def __init__(self, coordinator: Coordinator, stored: Callable[[], Iterable[Definition]]) -> None:
         """`stored` returns the definitions in this node's replica of the topology group."""
@@ -70,7 +78,7 @@ class Groups:
         self.pause = self.indexes.slices.pause
         self._lulls = Lulls(coordinator)
         self._known: dict[int, int] = {}
-        """Each group has reported that it has applied this entry."""
+        """Maps each group to the applied index that it last reported."""
 
     def select(
         self,
@@ -79,9 +87,10 @@ class Groups:
         timeout_ms: float = 0,
         need: Callable[[int], None] = lambda _size: None,
     ) -> Found:
-        """Return the merged answer of all groups, or raise CommandError.  A timeout of 0 is the default.
+        """Return the merged answer of all groups, or raise CommandError.
 
-        `need` is told the size of the answers as they arrive (`QueryMemory.run`).
+        A timeout of 0 selects the default.  `need` is called with the total size of the answers as they
+        arrive (see `QueryMemory.run`).
         """
         if definition.on_json:
             check_paths(selection.loads)
@@ -95,7 +104,7 @@ class Groups:
         return merge(selection, list(map(self._unpack, replies)), self.pause)
 
     def figures(self, definition: Definition) -> Figures:
-        """Return the sums of all groups' figures."""
+        """Return an index's FT.INFO statistics, summed over all groups."""
         replies = self._ask(definition, b"", self._node.now_ms() + QUERY_TIMEOUT_MS, lambda _size: None)
         return sum((reply.figures for reply in replies if reply.figures), Figures())
 
@@ -153,7 +162,7 @@ class Groups:
         return answers
 
     def _send_to(self, group: int, request: GroupRequest, until_ms: float, answers: Round) -> None:
-        """Ask one group, and again while it is busy.  The answers of the other groups stay valid."""
+        """Send a request to one group, and retry on TRYAGAIN.  The other groups' answers stay valid."""
         node = self._node
 
         def take(answered: Answer) -> None:

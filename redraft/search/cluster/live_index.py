@@ -1,8 +1,14 @@
-"""One index of one replica, and the task that keeps it fresh.
+"""One index of one replica, and the background task that keeps it up to date.
 
-The task runs whenever anything is stale.  Selections begin only while it does not run, and it waits for them
-to end before it changes the index.  Documents are read as of time 0, so they stay in the index until an entry
-removes them.
+Applying an entry only marks data as stale:
+
+- A key with one of the index's prefixes, when it is written, expires or is evicted.
+- Whole slots, when they are flushed or migrated, or when there are too many stale keys to track.
+- Everything, after a new definition, a restart, a snapshot or a reload.
+
+The refresh task runs whenever anything is stale.  No query starts matching while the task runs, and the task
+waits for running queries before it changes the index.  Scans follow the pacer unless the index is in use.
+Documents are read as of time 0, so expired ones stay in the index until an entry removes them.
 """
 
 from __future__ import annotations
@@ -34,15 +40,15 @@ from redraft.storage.engine.value_record import NEVER, next_expiry_of
 from redraft.topology.slots import ranges_of
 
 BATCH_KEYS: Final = 64
-"""This many keys are listed or fetched from disk together."""
+"""The number of keys that are listed or fetched from disk in one batch."""
 INDEXED_KEYS: Final = 16
-"""This many documents are put into the index together."""
+"""The number of documents in one update of the index."""
 SCANNED_SLOTS: Final = 16
-"""This many slots are scanned together, so that they share their waits for the disk."""
+"""The number of slots that are scanned together, so that their disk reads overlap."""
 PACED_KEY_BYTES: Final = 256
-"""The pacer counts a scanned document like moving this many bytes."""
+"""The number of bytes charged to the pacer's budget for each scanned document."""
 BACKLOG_KEYS_MAX: Final = 10_000
-"""With more stale keys, entries are applied only as fast as the index can follow."""
+"""The number of stale keys above which a replica applies entries only as fast as it can index them."""
 IN_USE_MS: Final = 1000.0
 APPLY_DELAY_MS_MAX: Final = 250.0
 BROKEN: Final = "ERR This node has dropped the index after an internal error; see its log"
@@ -54,7 +60,10 @@ log = logging.getLogger("redraft.search")
 
 
 class LiveIndex:
-    """Follows one state of a replica until it is closed.  `resized` is called after the index has changed."""
+    """An index that tracks a replica's keys until it is closed or the replica's state is replaced.
+
+    `resized` is called whenever the index's memory use has been recomputed.
+    """
 
     def __init__(
         self,
@@ -76,48 +85,51 @@ class LiveIndex:
         self._is_refreshing = False
         self._owed_keys, self._owed_until_ms = 0, 0.0
         self.wanted: Event[None] = Event()
-        """A query notifies this to let the task go on before the next tick."""
+        """The event by which a query wakes the refresh task before the next tick."""
         self.available: Event[None] = Event()
-        """This is notified when the index has become fresh or a selection has ended."""
+        """The event that wakes waiting queries when the index has caught up or another query is done."""
         self.readers = self.memory_bytes = 0
         self.unscanned_keys = replica.key_count
         self.used_ms = self.closed_ms = -inf
         self.size_ratio = inf
-        """An index that did not fit needs about this many bytes for each byte of the replica."""
+        """The estimated index bytes per byte of replica data, set when the index is dropped for its size."""
         self.failure = ""
-        """Queries get this error once the index is closed."""
+        """The error that queries get once the index is closed.  Empty while the index is open."""
         self.watch.on_slots(self._keyspace.served)
 
     def is_fresh(self) -> bool:
-        """Whether the index reflects every applied entry."""
+        """Return whether the index reflects every applied entry."""
         return not self._is_refreshing
 
     def covers(self, slots: list[tuple[int, int]]) -> bool:
-        """Whether a fresh index has the documents of exactly these slots."""
+        """Return whether the index covers exactly `slots`.  Only meaningful while the index is up to date."""
         return slots == self._served
 
     def is_current(self) -> bool:
-        """Whether the node still uses the state that this index follows."""
+        """Return whether the replica and state machine that this index tracks are still the node's."""
         replica = self.replica
         return replica.applier is self._applier and self._node.replicas.get(replica.group.group_id) is replica
 
     def is_in_use(self) -> bool:
-        """Whether a query has needed the index lately, so that it or another one is likely to come again."""
+        """Return whether a query has used the index recently, which makes another query likely."""
         return self._node.now_ms() < self.used_ms + IN_USE_MS
 
     @property
     def progress(self) -> float:
-        """The part of the replica's keys that need not be read again, from 0 to 1."""
+        """The fraction of the replica's keys that are up to date in the index, from 0 to 1."""
         return max(0.0, 1 - (self.unscanned_keys + len(self.watch.keys)) / max(1, self.replica.key_count))
 
     def read(self, function: Callable[..., _Result], *arguments: object) -> _Result:
-        """Call a function that reads keys.  On disk, entries may be applied before the call that succeeds."""
+        """Call a function that reads keys, retrying after cache misses on a disk engine.
+
+        Entries may be applied between the attempts.
+        """
         if self._prefetch is None:
             return function(*arguments)
         return self._prefetch.read_in_task(partial(function, *arguments))
 
     def context(self) -> Context:
-        """Return a context for reading one document now, in which nothing has expired."""
+        """Return a read-only command context whose clock is 0, so that no key or field appears expired."""
         self._context.begin(now_ms=0, write=False)
         self._keyspace.now_ms, self._keyspace.writing = 0, False
         return self._context
@@ -150,7 +162,8 @@ class LiveIndex:
             self._slices.pause()
 
     def _on_stale(self) -> None:
-        if len(self.watch.keys) > 4 * BATCH_KEYS and self.wanted.waiters:  # The next tick is too far away.
+        # Refresh now, or too many stale keys pile up before the next tick.
+        if len(self.watch.keys) > 4 * BATCH_KEYS and self.wanted.waiters:
             self._node.timers.start_soon(self.wanted.notify)
         if not self._is_refreshing:
             self._is_refreshing = True
@@ -159,7 +172,8 @@ class LiveIndex:
             )
 
     def _refresh(self) -> None:
-        wait(self.wanted, 0)  # The entry has to end first, and a key may be written again until the tick.
+        # Let the current entry finish, and coalesce repeated writes until the next tick.
+        wait(self.wanted, 0)
         self._wait_for_readers()
         try:
             while self.watch.slots or self.watch.keys:
@@ -181,12 +195,13 @@ class LiveIndex:
             wait(self.wanted, 0)
 
     def _refresh_slots(self) -> None:
-        """Treat every key as stale that the index or the replica has in a stale slot."""
+        """Reindex the stale slots, covering both the keys in the index and the keys in the replica."""
         self._slices.pause()
         keyspace, slots = self._keyspace, SlotSet(self.watch.slots)
         self.watch.slots.difference_update(slots)
         self._served = ranges_of(keyspace.served)
-        if 2 * keyspace.key_count < len(self.index):  # After a flush, it takes longer to remove the rows.
+        # After a flush, rebuilding is faster than removing rows.
+        if 2 * keyspace.key_count < len(self.index):
             self._start_over()
             self._count_memory()
             slots = SlotSet(keyspace.served)
@@ -213,7 +228,7 @@ class LiveIndex:
             self._slices.pause()
 
     def _list_keys(self, starts: list[tuple[int, int]]) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Return some keys from each (slot, position), and where to go on."""
+        """Return a batch of keys from each (slot, position), and the positions at which to resume."""
         engine = self._keyspace.engine
         engine.load_slots(starts, BATCH_KEYS + 1)
         pages = {slot: engine.scan(slot, position, BATCH_KEYS) for slot, position in starts}
@@ -221,7 +236,7 @@ class LiveIndex:
         return [key for keys, _ in pages.values() for key in keys], rest
 
     def _refresh_keys(self, left: int) -> None:
-        """Read stale keys again until at most `left` remain.  A key that changes meanwhile is stale again."""
+        """Reindex stale keys until at most `left` remain.  A key that changes meanwhile is stale again."""
         stale = self.watch.keys
         while len(stale) > left:
             keys = [stale.popitem()[0] for _ in range(min(len(stale), BATCH_KEYS))]
@@ -239,7 +254,10 @@ class LiveIndex:
         self._owed_keys -= len(keys)
 
     def _read_documents(self, keys: list[bytes], documents: dict[bytes, Document | None]) -> None:
-        """Add missing documents until the slice ends.  What they lack is fetched from disk together."""
+        """Read `keys` into `documents` until the time slice ends.
+
+        Raise one NotCachedError for all cache misses, so that they are fetched from disk together.
+        """
         missed = NotCachedError()
         for key in [key for key in keys if key not in documents]:
             try:
@@ -266,7 +284,11 @@ class LiveIndex:
             raise Cancelled
 
     def _pause(self) -> None:
-        """Wait for a later slice if it is time, and keep entries waiting if they outrun the index."""
+        """Yield if the time slice is used up, and throttle writes that outrun indexing.
+
+        While the index is in use or far behind, two keys must be reindexed for each newly stale key before
+        the replica applies more entries.  Each such delay is limited to `APPLY_DELAY_MS_MAX`.
+        """
         if not self._slices.is_over():
             return
         backlog = len(self.watch.keys)

@@ -1,7 +1,7 @@
-"""The request that takes a query to one group, and the group's reply.
+"""The request that carries a query to one group, and the group's reply.
 
-The request is `REDRAFT SEARCH` with a `GroupRequest`.  The reply is a `GroupReply`, an error line, or
-REFUSED if the group has other slots.  The order of the attributes is a wire format.
+The request is `REDRAFT SEARCH` with a `GroupRequest`.  The reply is a `GroupReply`, an error line, or REFUSED
+if the group's slots differ from the request's.  The order of the fields is part of the wire format.
 """
 
 from __future__ import annotations
@@ -14,32 +14,38 @@ from redraft.search.model.selection import Figures, Found, Selection
 
 
 class GroupRequest(Struct, array_like=True, gc=False):
-    """A request brings its definition along, because the receiver's replica of the topology may lag."""
+    """A query for one group.  It includes the index definition, because the receiver's copy may be stale."""
 
     index_id: int
     definition: Raw
     selection: bytes
-    """This is an encoded `Selection`, or empty to ask for the figures."""
+    """An encoded `Selection`, or b"" to request the statistics for FT.INFO."""
     slots: list[tuple[int, int]]
     known_index: int
-    """The group had applied this entry before any group was asked."""
+    """A log index that the group had already applied before the query was sent to any group."""
     timeout_ms: float = 0.0
 
 
 class GroupReply(Struct, array_like=True, gc=False):
-    """A reply without `found` or `figures` reports a conflict with a transaction over several groups."""
+    """A group's answer to a query.
+
+    If both `found` and `figures` are None, the query conflicted with a cross-group transaction.
+    """
 
     applied_index: int
     found: Found | None = None
     hits: list[Raw] = []
-    """The hits of `found` travel in several lists, so that both nodes can pause between them."""
+    """The hits of `found`, encoded in batches so that sender and receiver can yield between batches."""
     figures: Figures | None = None
     loaded_bytes: int = 0
-    """The hits take about this much memory when they are decoded."""
+    """The estimated memory that the hits occupy once decoded."""
 
 
 def encode_selection(selection: Selection) -> bytes:
-    """Return MessagePack, or the slower JSON if a word is not UTF-8, which only JSON can escape."""
+    """Encode a selection as MessagePack.
+
+    Fall back to the slower JSON, which can escape surrogates, if a word isn't valid UTF-8.
+    """
     try:
         return msgpack.encode(selection)
     except UnicodeEncodeError:
@@ -47,5 +53,4 @@ def encode_selection(selection: Selection) -> bytes:
 
 
 def decode_selection(data: bytes) -> Selection:
-    """Read what `encode_selection` has returned."""
     return convert(json.loads(data), Selection) if data[:1] == b"{" else msgpack.decode(data, type=Selection)

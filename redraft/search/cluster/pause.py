@@ -1,4 +1,4 @@
-"""Divides all search work of a node into slices, between which the node serves its other clients."""
+"""Divides a node's search work into time slices, between which the node serves its other clients."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from redraft.node.runtime.scheduler import Event, wait
 
 SLICE_MS: Final = 3.0
 PAUSES_PER_SLICE: Final = 2000
-"""A slice also ends after this many pauses, because a simulated clock stands still during a turn."""
+"""The most `pause` calls in a time slice.  This ends slices in the simulator, whose clock stops in a turn."""
 
 
 class TimeSlices:
-    """The tasks share one slice in each turn, and a task that uses it up goes to the end of the line."""
+    """A round-robin scheduler that gives all search tasks one shared time slice per event loop turn."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
@@ -23,12 +23,12 @@ class TimeSlices:
         self._pauses = 0
 
     def pause(self) -> None:
-        """Let the current task wait for a later slice if this one is over."""
+        """Suspend the current task until a later time slice if the current slice is used up."""
         if self.is_over():
             self.wait_in_line()
 
     def is_over(self) -> bool:
-        """Count a pause, and return whether the task has to wait now."""
+        """Count a yield point, and return whether the current time slice is used up."""
         if self._end_ms is None:
             self._node.scheduler.spawn(self._hand_out)
             return False

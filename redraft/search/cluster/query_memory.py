@@ -1,7 +1,8 @@
 """Keeps the results of a node's queries within `request_memory`, however many queries run at once.
 
-Large queries stand in a line.  The first one may always grow to the limit.  Any other one that finds no room
-frees what it has, and starts again when it is first.  So no query waits with memory or runs more than twice.
+Large queries form a queue, and the oldest may always grow to the limit.  Any other query that runs out of
+room frees its results and restarts once it is the oldest.  No query therefore holds memory while it waits, or
+runs more than twice.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Task, current_task, wait_until
 
 COPIES: Final = 3
-"""A result exists this many times while it is encoded or decoded."""
+"""The number of copies of a result that exist while it is being encoded or decoded."""
 SMALL_BYTES: Final = 128 << 10
-"""A query with smaller results never waits."""
+"""The result size up to which a query is exempt from memory accounting and never waits."""
 CROWDED: Final = b"TRYAGAIN Too many large queries are running"
 _TOO_LARGE: Final = b"OOM The results exceed %d bytes (see request_memory): use LIMIT, or load fewer fields"
 
@@ -24,7 +25,10 @@ _Result = TypeVar("_Result")
 
 
 class QueryMemory:
-    """Limits either whole queries or their parts in groups.  In one line, they would wait for each other."""
+    """A memory limit shared by a queue of queries.
+
+    Whole queries and their per-group parts use separate instances, because they would deadlock in one queue.
+    """
 
     def __init__(self, node: NodeApi, bytes_max: int) -> None:
         self._node, self._bytes_max = node, bytes_max
@@ -32,11 +36,18 @@ class QueryMemory:
 
     @property
     def bytes_max(self) -> int:
-        """The limit of one query.  The others grow only while all together have less than half of it."""
+        """The memory limit of the oldest query.
+
+        Younger queries may grow only while the total is within half of this limit.
+        """
         return min(self._bytes_max, self._node.request_memory // COPIES)
 
     def run(self, query: Callable[[Callable[[int], None]], _Result], until_ms: float) -> _Result:
-        """Call `query` with a function to which it reports the size of its results, and which may raise."""
+        """Run `query` within the memory limit.
+
+        It is passed a callback for reporting the size of its results, which raises CommandError if they don't
+        fit.
+        """
         node, line, task = self._node, self._line, current_task()
 
         def need(size: int) -> None:

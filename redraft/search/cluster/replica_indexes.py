@@ -18,28 +18,28 @@ from redraft.search.model.schema import Definition
 from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS: Final = 300_000.0
-"""A dropped index is tried again after this time, even if it does not seem to fit."""
+"""The time after which an index that was dropped for its size or for an error is rebuilt regardless."""
 ROOM_FACTOR: Final = 1.25
-"""It is tried earlier if there is room for this multiple of its estimated size."""
+"""A dropped index is rebuilt early once the free memory exceeds its estimated size by this factor."""
 OPENED_MAX: Final = 16
-"""One review begins to build at most this many indexes.  A query begins its own at once."""
+"""The most index builds that one periodic review starts.  A query starts the build that it needs at once."""
 NO_ROOM: Final = "OOM The index does not fit into the memory_budget of node %d"
 
 log = logging.getLogger("redraft.search")
 
 
 class ReplicaIndexes:
-    """Holds the indexes of a node.  `stored` returns the definitions in its replica of the topology group."""
+    """All indexes of a node.  `stored` returns the index definitions in the node's copy of the topology."""
 
     def __init__(self, node: NodeApi, stored: Callable[[], Iterable[Definition]]) -> None:
         self.node, self._stored = node, stored
         self.slices = TimeSlices(node)
         self.live: dict[tuple[int, int], LiveIndex] = {}
-        """The key is the group and the id of the definition."""
+        """Maps (group, definition id) to the index."""
         self.query_memory = QueryMemory(node, ANSWER_BYTES_MAX)
 
     def open(self, replica: Replica, index_id: int, define: Callable[[], Definition]) -> LiveIndex:
-        """Return an index of a replica's present state, and begin to build it if it is new."""
+        """Return a replica's index, starting a build if it is new or the replica's state was replaced."""
         place = replica.group.group_id, index_id
         if place in self.live and not self.live[place].is_current():
             self.live.pop(place).close()
@@ -48,7 +48,7 @@ class ReplicaIndexes:
         return self.live[place]
 
     def review(self) -> None:
-        """Follow the definitions, the replicas and the budget.  Call it regularly."""
+        """Open and close indexes to match the definitions, replicas and memory budget.  Call periodically."""
         definitions = {definition.id: definition for definition in self._stored()}
         self._keep_to_budget()
         for place, live in list(self.live.items()):
@@ -67,7 +67,7 @@ class ReplicaIndexes:
             self.open(replica, index_id, partial(definitions.__getitem__, index_id))
 
     def _keep_to_budget(self) -> None:
-        """Drop the largest indexes, but let none that is being built displace one that works."""
+        """Drop indexes until the rest fit the memory budget: unfinished builds first, then the largest."""
         memory = self.node.memory
         while memory.indexes_bytes > memory.indexes_bytes_max:
             kept = [live for live in self.live.values() if live.memory_bytes and not live.failure]

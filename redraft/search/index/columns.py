@@ -1,4 +1,4 @@
-"""The values of a tag, numeric or text field by row, and the rows of each tag and number."""
+"""Columns map rows to the values of a tag, numeric or text field, and tags and numbers back to rows."""
 
 from __future__ import annotations
 
@@ -15,29 +15,30 @@ from redraft.search.model.schema import NumericField, TagField, TextField
 from redraft.search.model.words import decode, encode, expand, fold
 
 CHECK_COST: Final = 8
-"""Checking the numbers of one row takes as long as collecting this many rows of a range."""
+"""The cost of testing one row against a numeric range, relative to collecting one row in a range scan."""
 
 
 class Column:
-    """Keeps each row's values, which are needed to sort it and to remove it."""
+    """One field of an index.  Each row's values are kept for sorting, and for unindexing the row later."""
 
     def __init__(self, field: TagField | NumericField | TextField) -> None:
         self.field = field
         self._separator = decode(field.separator) if isinstance(field, TagField) else ""
         self.cells = untracked([])
-        """A row has a tuple of values, except that a single indexed value shares its object with `sorted`."""
+        """A tuple of values for each row.
+
+        To save memory, a single indexed value is stored bare and shares its object with `sorted`.
+        """
         self.sorted = SortedRows()
         self.several = BitMap()
-        """These rows have more than one value."""
+        """The rows that have more than one value."""
         self._tuple_bytes = 0
 
     @property
     def memory_bytes(self) -> int:
-        """The estimated memory of the column."""
         return getsizeof(self.cells) + self._tuple_bytes + self.sorted.memory_bytes
 
     def values(self, row: int) -> tuple[Any, ...]:
-        """Return the values of a row."""
         cell = self.cells[row]
         return cell if type(cell) is tuple else (cell,)
 
@@ -62,7 +63,7 @@ class Column:
         return True
 
     def _terms(self, values: Collection[Any]) -> Collection[Any]:
-        """Return the distinct numbers or tags by which a row is found."""
+        """Return the distinct numbers or normalized tags under which a field's values are indexed."""
         field, separator = self.field, self._separator
         if isinstance(field, TextField) or not field.is_indexed:
             return ()
@@ -75,7 +76,7 @@ class Column:
         return dict.fromkeys(values) if len(values) > 1 else values
 
     def tagged(self, words: Sequence[Word], pause: Callable[[], None]) -> BitMap:
-        """Return the rows with any of some tags.  The caller must not change the result."""
+        """Return the rows with a tag that matches any of `words`.  The caller must not modify the result."""
         if len(words) == 1 and words[0].kind == "exact":
             return self.sorted.rows_of(words[0].text)
         found = BitMap()
@@ -86,7 +87,7 @@ class Column:
         return found
 
     def share_of(self, clause: Range) -> float:
-        """Estimate which part of the rows is in a range, from 0 to 1."""
+        """Estimate the fraction of rows that fall within a numeric range."""
         return len(self.sorted.pages_between(clause.low, clause.high)) / len(self.sorted.pages)
 
     def in_range(self, clause: Range, within: BitMap, pause: Callable[[], None]) -> BitMap:
@@ -102,7 +103,7 @@ class Column:
         return found
 
     def sort_value(self, row: int, pause: Callable[[], None]) -> float | bytes | None:
-        """Return the first value of a row.  Only a SORTABLE string has its case folded."""
+        """Return a row's first value as its sort key.  Only SORTABLE strings are case-folded."""
         value: float | str | None = next(iter(self.values(row)), None)
         if not isinstance(value, str):
             return value

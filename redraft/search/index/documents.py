@@ -1,6 +1,6 @@
-"""Reads from hashes and JSON documents what an index stores, and what a query returns.
+"""Extracts the values to index, and the values that a query returns, from hashes and JSON documents.
 
-Nothing here waits or changes anything, so a call that meets data on disk can be repeated.
+These functions never block or write, so a call that misses the cache of a disk engine can be retried.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ _TOO_LARGE: Final = f"A field is limited to {FIELD_VALUES_MAX} values and {FIELD
 
 
 class Document(Struct, gc=False):
-    """A document has what an index takes from one key, or the reason why it can't be indexed."""
+    """The values to index for one key, or the reason why the key can't be indexed."""
 
     values: list[tuple[Any, ...] | None]
-    """Each field of the definition has its strings, numbers or vectors here, or None if it is missing."""
+    """The strings, numbers or vectors of each field in schema order, with None for a missing field."""
     score: float = 1.0
     failure: str = ""
 

@@ -1,8 +1,8 @@
-"""Evaluates one selection on an index: it finds the matching rows, and then the first of them in order.
+"""Evaluates a selection on an index: finds the matching rows, then the top ones in sort order.
 
-Each clause looks only at the rows that the cheaper clauses have left, so a selective query takes about as
-long in a large index as in a small one.  Bitmaps may belong to the index, so none that is passed on is
-changed.
+Each clause examines only the rows that the cheaper clauses have left, so a selective query takes about as
+long in a large index as in a small one.  A bitmap that is passed or returned may belong to the index, and
+must not be modified.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ from redraft.search.model.schema import NumericField, VectorField
 from redraft.search.model.selection import Found, Hit, Selection, blocks, rank
 
 WALK_STEPS: Final = 8
-"""Sorting one row takes as long as this many steps through sorted values."""
+"""The cost of sorting one row, measured in steps of a walk through presorted values."""
 _COSTS: Final = {Tags: 0, Missing: 0, Term: 1, Range: 2, And: 3, Or: 4, Not: 5, VectorRange: 6, Maybe: 7}
 
 
 class Evaluation:
-    """Holds the state of one selection.  Where a name selects values of rows, None selects their scores."""
+    """One run of a selection on an index.  In its methods, a field `name` of None stands for the score."""
 
     def __init__(self, index: Index, selection: Selection, pause: Callable[[], None]) -> None:
         self._index, self._selection, self._pause = index, selection, pause
@@ -53,10 +53,14 @@ class Evaluation:
         self._aliases: dict[bytes, Nearest | VectorRange] = {}
         self._statistics = selection.statistics
         self._scorer = selection.scorer if selection.scorer == "DOCSCORE" else None
-        """Without a term in the query, every other scorer gives all matches a score of 0."""
+        """The scorer in effect.
+
+        None means that all scores are 0, as they are in a query without text terms unless the scorer is
+        DOCSCORE.
+        """
 
     def run(self, expect_hits: Callable[[int], None] = lambda _count: None) -> Found:
-        """Return the first matches.  Those of a KNN query are the nearest, in the order of their distance."""
+        """Return the top matches in sort order.  A KNN query returns its nearest neighbors by distance."""
         index, selection, rows = self._index, self._selection, self._index.rows
         if selection.tags_of is not None:
             return self._tags(selection.tags_of)
@@ -120,7 +124,8 @@ class Evaluation:
             case Not():
                 rows = within - self._match(clause.clause, within)
             case Maybe():
-                self._match(clause.clause, BitMap())  # This only collects the aliases.
+                # An optional clause filters nothing, but may define aliases or enable scoring.
+                self._match(clause.clause, BitMap())
         return rows
 
     def _cost(self, clause: Clause) -> float:
@@ -128,7 +133,7 @@ class Evaluation:
         return _COSTS[type(clause)] + share
 
     def _first(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> Iterator[Any]:
-        """Return the rank, key, row and value of the first rows."""
+        """Return (rank, key, row, value) for the first `limit` rows in sort order."""
         keys, runs, bound = self._index.keys, [], None
         reaches = operator.ge if is_descending else operator.le
         if len(rows) > limit:
@@ -145,7 +150,7 @@ class Evaluation:
         return iter(runs[0]) if len(runs) == 1 else islice(heapq.merge(*runs), limit)
 
     def _narrow(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> BitMap:
-        """Return fewer rows that include the first ones, if that is possible without sorting."""
+        """Shrink `rows` without sorting, to a subset that still contains the top `limit`."""
         if name is None and not self._scorer:
             return self._leading(self._index.by_key, rows, limit)
         if name is None:
@@ -165,7 +170,10 @@ class Evaluation:
         )
 
     def _leading(self, order: SortedRows, rows: BitMap, limit: int, is_descending: bool = False) -> BitMap:
-        """Walk through an order until `limit` of the rows are met.  Return all rows if that takes long."""
+        """Walk `order` and collect the first `limit` of `rows`.
+
+        Give up and return all `rows` once the walk costs more than sorting them.
+        """
         found = BitMap()
         for row, tied in islice(order.walk(self._pause, reverse=is_descending), WALK_STEPS * len(rows)):
             if tied is not None:

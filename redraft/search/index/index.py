@@ -1,7 +1,7 @@
 """An index gives each document a row number, under which its columns store the document's values.
 
-A new document takes the lowest free row.  Row numbers differ between replicas, so no answer depends on them.
-If `pause` raises during a change, the index can only be cleared.
+A new document gets the lowest free row.  Row numbers differ between replicas, so no answer may depend on
+them.  If `pause` raises during an update, the index is inconsistent and can only be cleared.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ EMPTY_FIELD_BYTES: Final = 1200
 
 
 class Index:
-    """Holds the documents of one replica.  Selections may overlap each other, but not a change."""
+    """The indexed documents of one replica.  Queries may overlap each other, but not an update."""
 
     def __init__(self, definition: Definition) -> None:
         self.keys = untracked([])
@@ -35,7 +35,7 @@ class Index:
         self.scores = array("d")
         self.has_scores = definition.score != 1 or definition.score_field is not None
         self.rows = BitMap()
-        """These rows are searched.  Each other row is free, or has a key that could not be indexed."""
+        """The searchable rows, which exclude free rows and documents that failed to index."""
         self._free = BitMap()
         self._last_failure = b"", ""
         self.columns: dict[bytes, Any] = {
@@ -53,12 +53,11 @@ class Index:
 
     @property
     def memory_bytes(self) -> int:
-        """The estimated memory of the index."""
         columns: int = sum(column.memory_bytes + EMPTY_FIELD_BYTES for column in self.columns.values())
         return columns + ROW_BYTES * len(self.keys) + self.by_key.memory_bytes + self.texts.memory_bytes
 
     def figures(self) -> Figures:
-        """Return what FT.INFO reports."""
+        """Return this index's statistics for FT.INFO."""
         failures = len(self.keys) - len(self._free) - len(self.rows)
         return Figures(
             documents=len(self),
@@ -71,7 +70,10 @@ class Index:
         )
 
     def update(self, documents: Mapping[bytes, Document | None], pause: Callable[[], None]) -> None:
-        """Add or replace documents, and remove those that are None.  One that has failed is only counted."""
+        """Add or replace documents, and remove keys that map to None.
+
+        A document that failed to index is counted, but isn't searchable.
+        """
         values = {}
         for key, document in documents.items():
             if (row := self._register(key, document)) is not None:
@@ -79,7 +81,10 @@ class Index:
         self._write(values, pause)
 
     def _register(self, key: bytes, document: Document | None) -> int | None:
-        """Update all but the fields of a key, and return the row that it has or had."""
+        """Allocate, update or free a key's row without touching the columns, and return the row.
+
+        Return None when asked to remove an unknown key.
+        """
         if (row := self.by_key.row_of(key)) is None:
             if document is None:
                 return None
@@ -108,7 +113,7 @@ class Index:
         return len(self.keys) - 1
 
     def _write(self, values: dict[int, list[Any]], pause: Callable[[], None]) -> None:
-        """Write one column after the other, which is faster than one row after the other."""
+        """Store the rows' values column by column, which is faster than row by row."""
         with_new_text = BitMap()
         for at, (name, column) in enumerate(self.columns.items()):
             for row, own in values.items():
@@ -122,12 +127,12 @@ class Index:
             self.texts.put(row, {name: self.columns[name].values(row) for name in self._text_names}, pause)
 
     def keys_in(self, slots: SlotSet, pause: Callable[[], None]) -> Iterator[bytes]:
-        """Yield the keys in some slots, including those that have failed.  The index may change meanwhile."""
+        """Yield the keys in `slots`, even if they failed to index.  The index may change meanwhile."""
         for keys in blocks(self.keys, pause):
             yield from (key for key in keys if key is not None and key_slot(key) in slots)
 
     def clear(self, pause: Callable[[], None]) -> None:
-        """Free the memory in small parts.  The index can't be used afterwards."""
+        """Free the index incrementally.  It can't be used afterwards."""
         parts: list[tuple[list[Any], int]] = [(self.keys, BLOCK_ROWS), (self.by_key.pages, 1)]
         for column in self.columns.values():
             pages = column.blocks if isinstance(column, Vectors) else column.sorted.pages

@@ -19,12 +19,12 @@ from redraft.search.model.query import And, Clause, Maybe, Or, Query, Tags, Term
 from redraft.search.model.selection import TextStatistics
 
 SCORED_ROWS: Final = 1 << 15
-K1: Final = float(np.float32(1.2))  # Redis has this constant in single precision.
+K1: Final = float(np.float32(1.2))  # Redis stores BM25's k1 in single precision.
 B: Final = 0.75
 
 
 class _Counts(NamedTuple):
-    """These are the inputs of a scorer for one term.  The first three are arrays with an item per row."""
+    """A scorer's inputs for one term.  The frequencies and `length` are arrays with one item per row."""
 
     frequency: Any
     length: Any
@@ -47,14 +47,14 @@ SCORERS: Final[dict[str, Callable[[_Counts], Any]]] = {
 
 
 def _parts(clause: Clause) -> Iterable[Clause]:
-    """Return the parts of a clause that add to its score."""
+    """Return the subclauses that contribute to a clause's score."""
     if isinstance(clause, Maybe):
         return (clause.clause,)
     return clause.clauses if isinstance(clause, And | Or) else ()
 
 
 def _terms(clause: Clause, language: str) -> Iterable[str | Word | Tags]:
-    """Return the terms, patterns or single tags of a clause that has no parts."""
+    """Return the terms, patterns or individual tags of a leaf clause."""
     if isinstance(clause, Tags):
         return (Tags(clause.field, (tag,)) for tag in clause.tags)
     return terms_of(clause.word, language) if isinstance(clause, Term) else ()
@@ -83,7 +83,7 @@ def statistics(
 
 
 def _at(values: array[float], rows: NDArray[Any]) -> NDArray[Any]:
-    """Return the values of some ascending rows.  Those after the last row with a text have 0."""
+    """Return `values` at the ascending indexes `rows`, with 0 for rows beyond the end of the array."""
     result, known = np.zeros(len(rows)), rows[rows < len(values)]
     result[: len(known)] = np.asarray(values)[known]
     return result
@@ -98,7 +98,7 @@ def scores(
     match: Callable[[Clause], BitMap],
     pause: Callable[[], None],
 ) -> NDArray[Any]:
-    """Return the scores of matching rows in ascending order, without their documents' own scores."""
+    """Return the query's score for each of the ascending `rows`, before document scores are factored in."""
     if scorer == "DOCSCORE":
         return np.ones(len(rows))
     result = np.zeros(len(rows))

@@ -1,7 +1,7 @@
-"""A sorted map from keys, tags or numbers to the rows that have them.
+"""A sorted map from keys, tags or numbers to the rows that contain them.
 
-It is divided into pages, so it never grows or shrinks by much at once.  A value that only one row has takes
-20 bytes besides its own object.
+The map is divided into pages, so no insertion has to move or rehash much at once.  A value that occurs in
+only one row costs 20 bytes besides its own object.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pyroaring import BitMap
 
 PAGE_VALUES: Final = 1024
 VALUE_BYTES: Final = 32
-"""A value takes this much memory in its page, including spare room and the rounding of its object."""
+"""The estimated overhead of a value in its page, including spare capacity and allocator rounding."""
 BITMAP_BYTES: Final = 200
 CONTAINER_ROWS: Final = 1 << 16
 
@@ -31,7 +31,7 @@ def untracked(items: list[Any]) -> list[Any]:
 
 
 def _bytes_to_add(bitmap: BitMap, row: int) -> int:
-    """Return the memory of one more row, which is much larger if the bitmap needs a new container for it."""
+    """Estimate the bytes needed to add a row to a Roaring bitmap, which may require a new container."""
     first = row - row % CONTAINER_ROWS
     return 3 if bitmap.range_cardinality(first, first + CONTAINER_ROWS) else 80
 
@@ -39,9 +39,9 @@ def _bytes_to_add(bitmap: BitMap, row: int) -> int:
 class _Page(NamedTuple):
     values: list[Any]
     rows: array[int]
-    """This has one of the rows of each value."""
+    """One representative row for each value."""
     shared: list[BitMap | None]
-    """This has all rows of each value that has several."""
+    """The bitmap of all rows for each value, or None if the value occurs in only one row."""
 
 
 class SortedRows:
@@ -50,7 +50,7 @@ class SortedRows:
     def __init__(self) -> None:
         self.pages = [_Page(untracked([]), array("I"), untracked([]))]
         self._starts: list[Any] = []
-        """Each page but the first has its lower bound here."""
+        """The lower bound of each page except the first."""
         self.memory_bytes = 0
 
     def _find(self, value: Any) -> tuple[_Page, int, bool]:
@@ -59,17 +59,16 @@ class SortedRows:
         return page, at, at < len(page.values) and page.values[at] == value
 
     def row_of(self, value: Any) -> int | None:
-        """Return one of the rows that have a value."""
+        """Return any row that contains `value`, or None if no row does."""
         page, at, exists = self._find(value)
         return page.rows[at] if exists else None
 
     def rows_of(self, value: Any) -> BitMap:
-        """Return all rows that have a value."""
         page, at, exists = self._find(value)
         return (page.shared[at] or BitMap((page.rows[at],))) if exists else BitMap()
 
     def add(self, value: Any, row: int) -> Any:
-        """Add a new pair.  Return the stored object of the value, which the caller can share."""
+        """Add a new (value, row) pair.  Return the stored copy of the value, which the caller can share."""
         (values, rows, shared), at, exists = self._find(value)
         if exists:
             if (bitmap := shared[at]) is None:
@@ -92,7 +91,7 @@ class SortedRows:
         return value
 
     def remove(self, value: Any, row: int) -> None:
-        """Remove an existing pair."""
+        """Remove a (value, row) pair, which must exist."""
         (values, rows, shared), at, exists = self._find(value)
         assert exists
         if (bitmap := shared[at]) is not None:
@@ -124,12 +123,12 @@ class SortedRows:
         return found
 
     def irange(self, minimum: Any) -> Iterator[Any]:
-        """Yield the values from a minimum on, like the method of a SortedList."""
+        """Yield the values that are at least `minimum` in order, like `SortedList.irange`."""
         for page in self.pages[bisect_right(self._starts, minimum) :]:
             yield from page.values[bisect_left(page.values, minimum) :]
 
     def walk(self, pause: Callable[[], None], *, reverse: bool) -> Iterator[tuple[int, BitMap | None]]:
-        """Yield a row of each value in their order, with all its rows if it has several."""
+        """Yield (row, bitmap) for each value in order.  The bitmap is None if the value has only one row."""
         ordered: Callable[[Any], Iterator[Any]] = reversed if reverse else iter
         for page in ordered(self.pages):
             yield from zip(ordered(page.rows), ordered(page.shared), strict=True)

@@ -25,13 +25,13 @@ from redraft.search.model.selection import BLOCK_ROWS, blocks
 from redraft.search.model.words import expand, matcher, split, stem, stop_word_set
 
 STEM_MARK: Final = "S"
-"""No word begins with this, because words are in lower case."""
+"""The prefix that distinguishes stems from words, which are always lowercase."""
 STEMMED_CHARACTERS_MIN: Final = 4
 STEM_WEIGHT: Final = 0.2
 WEIGHT_MAX: Final = 1 << 20
 CACHED_EXPANSIONS: Final = 32
 VALUE_GAP: Final = 99
-"""The strings of a JSON array count as separated by this many words."""
+"""The gap in word positions between consecutive strings of a JSON array."""
 
 
 def terms_of(word: Word, language: str) -> tuple[str | Word, ...]:
@@ -42,7 +42,10 @@ def terms_of(word: Word, language: str) -> tuple[str | Word, ...]:
 
 
 class Texts:
-    """Finds rows by their words.  It shares the texts themselves with the columns, which count their size."""
+    """An inverted index from words to rows.
+
+    The strings are shared with the columns, which account for their memory.
+    """
 
     def __init__(self, definition: Definition) -> None:
         self._fields = [field for field in definition.fields if isinstance(field, TextField)]
@@ -51,24 +54,23 @@ class Texts:
         self._postings = {field.name: SortedRows() for field in self._fields}
         self.frequency_bits: defaultdict[int, SortedRows] = defaultdict(SortedRows)
         self.lengths = array("f")
-        """Each row has its number of words here.  A word counts as often as its field's weight says."""
+        """The number of words in each row, weighted by field."""
         self.top_frequencies = array("f")
         self.total_length = 0.0
         self._expansions: dict[tuple[SortedRows, Word], BitMap] = {}
-        """A query needs the rows of a pattern several times, so they are kept until the next change."""
+        """A cache of the rows that match each pattern, which a query needs repeatedly.  Updates clear it."""
 
     def _maps(self) -> list[SortedRows]:
         return [*self._postings.values(), *self.frequency_bits.values()]
 
     @property
     def memory_bytes(self) -> int:
-        """The estimated memory of the inverted index."""
         return sum(each.memory_bytes for each in self._maps()) + 9 * len(self.lengths) * (
             1 + len(self._texts)
         )
 
     def put(self, row: int, texts: Mapping[bytes, Sequence[str]], pause: Callable[[], None]) -> None:
-        """Add a row that has no texts yet."""
+        """Index the text fields of a row, which must not currently be in the inverted index."""
         missing = row + 1 - len(self.lengths)
         self.lengths.frombytes(zeros := bytes(4) * missing)
         self.top_frequencies.frombytes(zeros)
@@ -88,7 +90,7 @@ class Texts:
                 cells[row] = ()
 
     def clear(self, pause: Callable[[], None]) -> None:
-        """Free the memory in small parts.  The object can't be used afterwards."""
+        """Free the inverted index incrementally.  It can't be used afterwards."""
         parts = [(cells, BLOCK_ROWS) for cells in self._texts.values()]
         for items, count in parts + [(each.pages, 1) for each in self._maps()]:
             while items:
@@ -122,7 +124,7 @@ class Texts:
         return length, top or min(1, length)
 
     def _words(self, row: int, pause: Callable[[], None]) -> Iterator[tuple[TextField, int, list[str]]]:
-        """Yield the words of a row in lists, each with its field and the position of its first word."""
+        """Yield a row's words in batches, as (field, position of the first word, words)."""
         position = 0
         for field in self._fields:
             for number, text in enumerate(self._texts[field.name][row]):
@@ -138,7 +140,7 @@ class Texts:
         return STEM_MARK + root
 
     def rows_in(self, postings: SortedRows, term: str | Word, pause: Callable[[], None]) -> BitMap:
-        """Return the rows of a term or a pattern in one map.  The caller must not change the result."""
+        """Return the rows that `postings` lists for a term or pattern.  Don't modify the result."""
         if isinstance(term, str):
             return postings.rows_of(term)
         if (found := self._expansions.get((postings, term))) is None:
@@ -152,18 +154,17 @@ class Texts:
         return found
 
     def rows_of(self, term: str | Word, fields: Iterable[bytes] | None, pause: Callable[[], None]) -> BitMap:
-        """Return the rows of a term or a pattern in some fields, or in all if `fields` is None."""
+        """Return the rows that contain a term or pattern in `fields`.  None means all text fields."""
         names = self._postings if fields is None else fields
         return BitMap.union(BitMap(), *[self.rows_in(self._postings[name], term, pause) for name in names])
 
     def match(self, clause: Term, language: str, pause: Callable[[], None]) -> BitMap:
-        """Return the rows that match a clause."""
         return BitMap.union(
             *[self.rows_of(term, clause.fields, pause) for term in terms_of(clause.word, language)]
         )
 
     def near(self, clause: And, rows: BitMap, language: str, pause: Callable[[], None]) -> BitMap:
-        """Return those of a clause's matches in which its words are close enough, and in order if need be."""
+        """Return the `rows` whose words satisfy the clause's slop and word order."""
         found = rows.copy()
         for row in rows:
             words = list(self._words(row, pause)) if row < len(self.lengths) else []
@@ -180,7 +181,7 @@ class Texts:
         language: str,
         pause: Callable[[], None],
     ) -> list[int] | None:
-        """Return the positions of a clause's words, or None if the clause doesn't need any."""
+        """Return the word positions at which a clause matches, or None if it doesn't depend on position."""
         pause()
         if isinstance(clause, Maybe):
             return self._places(clause.clause, text, language, pause) or None
@@ -206,12 +207,12 @@ class Texts:
 
 
 def _are_near(clause: And, parts: list[list[int] | None], pause: Callable[[], None]) -> bool:
-    """Return whether each part has a position in a window that is narrow enough for a clause."""
+    """Return whether one position from each of `parts` fits within the clause's slop and word order."""
     lists = [places for places in parts if places]
     if len(lists) < 2 or (clause.slop is None and not clause.in_order):
         return True
     width = len(lists) - 1 + (math.inf if clause.slop is None else clause.slop)
-    step = int(clause.in_order and clause.slop == 0)  # A word that a phrase repeats must occur again.
+    step = int(clause.in_order and clause.slop == 0)  # A repeated word needs its own position.
     for start in lists[0] if clause.in_order else heapq.merge(*lists):
         end = start - step
         for places in lists:

@@ -1,8 +1,8 @@
-"""The vectors of one field, which are searched exactly.
+"""The vectors of one field, with exact nearest-neighbor and range search.
 
-A scan uses BLAS, whose rounding depends on the processor and on a vector's position.  It therefore only rules
-out vectors that are too far away despite the largest possible error.  The distances of the others are
-computed one by one in double precision, and are the same on every replica.
+A scan uses BLAS, whose rounding depends on the processor and on a vector's position in memory.  The scan
+therefore only rules out vectors that are too far away even with the worst rounding error.  The remaining
+distances are computed in double precision without BLAS, so every replica gets the same result.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from redraft.search.model.schema import VectorField
 
 Array: TypeAlias = NDArray[Any]
 Vector: TypeAlias = tuple[bytes, float]
-"""A vector has its elements and its length.  The length is NaN if a scan might overflow or underflow."""
+"""A vector as (packed elements, Euclidean norm).  The norm is NaN if a scan might overflow or underflow."""
 
 BLOCK_ELEMENTS: Final = 1 << 21
 GATHERED_ELEMENTS: Final = 1 << 17
 OVERHEAD_ELEMENTS: Final = 64
-"""In the size of a block, each vector counts as this many elements more than it has."""
+"""The fixed cost of a vector, in elements, that is added to its dimensions when sizing a block."""
 GATHER_COST: Final = 8
-"""Picking out one vector takes as long as scanning this many."""
+"""The cost of fetching one vector by position, relative to scanning one vector sequentially."""
 VECTOR_BYTES: Final = 140
-"""A vector takes this much memory besides its elements."""
+"""The estimated memory overhead of a vector, excluding its elements."""
 _TYPES: Final[dict[str, np.dtype[Any]]] = {
     "FLOAT32": np.dtype("<f4"),
     "FLOAT64": np.dtype("<f8"),
@@ -46,7 +46,7 @@ _TYPES: Final[dict[str, np.dtype[Any]]] = {
 
 
 def vector_from_bytes(field: VectorField, data: bytes) -> Vector:
-    """Check and measure a vector, or raise ValueError."""
+    """Validate a packed vector and compute its norm.  Raise ValueError if it is invalid."""
     if len(data) != (size := field.dimensions * _TYPES[field.element].itemsize):
         raise ValueError(f"Could not add vector with blob size {len(data)} (expected size {size})")
     elements = _elements(field, data)
@@ -58,7 +58,7 @@ def vector_from_bytes(field: VectorField, data: bytes) -> Vector:
 
 
 def vector_from_json(field: VectorField, value: Value) -> Vector:
-    """Convert an array of numbers, or raise ValueError."""
+    """Convert a JSON array of numbers to a vector.  Raise ValueError if it is invalid."""
     if (length := len(value) if isinstance(value, ARRAYS) else 0) != field.dimensions:
         raise ValueError(f"Invalid vector length. Expected {field.dimensions}, got {length}")
     numbers = list(value)
@@ -66,13 +66,13 @@ def vector_from_json(field: VectorField, value: Value) -> Vector:
         raise ValueError(f"Invalid vector element: it is not a number of the type {field.element}")
     with np.errstate(all="ignore"):
         elements = np.array(numbers)
-        if field.element == "BFLOAT16":  # This is the upper half of a FLOAT32, with ties rounded to even.
+        if field.element == "BFLOAT16":  # Keep the upper half of a FLOAT32, rounding ties to even.
             elements = np.rint(elements.astype(np.float32).view(np.uint32) / 65536)
         return vector_from_bytes(field, elements.astype(_TYPES[field.element]).tobytes())
 
 
 def _elements(field: VectorField, data: bytes | bytearray) -> Array:
-    """Return elements as floats that BLAS can multiply."""
+    """Unpack vector elements into a float type that BLAS supports."""
     elements = np.frombuffer(data, _TYPES[field.element])
     if field.element == "BFLOAT16":
         return (elements.astype(np.uint32) << 16).view(np.float32)
@@ -80,7 +80,7 @@ def _elements(field: VectorField, data: bytes | bytearray) -> Array:
 
 
 class Vectors:
-    """Stores vectors in blocks without gaps: the last vector takes the position of one that is removed."""
+    """A column of vectors, packed densely in blocks.  Removing a vector moves the last one into the gap."""
 
     def __init__(self, field: VectorField) -> None:
         self.field = field
@@ -92,13 +92,12 @@ class Vectors:
         self.blocks: list[bytearray] = []
         self._owners, self._lengths = array("I"), array("d")
         self.cells = untracked([])
-        """Each row has the positions of its vectors here."""
+        """The positions in `blocks` of each row's vectors."""
         self.rows = BitMap()
         self._most_per_row = 1
 
     @property
     def memory_bytes(self) -> int:
-        """The estimated memory of the vectors."""
         return len(self._owners) * (self._size + VECTOR_BYTES) + 8 * len(self.cells)
 
     def put(self, row: int, vectors: Sequence[Vector], pause: Callable[[], None]) -> None:
@@ -137,7 +136,7 @@ class Vectors:
         return memoryview(self.blocks[block])[at * self._size : (at + 1) * self._size]
 
     def candidates(self, clause: Nearest, rows: BitMap, pause: Callable[[], None]) -> BitMap:
-        """Return rows that include the nearest of some rows with vectors, and all that tie with those."""
+        """Return a subset of `rows` that is sure to contain the k nearest neighbors, including ties."""
         count, bound = max(1, clause.count) * self._most_per_row, math.inf
         highest, kept, found = np.empty(0), [], BitMap()
         for owners, lower, upper in self._scan(clause.vector, rows, pause):
@@ -152,7 +151,7 @@ class Vectors:
         return found
 
     def in_range(self, clause: VectorRange, within: BitMap, pause: Callable[[], None]) -> BitMap:
-        """Return the rows of `within` that have a vector in a range."""
+        """Return the rows of `within` that have a vector within the clause's radius."""
         found = BitMap()
         for owners, lower, upper in self._scan(clause.vector, within & self.rows, pause):
             is_inside = upper < clause.radius
@@ -165,7 +164,10 @@ class Vectors:
     def distances(
         self, clause: Nearest | VectorRange, rows: Sequence[int], pause: Callable[[], None]
     ) -> list[float | None]:
-        """Return the least distance of each row, or None if it has no vector within the clause's radius."""
+        """Return each row's exact distance to the query, or None if it has no vector within the radius.
+
+        A row with several vectors uses the closest.
+        """
         query = _elements(self.field, clause.vector).astype(np.float64)
         least: dict[int, float] = {}
         for data, owners, _ in self._gather(rows):
@@ -179,7 +181,10 @@ class Vectors:
         return list(map(least.get, rows))
 
     def _exact(self, data: bytes, query: Array) -> Any:
-        """As in Redis, L2 is the squared distance.  A zero vector is at a right angle to every vector."""
+        """Compute distances in double precision.
+
+        As in Redis, L2 is the squared distance.  A zero vector is orthogonal to every vector.
+        """
         matrix = _elements(self.field, data).astype(np.float64).reshape(-1, len(query))
         if self.field.metric == "L2":
             return np.square(matrix - query).sum(axis=1)
@@ -190,7 +195,7 @@ class Vectors:
         return np.maximum(0, 1 - np.where(lengths > 0, products / lengths, 0))
 
     def _gather(self, rows: BitMap | Sequence[int]) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
-        """Yield the elements, owners and lengths of some rows' vectors, a block at a time."""
+        """Yield (elements, row numbers, norms) for the vectors of `rows`, one block at a time."""
         positions = chain.from_iterable(map(self.cells.__getitem__, rows))
         while some := list(islice(positions, self._per_gather)):
             data = b"".join(map(self._view, some))
@@ -202,7 +207,10 @@ class Vectors:
             yield data, self._owners[part], self._lengths[part]
 
     def _scan(self, vector: bytes, rows: BitMap, pause: Callable[[], None]) -> Iterator[Sequence[Array]]:
-        """Yield the owners of some rows' vectors, and bounds of their distances, which are NaN if unknown."""
+        """Yield (row numbers, lower bounds, upper bounds) of the distances to `vector`, block by block.
+
+        An unknown bound is NaN.
+        """
         try:
             query = vector_from_bytes(self.field, vector)
         except ValueError as invalid:
@@ -220,7 +228,10 @@ class Vectors:
             pause()
 
     def _estimate(self, data: bytes, lengths: Array, vector: bytes, length: float) -> tuple[Array, Any]:
-        """Return distances and their largest errors.  No view of `data` remains, so its block can grow."""
+        """Return approximate distances and their error bounds.
+
+        No view of `data` may outlive the call, because that would keep the bytearray from being resized.
+        """
         products = _elements(self.field, data).reshape(len(lengths), -1) @ _elements(self.field, vector)
         if self.field.metric == "COSINE":
             return 1 - products / (lengths * length), self._error

@@ -1,1 +1,4 @@
-"""Defines the schemas, queries, words and limits that all other parts of search share."""
+"""The schemas, query trees, tokenizer and limits that all other parts of search share.
+
+Start with `schema.py` and `query.py`.
+"""

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 class _Clause(Struct, frozen=True, tag=True, omit_defaults=True, kw_only=True):
     weight: float = 1.0
-    """The clause's contribution to a document's score is multiplied by this."""
+    """The factor applied to the clause's contribution to a document's score."""
 
 
 class Word(Struct, frozen=True, array_like=True):
@@ -21,18 +21,21 @@ class Word(Struct, frozen=True, array_like=True):
     text: str
     kind: Literal["exact", "stemmed", "prefix", "suffix", "infix", "wildcard", "fuzzy"] = "exact"
     edits: int = 0
-    """A fuzzy word matches within this Levenshtein distance."""
+    """The largest Levenshtein distance at which a fuzzy word matches."""
 
 
 class Tags(_Clause, frozen=True):
-    """Matches documents that have any of some tags."""
+    """A clause that matches documents with any of the given tags."""
 
     field: bytes
     tags: tuple[Word, ...]
 
 
 class Range(_Clause, frozen=True):
-    """Matches numbers from `low` to `high`.  An exclusive bound is replaced by the neighboring double."""
+    """A clause that matches numbers from `low` to `high`, inclusive.
+
+    The parser replaces an exclusive bound with the adjacent double.
+    """
 
     field: bytes
     low: float
@@ -40,20 +43,20 @@ class Range(_Clause, frozen=True):
 
 
 class Term(_Clause, frozen=True):
-    """Matches documents that have a word in any of some text fields."""
+    """A clause that matches documents with a word in any of the given text fields."""
 
     fields: tuple[bytes, ...]
     word: Word
 
 
 class Missing(_Clause, frozen=True):
-    """Matches documents that lack a field."""
+    """A clause that matches documents that lack a field."""
 
     field: bytes
 
 
 class VectorRange(_Clause, frozen=True):
-    """Matches vectors within a distance, which becomes the result's attribute `alias`."""
+    """A clause that matches vectors within `radius`.  Results report the distance under the name `alias`."""
 
     field: bytes
     vector: bytes
@@ -62,10 +65,10 @@ class VectorRange(_Clause, frozen=True):
 
 
 class And(_Clause, frozen=True):
-    """Matches what all clauses match, and so everything if there are none.
+    """The intersection of clauses.  An empty intersection matches every document.
 
-    With `slop`, at most that many other words may lie between the matching ones.  A phrase is in order and
-    has a slop of 0.
+    `slop` limits the number of other words between the matching words.  A phrase is in order and has a slop
+    of 0.
     """
 
     clauses: tuple[Clause, ...]
@@ -74,19 +77,19 @@ class And(_Clause, frozen=True):
 
 
 class Or(_Clause, frozen=True):
-    """Matches what any clause matches, and so nothing if there are none."""
+    """The union of clauses.  An empty union matches nothing."""
 
     clauses: tuple[Clause, ...]
 
 
 class Not(_Clause, frozen=True):
-    """Matches the documents that a clause does not."""
+    """A clause that matches the documents that its subclause doesn't match."""
 
     clause: Clause
 
 
 class Maybe(_Clause, frozen=True):
-    """Matches all documents, and raises the score of those that a clause matches."""
+    """An optional clause (`~`), which matches all documents but boosts those that match its subclause."""
 
     clause: Clause
 
@@ -95,7 +98,7 @@ Clause = Tags | Range | Term | Missing | VectorRange | And | Or | Not | Maybe
 
 
 class Nearest(Struct, frozen=True):
-    """Keeps the `count` matches that are nearest to a vector.  The distance becomes the attribute `alias`."""
+    """A KNN search for the `count` matches nearest to a vector.  Results report the distance as `alias`."""
 
     field: bytes
     vector: bytes
@@ -104,7 +107,7 @@ class Nearest(Struct, frozen=True):
 
 
 class Query(Struct, frozen=True):
-    """A query is a filter, perhaps followed by a search for the nearest neighbors among its matches."""
+    """A filter, optionally followed by a nearest-neighbor search among its matches."""
 
     filter: Clause
     nearest: Nearest | None = None
@@ -112,7 +115,7 @@ class Query(Struct, frozen=True):
 
 
 def distance_aliases(part: Query | Clause | Nearest | None) -> list[bytes]:
-    """Return the names under which a query, or a part of it, yields distances."""
+    """Return the aliases of all vector distances that a query or clause adds to its results."""
     match part:
         case Query():
             return distance_aliases(part.nearest) + distance_aliases(part.filter)

@@ -1,6 +1,6 @@
-"""The definition of an index, which is all that the cluster stores of it.
+"""The definition of an index, which is the only part of an index that the cluster persists.
 
-The names of these attributes are a stored format.  A new attribute needs a default.
+The attribute names are part of the stored format.  A new attribute needs a default.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from msgspec import Struct
 
 class _Field(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: bytes
-    """Queries refer to the field by this name."""
+    """The name by which queries refer to the field."""
     source: bytes
-    """The value comes from this hash field or JSON path."""
+    """The hash field or JSON path that the value is read from."""
     is_sortable: bool = False
     is_unnormalized: bool = False
-    """UNF was given, so sorting does not fold the case of the value."""
+    """Whether the UNF option was given, which makes sorting case-sensitive."""
     is_indexed: bool = True
     indexes_empty: bool = False
     indexes_missing: bool = False
@@ -56,23 +56,22 @@ Field = TagField | NumericField | TextField | VectorField
 
 
 class Definition(Struct, frozen=True, omit_defaults=True):
-    """A definition says which keys of database 0 an index covers, and what it takes from them."""
+    """An index definition: which keys of database 0 the index covers, and which of their fields."""
 
     name: bytes
     fields: tuple[Field, ...]
     id: int = 0
-    """The cluster never gives this number to another definition, and FT.ALTER assigns a new one."""
+    """A cluster-wide id for this version of the schema.  Ids aren't reused, and FT.ALTER assigns a new id."""
     on_json: bool = False
     prefixes: tuple[bytes, ...] = (b"",)
     language: str = "english"
     stop_words: tuple[bytes, ...] | None = None
-    """None stands for the default list."""
+    """The index's stop words, or None for the default list."""
     score: float = 1.0
     score_field: bytes | None = None
     options: tuple[bytes, ...] = ()
-    """These are the flags of FT.CREATE, such as NOFREQS, in upper case."""
+    """The flags given to FT.CREATE, such as NOFREQS, in upper case."""
     aliases: tuple[bytes, ...] = ()
 
     def field(self, name: bytes) -> Field | None:
-        """Return the field that queries know by a name, if there is one."""
         return next((field for field in self.fields if field.name == name), None)

@@ -1,4 +1,4 @@
-"""Turns the words of FT.CREATE and FT.ALTER into a definition, and a definition back into words."""
+"""Parses FT.CREATE and FT.ALTER into an index definition, and turns a definition back into a command."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from redraft.search.model.schema import Definition, Field, NumericField, TagFiel
 from redraft.search.model.words import LANGUAGES
 
 _Options = dict[bytes, tuple[str, Callable[[Arguments], object]]]
-"""Each keyword has an attribute, and a function that reads its value."""
+"""Maps an option's keyword to the attribute that it sets and the function that parses its value."""
 
 _INDEX_OPTIONS: Final[_Options] = {
     b"LANGUAGE": ("language", lambda arguments: arguments.choice(LANGUAGES)),
@@ -46,9 +46,9 @@ _FIELD_FLAGS: Final = {
     b"INDEXEMPTY": ("indexes_empty", True),
     b"INDEXMISSING": ("indexes_missing", True),
 }
-"""Each flag sets an attribute to a value.  FT.INFO lists the flags in this order."""
+"""Maps each field flag to the (attribute, value) that it sets.  FT.INFO lists the flags in this order."""
 _LAST_FLAGS: Final = (b"SORTABLE", b"UNF", b"NOINDEX")
-"""Redis accepts these only after a field's other options."""
+"""The flags that Redis accepts only after a field's other options."""
 _STRING_FLAGS: Final = (b"WITHSUFFIXTRIE", b"INDEXEMPTY", b"INDEXMISSING", *_LAST_FLAGS)
 _FIELD_TYPES: Final[dict[bytes, tuple[Callable[..., Field], tuple[bytes, ...]]]] = {
     b"NUMERIC": (NumericField, (b"INDEXMISSING", *_LAST_FLAGS)),
@@ -73,11 +73,11 @@ _TUNING: Final = {
         b"TRAINING_THRESHOLD REDUCE"
     ).split(),
 }
-"""These parameters of each algorithm have no effect, because vectors are searched exactly."""
+"""The tuning parameters of each vector algorithm.  They have no effect, because vector search is exact."""
 
 
 def parse_create(words: Sequence[bytes]) -> Definition:
-    """Return what a whole FT.CREATE command defines, or raise CommandError."""
+    """Parse FT.CREATE, including the command name, into a definition.  Raise CommandError if invalid."""
     arguments = Arguments(words[1:])
     definition, flags = Definition(arguments.name(), ()), set()
     while not arguments.accept(b"SCHEMA"):
@@ -88,7 +88,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
             definition = replace(definition, **{attribute: read(arguments)})
         elif keyword in _INDEX_FLAGS:
             flags.add(keyword)
-        elif keyword == b"INDEXALL":  # This only trades memory for speed in Redis.
+        elif keyword == b"INDEXALL":  # INDEXALL only trades memory for speed in Redis, so ignore it.
             arguments.choice(["ENABLE", "DISABLE"])
         else:
             raise arguments.unknown(_UNSUPPORTED)
@@ -96,7 +96,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
 
 
 def parse_alter(definition: Definition, words: Sequence[bytes]) -> Definition:
-    """Return a definition after a whole FT.ALTER command, or raise CommandError."""
+    """Return `definition` with the fields that an FT.ALTER command adds, or raise CommandError."""
     arguments = Arguments(words[2:])
     if arguments.keyword() != b"SCHEMA" or arguments.keyword() != b"ADD":
         raise arguments.unknown(_UNSUPPORTED)
@@ -165,7 +165,7 @@ def _read_vector(arguments: Arguments) -> dict[str, Any]:
     return attributes | {"algorithm": algorithm, "tuning": tuple(tuning.items())}
 
 
-# ---- definitions as words ----
+# ---- definitions as commands ----
 
 
 def type_of(field: Field) -> bytes:
@@ -174,7 +174,7 @@ def type_of(field: Field) -> bytes:
 
 
 def flags_of(field: Field) -> list[bytes]:
-    """Return a field's options that have no value."""
+    """Return the keywords of the flags that are set on a field, such as SORTABLE."""
     return [flag for flag, (name, value) in _FIELD_FLAGS.items() if getattr(field, name, None) is value]
 
 

@@ -22,12 +22,12 @@ _INVERTED: Final = bytes(reversed(range(256)))
 
 
 class TextStatistics(Struct):
-    """Scores depend on these totals, which are added up over all groups."""
+    """The corpus statistics that text scores depend on.  They are summed over all groups."""
 
     documents: int = 0
     words: float = 0.0
     documents_with: dict[str, int] = {}
-    """For each term of the query, this is the number of documents that contain it."""
+    """Maps each term of the query to the number of documents that contain it."""
 
 
 class Selection(Struct, frozen=True, omit_defaults=True):
@@ -40,36 +40,36 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     query: Query
     limit: int
     sort_by: bytes | None = None
-    """This names a field or a distance."""
+    """The name of the field or vector distance to sort by, or None to sort by score."""
     is_descending: bool = False
     scorer: str | None = None
-    """None means that scores are not needed."""
+    """The name of the scoring function, or None if scores aren't needed."""
     statistics: TextStatistics | None = None
-    """None lets a group use its own statistics."""
+    """The cluster-wide statistics to score with, or None to use each group's own."""
     keys: tuple[bytes, ...] | None = None
-    """Only these keys can match (INKEYS)."""
+    """The keys to which INKEYS restricts the search, or None for all keys."""
     loads: tuple[bytes, ...] = ()
-    """These hash fields or JSON paths are read from each hit."""
+    """The hash fields or JSON paths to load for each hit."""
     loads_all: bool = False
-    """All fields of a hash are read, or a whole JSON document under the name `$`."""
+    """Whether to load all fields of a hash, or the whole JSON document under the name `$`."""
     tags_of: bytes | None = None
-    """The keys of the hits are all tags of this field, instead of the documents that match."""
+    """The field whose tags FT.TAGVALS lists.  If set, each hit's key is a tag rather than a document."""
 
 
 class Hit(Struct, array_like=True, gc=False):
-    """A hit is a matching document."""
+    """A document that matches a query."""
 
     key: bytes
     score: float = 0.0
     sort_value: float | bytes | None = None
     distances: dict[bytes, float] = {}
-    """The distances from the query's vectors are stored under their aliases."""
+    """The document's distances from the query's vectors, keyed by alias."""
     values: dict[bytes, bytes] = {}
-    """The loaded values are stored under their hash field or path, as the text that FT.SEARCH returns."""
+    """The loaded values, formatted as FT.SEARCH returns them and keyed by hash field or JSON path."""
 
 
 class Found(Struct):
-    """The answer to a selection, from one group or merged from all."""
+    """A query's total number of matches and its top hits, from one group or merged from all groups."""
 
     total: int
     hits: list[Hit]
@@ -77,17 +77,17 @@ class Found(Struct):
 
 
 class Figures(Struct):
-    """FT.INFO reports these figures, which can be added up over the groups."""
+    """The index statistics that FT.INFO reports.  They can be summed over groups."""
 
     documents: int = 0
     memory_bytes: int = 0
     vector_bytes: int = 0
     pending: int = 0
-    """This many keys have yet to be read."""
+    """The number of keys that are waiting to be indexed."""
     failures: int = 0
-    """This many of the existing keys could not be indexed."""
+    """The number of existing keys that could not be indexed."""
     last_failure: tuple[bytes, str] = (b"", "")
-    """This is the key and the reason of a recent failure."""
+    """The key and error message of a recent indexing failure."""
 
     def __add__(self, other: Figures) -> Figures:
         sums = Figures(*map(add, astuple(self)[:-1], astuple(other)[:-1]))
@@ -95,7 +95,6 @@ class Figures(Struct):
 
 
 def add_statistics(parts: list[TextStatistics]) -> TextStatistics:
-    """Return the totals of several groups."""
     terms = sum((Counter(part.documents_with) for part in parts), Counter[str]())
     return TextStatistics(
         sum(part.documents for part in parts), sum(part.words for part in parts), dict(terms)
@@ -103,16 +102,16 @@ def add_statistics(parts: list[TextStatistics]) -> TextStatistics:
 
 
 def rank(value: float | bytes | None, is_descending: bool) -> tuple[bool, float | bytes | None]:
-    """Return a key that sorts values in a direction, with missing ones last."""
+    """Return a sort key for ascending or descending order that puts missing values last."""
     if value is None or not is_descending:
         return value is None, value
-    if isinstance(value, bytes):  # The terminator and its escape put a string after those that it begins.
+    if isinstance(value, bytes):  # The terminator makes a prefix sort after its extensions.
         return False, (value.replace(b"\0", b"\0\1") + b"\0\0").translate(_INVERTED)
     return False, -value
 
 
 def blocks(items: Iterable[Any], pause: Callable[[], None]) -> Iterator[list[Any]]:
-    """Yield items in lists, with a pause after each list."""
+    """Yield `items` in batches, calling `pause` after each batch."""
     remaining = iter(items)
     while block := list(islice(remaining, BLOCK_ROWS)):
         yield block
@@ -120,7 +119,7 @@ def blocks(items: Iterable[Any], pause: Callable[[], None]) -> Iterator[list[Any
 
 
 def merge(selection: Selection, founds: list[Found], pause: Callable[[], None] = lambda: None) -> Found:
-    """Return the final answer, given the answers of all groups, even if there is only one."""
+    """Merge the groups' answers into the final result.  Even a single group's answer needs this step."""
 
     def order(hit: Hit) -> tuple[object, bytes]:
         return -hit.score if selection.sort_by is None else rank(

@@ -38,7 +38,7 @@ def decode(data: bytes) -> str:
 
 
 def encode(text: str) -> bytes:
-    """Return the bytes from which a text was decoded."""
+    """Encode text as UTF-8, restoring the invalid bytes that `decode` preserved."""
     return text.encode(errors="surrogateescape")
 
 
@@ -93,7 +93,7 @@ def expand(word: Word, vocabulary: Any, pause: Callable[[], None]) -> Iterator[s
 
 
 def matcher(word: Word) -> Callable[[str], object]:
-    """Return the test for a pattern."""
+    """Return a predicate that tests whether a word matches the pattern `word`."""
     text, letters = word.text, set(word.text)
     if word.kind == "wildcard":
         return re.compile(fnmatch.translate(text)).match

@@ -37,16 +37,16 @@ _PARSER_OPTIONS: Final[dict[bytes, tuple[str, Callable[[Arguments], object]]]] =
     b"SLOP": ("slop", lambda arguments: slop if (slop := arguments.integer(-1, 2**31)) >= 0 else None),
     b"VERBATIM": ("is_verbatim", lambda _arguments: True),
 }
-"""Each option sets a parameter of `parse_query`."""
+"""Maps a query option to the `parse_query` parameter that it sets and the function that parses its value."""
 _UNSUPPORTED: Final = (
     b"BM25STD_TANH_FACTOR EXPANDER EXPLAINSCORE GEOFILTER HIGHLIGHT PAYLOAD SUMMARIZE".split()
 )
 _WITHOUT_EFFECT: Final = b"ALLSHARDS CONSISTENT INCONSISTENT SOMESHARDS WITHCOUNT WITHOUTCOUNT".split()
-"""These options of Redis and Valkey say whether a result may be inexact, which it never is here."""
+"""Redis and Valkey options that allow or forbid inexact results.  They are ignored: results are exact."""
 
 
 class QueryOptions:
-    """Collects the options that say how a query is parsed, scored and limited in time."""
+    """The options that control a query's parsing, scoring and timeout."""
 
     def __init__(self) -> None:
         self.scorer = "BM25STD"
@@ -54,7 +54,7 @@ class QueryOptions:
         self.parsing: dict[str, Any] = {}
 
     def read(self, keyword: bytes, arguments: Arguments) -> None:
-        """Read the option whose keyword was just taken.  Raises CommandError if there is no such option."""
+        """Parse the option whose keyword was just consumed.  Raise CommandError if it is unknown."""
         if keyword in _PARSER_OPTIONS:
             parameter, read = _PARSER_OPTIONS[keyword]
             self.parsing[parameter] = read(arguments)
@@ -69,7 +69,7 @@ class QueryOptions:
 
     def parse(self, text: bytes, definition: Definition, pause: Callable[[], None]) -> Query:
         """Parse a query.  Dialects after 2 differ only in how they return the values of JSON paths."""
-        if "dialect" not in self.parsing:  # The default is 1 in Redis and 2 in Valkey.
+        if "dialect" not in self.parsing:  # Redis defaults to dialect 1 and Valkey to 2, so try both.
             with suppress(CommandError):
                 return parse_query(text, definition, pause=pause, **self.parsing)
         dialect = self.parsing.get("dialect", 2)

@@ -56,7 +56,7 @@ _HINTS: Final = (
     *("batch_size", "ef_runtime", "epsilon", "hybrid_policy", "search_buffer_capacity"),
     *("search_window_size", "shard_k_ratio", "use_search_history"),
 )
-"""These attributes tune approximate searches, so they have no effect on an exact one."""
+"""The query attributes that tune approximate vector search.  They are ignored, because search is exact."""
 
 
 def parse_query(text: bytes, definition: Definition, **options: Any) -> Query:
@@ -65,7 +65,7 @@ def parse_query(text: bytes, definition: Definition, **options: Any) -> Query:
 
 
 class QueryParser(Struct):
-    """Parses one query.  A part that has only stop words becomes None, and its parent leaves it out."""
+    """A single-use query parser.  A clause of only stop words parses to None, and its parent omits it."""
 
     definition: Definition
     params: Mapping[bytes, bytes] = {}
@@ -83,7 +83,6 @@ class QueryParser(Struct):
     _bytes: int = 0
 
     def parse(self, text: bytes) -> Query:
-        """Return the query that a text stands for."""
         self._count(0, len(text))
         self._tokens, tree = parse_tree(decode(text), self.dialect, self.pause)
         if tree is None:
@@ -105,7 +104,7 @@ class QueryParser(Struct):
         self.pause()
 
     def _clause(self, tree: Any, scope: Collection[bytes] | None, depth: int) -> Clause | None:
-        """Convert a tree.  Its words are looked for in the fields of `scope`, or else in all text fields."""
+        """Convert a parse tree to a clause.  Words match in the `scope` fields, or in all text fields."""
         if isinstance(tree, Token):
             self._count(1)
             return self._condition(self._tokens[tree.value], scope)
@@ -152,7 +151,7 @@ class QueryParser(Struct):
         return self._text(token, scope)
 
     def _field(self, token: re.Match[str], name: str, kind: type[_F]) -> _F | None:
-        """Return a field of some type.  In dialect 1, a wrong field matches nothing and is no error."""
+        """Look up a field of type `kind`.  If there is none, return None in dialect 1 and else raise."""
         if isinstance(field := self.definition.field(encode(unescape(name))), kind):
             return field
         if self.dialect == 1:
@@ -207,7 +206,7 @@ class QueryParser(Struct):
             if isinstance(field, TextField) and (scope is None or field.name in scope)
         ]
         names, text = tuple(field.name for field in fields), token[token.lastgroup or 0]
-        size = sum(map(len, names))  # Each term carries the names to the other nodes.
+        size = sum(map(len, names))  # Every term repeats the field names on the wire.
         self._count(0, size)
         stop_words = stop_word_set(self.definition.stop_words if self.uses_stop_words else ())
         if edits := len(token["edits"] or ""):
@@ -243,7 +242,7 @@ class QueryParser(Struct):
         return Range(field.name, low, high) if field and low <= high else _NOTHING
 
     def _bound(self, text: str, inward: float) -> float:
-        """Return the outermost number that a bound includes, or NaN if there is none."""
+        """Convert a range bound to an inclusive bound, or to NaN if it excludes every number."""
         is_exclusive, text = text[0] == "(", text.removeprefix("(").lstrip()
         value = self._value(text[1:] if text.startswith(("-$", "+$")) else text)
         number = self._number(value.removeprefix("("), "range") * (-1 if text.startswith("-$") else 1)
@@ -252,7 +251,7 @@ class QueryParser(Struct):
         return math.nan if number == inward else math.nextafter(number, inward)
 
     def _vector(self, token: re.Match[str], name: str, reference: str) -> tuple[bytes, bytes]:
-        """Return the name of a vector field and a blob that fits it."""
+        """Resolve a vector field and a `$parameter`, and return the field's name and the validated blob."""
         if reference[0] != "$" or not (field := self._field(token, name, VectorField)):
             raise error_at(token)
         try:
@@ -277,7 +276,7 @@ class QueryParser(Struct):
         return nearest
 
     def _with(self, clause: Any, attributes: Iterable[tuple[str, str]]) -> Any:
-        """Return a clause or a KNN search with its attributes set."""
+        """Return a copy of a clause or KNN search with query attributes such as `$weight` applied."""
         has_distance = isinstance(clause, Nearest | VectorRange)
         changes: dict[str, object] = {}
         for name, text in attributes:

@@ -28,7 +28,7 @@ TAG: Final = (
     rf"\s*+(?:(?P<quoted>w{_SINGLE_QUOTED}|\*?{_QUOTED}\*?)(?=\s*+[|}}])"
     rf"|(?P<plain>(?>(?:\s*+(?:[^\s|{{}}\\]++|\\.)){{1,{WORD_PIECES_MAX}}})))\s*+[|}}]"
 )
-"""This matches a tag and the bar or brace after it."""
+"""A pattern that matches one tag and the `|` or `}` after it."""
 _TOKENS: Final = {
     "TAGS": rf"@(?P<tag_field>{WORD})\s*+:\s*+\{{"
     rf"(?P<tags>(?:(?<=[{{|])\s*+[w*]?{_QUOTED}|[^|{{}}\\]++|\\.|\|)*+\}})",
@@ -92,7 +92,10 @@ def error_at(token: re.Match[str], problem: str = "Syntax error", near: str = ""
 
 
 def parse_tree(text: str, dialect: int, pause: Callable[[], None]) -> tuple[list[re.Match[str]], Any]:
-    """Return the tokens of a query and its tree, if it has any tokens.  A leaf's value is a token's index."""
+    """Return a query's tokens and parse tree, whose leaves hold indexes into the tokens.
+
+    The tree is None for an empty query.
+    """
     tokens = []
     for count, token in enumerate(_LEXERS[dialect].finditer(text)):
         if token.lastgroup == "INVALID":

@@ -1,4 +1,4 @@
-"""Turns the words of FT.SEARCH into a selection, and what the groups have found into the reply."""
+"""Parses the arguments of FT.SEARCH into a selection, and encodes the hits as its reply."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
 
 
 class SearchCommand:
-    """Holds one parsed FT.SEARCH."""
-
     def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
         self._definition, self.options = definition, QueryOptions()
         self._flags: set[bytes] = set()
@@ -35,7 +33,7 @@ class SearchCommand:
         self._keys: tuple[bytes, ...] | None = None
         self._filters: list[Range] = []
         self._returned: dict[bytes, bytes] = {}
-        """Each name in the reply has a hash field, a path or a distance."""
+        """Maps each field name in the reply to its source: a hash field, JSON path or distance alias."""
         arguments = Arguments(words[3:])
         while arguments:
             self._read_option(arguments.keyword(), arguments)
@@ -90,7 +88,7 @@ class SearchCommand:
         )
 
     def selection(self) -> Selection:
-        """Return what to ask the groups for."""
+        """Return the selection to send to each group."""
         query, sort_by, distances = self._query, self._sort_by, distance_aliases(self._query)
         if self._filters:
             query = replace(query, filter=And((query.filter, *self._filters)))
@@ -116,7 +114,7 @@ class SearchCommand:
     def reply(
         self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
     ) -> bytes:
-        """Return the reply.  The hits are taken out of `found`, so that they are freed one by one."""
+        """Return the reply to FT.SEARCH.  The hits in `found` are consumed, to free them incrementally."""
         first, *rest = pieces_of(self._reply_parts(found, proto, pause, need))
         return LongReply.of(first, rest) if rest else bytes(first)
 
@@ -124,7 +122,7 @@ class SearchCommand:
         self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
     ) -> Iterator[bytes]:
         shown, size = max(0, len(found.hits) - self._offset), 0
-        width = 1 + len(self._flags ^ {b"NOCONTENT"})  # Each flag adds an item to a hit, or takes one away.
+        width = 1 + len(self._flags ^ {b"NOCONTENT"})  # NOCONTENT removes an item; other flags add one.
         yield RESP3_HEAD % shown if proto == 3 else array_head(1 + width * shown) + integer(found.total)
         found.hits.reverse()
         while found.hits:
