@@ -22,11 +22,11 @@ from redraft.simulation.scenarios.stage import SCENARIOS, Stage
 from redraft.simulation.world.violations import Checker, ViolationError
 
 QUEUED_SEEDS = 4
-"""Seeds queued for each process."""
+"""The number of seeds submitted at a time for each worker process."""
 HOUR_MS = 3_600_000.0
 
 Subject = RunOptions | str
-"""The options of random runs, or the name of a scenario."""
+"""What to simulate: either the options of a random run, or the name of a scenario."""
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,6 @@ class Totals:
     counts: Counter[str] = field(default_factory=Counter)
 
     def add(self, result: Summary | Failure) -> None:
-        """Add the result of a seed."""
         self.seeds += 1
         if isinstance(result, Failure):
             self.failures.append(result)
@@ -68,26 +67,24 @@ class Totals:
 
     @property
     def speed(self) -> float:
-        """Virtual time per CPU time."""
+        """The number of simulated seconds per second of CPU time."""
         return self.virtual_ms / 1000 / self.cpu_s if self.cpu_s else 0.0
 
     @property
     def virtual_hours(self) -> float:
-        """The total virtual time in hours."""
         return self.virtual_ms / HOUR_MS
 
 
 def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = None) -> Run:
-    """Return the run of a seed."""
     if isinstance(subject, str):
         return Stage(seed, SCENARIOS[subject], trace)
     return RandomRun(seed, subject, trace)
 
 
 def run_seed(seed: int, subject: Subject) -> Summary | Failure:
-    """Run one seed; any exception is a failure."""
+    """Run one seed, and return any exception as a `Failure`."""
     collects = gc.isenabled()
-    gc.disable()  # a run ends before its garbage matters
+    gc.disable()  # A run is too short to accumulate much garbage.
     try:
         return make_run(seed, subject).execute()
     except ViolationError as violation:
@@ -98,7 +95,7 @@ def run_seed(seed: int, subject: Subject) -> Summary | Failure:
     finally:
         if collects:
             gc.enable()
-            gc.collect(0)  # all of the run is in the youngest generation
+            gc.collect(0)  # All objects of the run are still in the youngest generation.
 
 
 def run_seeds(seeds: Iterable[int], subject: Subject, *, jobs: int) -> Generator[Summary | Failure]:
@@ -126,7 +123,10 @@ def run_seeds(seeds: Iterable[int], subject: Subject, *, jobs: int) -> Generator
 def detect(
     mutation: str, seeds: Iterable[int], *, jobs: int = 1
 ) -> Generator[tuple[bool, Summary | Failure]]:
-    """Run a mutation's scenario with it; yield whether its checker has found it, and the result."""
+    """Run a mutation's scenario with the mutation applied.
+
+    For each seed, yield whether the expected checker caught the bug, and the result.
+    """
     scenario, checker = FOUND_BY[mutation]
     with mutated(mutation):
         for result in run_seeds(seeds, scenario.name, jobs=jobs):

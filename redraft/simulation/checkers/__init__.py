@@ -1,1 +1,5 @@
-"""What judges a run: histories of clients, and what can be seen of the nodes from outside."""
+"""The checkers that judge a run by its clients' histories and by inspecting the nodes.
+
+Start with `progress.py`, which ends every run.  Raft's safety invariants are in `world/invariants.py`, and
+the linearizability and serializability checkers in `redraft.tools.consistency`.
+"""

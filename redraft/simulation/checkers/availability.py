@@ -1,13 +1,13 @@
-"""Who leads which group, in runs where nodes are busy but the network is reliable.
+"""Checks that leadership is stable and fails over promptly when nodes are busy on a reliable network.
 
-- A busy node keeps the groups that it leads as long as it reaches a quorum: nobody else is elected.
-- A node that was killed or stopped, hangs or is cut off is replaced within REPLACED_MS, as soon as enough
-  other nodes are free to elect a leader.
-- A leader that is cut off steps down, also if it is busy again and again.
-- All replicas execute a long entry at the same time, not one after the other, if flow control allows.
-- No leader hands its group to a busy node.
+- A busy leader keeps its groups as long as it can reach a quorum.  No other node is elected.
+- A leader that is killed, stopped, hung, partitioned or busy for longer than its keepalives last is replaced
+  within REPLACED_MS, counted while a quorum of other nodes isn't busy.
+- A partitioned leader steps down, even if it is repeatedly busy.
+- All replicas execute a long entry concurrently rather than in sequence, if flow control allows.
+- No leader transfers its group to a busy node.
 
-Everything is observed from outside, every WATCH_MS and at each election.
+The checker inspects the nodes every WATCH_MS and at each election.
 """
 
 from __future__ import annotations
@@ -27,55 +27,53 @@ from redraft.simulation.world.violations import Checker
 
 WATCH_MS = 20
 SETTLED_MS = 2000
-"""For this long after a leader has reached a quorum again others may still be elected."""
+"""The grace period after a leader regains its quorum, during which another node may still be elected."""
 REPLACED_MS = 3000
-"""The longest time without a leader while a quorum is free: two elections, since votes may be split."""
+"""How long a group with an available quorum may lack a leader.  It allows two elections, for split votes."""
 TOGETHER_MS = 250
-"""How much later than the first replica others may begin with a long entry."""
+"""The longest delay between the first and the last replica starting to execute a long entry."""
 PAUSE_MS = 150
-"""A process that has not ticked for this long was busy."""
+"""The gap between two ticks above which a process is considered to have been busy."""
 NEVER_US = -(1 << 60)
 
 
 class _LongEntry(NamedTuple):
-    """A long entry that a replica has begun to execute."""
+    """When, and on which node, the execution of a slow log entry first began."""
 
     began_us: int
     first: int
     behind: frozenset[int]
-    """The followers to which flow control had not let the leader send it."""
+    """The followers to which the leader couldn't yet send the entry because of flow control."""
 
 
 @dataclass
 class _Node:
-    """What is known of one process."""
+    """The observed tick history of one node's process."""
 
     process: Process
     started_us: int
     ticked_us: int
     pauses_us: list[int] = field(default_factory=list)
-    """When its pauses ended."""
+    """The times at which the process's busy periods ended."""
 
 
 class Availability:
-    """The observations of one run."""
-
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._connected: dict[tuple[int, int], tuple[int, int]] = {}
-        """By pair of nodes: the number of their link, and since when it works."""
+        """Maps each connected pair of nodes to their link's id and the time since which it has been up."""
         self._nodes: dict[int, _Node] = {}
         self._leaders: dict[int, Process] = {}
         self._terms: dict[int, int] = {}
-        """By group: the term of the last leader."""
+        """Maps each group to the term of its latest leader."""
         self._reached_us: dict[int, int] = {}
-        """By group: when its leader last reached a quorum."""
+        """Maps each group to the last time at which its leader could reach a quorum."""
         self._vacant_us: dict[int, int] = {}
-        """By group: since when a quorum could elect a leader."""
+        """Maps each leaderless group to the time since which an election has been possible."""
         self._transfers: dict[int, tuple[int, int, Process]] = {}
-        """By group: the last target, when the transfer was last seen, and the leader."""
+        """Maps each group to its last leadership transfer, as (target, time last seen, old leader)."""
         self._objections: dict[tuple[int, int, int], str] = {}
-        """By group, term and candidate: why it should not have campaigned; empty if it may."""
+        """Maps (group, term, candidate) to why the campaign was unjustified, or "" if it was justified."""
         self._entries: dict[tuple[int, int], _LongEntry] = {}
         cluster.on_tick.append(self._ticked)
         cluster.on_turn.append(self._turned)
@@ -95,7 +93,7 @@ class Availability:
                     self._observe_pair(one, other)
         for group in (0, *(each.group_id for each in cluster.map.groups)):
             self._observe_group(group, now_us)
-            if cluster.network.half_blocked:  # a leader may hear that its followers are busy
+            if cluster.network.half_blocked:  # Keepalives may still reach a partitioned leader.
                 self._reached_us[group] = now_us
         cluster.events.after(WATCH_MS * MS, self._watch)
 
@@ -117,16 +115,16 @@ class Availability:
             self._connected[pair] = link.link_id, self._cluster.events.now_us
 
     def _since_us(self, one: int, other: int) -> int:
-        """Return since when two nodes are connected; the far future if they are not."""
+        """Return the time since which two nodes have been connected, or the far future if they aren't."""
         if one == other:
             return NEVER_US
         self._observe_pair(min(one, other), max(one, other))
         return self._connected.get((min(one, other), max(one, other)), (0, -NEVER_US))[1]
 
     def _quorum_since_us(self, leader: Process, group: int, *, or_busy: bool = False) -> int:
-        """Return since when a leader reaches a quorum of followers; the far future if it does not.
+        """Return the time since which a leader has had contact with a quorum, or else the far future.
 
-        `or_busy`: also count busy voters, who may not have heard of the leader yet.
+        With `or_busy`, busy voters count even if they haven't heard of the leader yet.
         """
         replica = leader.node.replicas[group]
 
@@ -177,7 +175,7 @@ class Availability:
         return newest.raft.configuration if newest is not None else None
 
     def _can_elect(self, configuration: Configuration) -> bool:
-        """Whether a quorum is free and connected."""
+        """Return whether a majority of the voters are running, not busy, and connected to each other."""
         free = [process.number for process in self._cluster.processes if not process.is_away]
         free = [number for number in free if number in configuration.voters]
         reached = [
@@ -187,10 +185,10 @@ class Availability:
         ]
         return 2 * len(reached) > len(configuration.voters)
 
-    # ---- what happens ----
+    # ---- event hooks ----
 
     def _sent(self, number: int, _peer: int, group: int, message: Any) -> None:
-        """A node asks for votes: see whether anything but a busy leader may be the reason."""
+        """On a vote request, record whether the campaign disrupts a leader that still has its quorum."""
         if not isinstance(message, RequestVote) or message.pre_vote:
             return
         campaign = (group, message.term, number)
@@ -209,17 +207,17 @@ class Availability:
             )
 
     def _reached_ms(self, leader: Process, group: int) -> int:
-        """Return for how long a leader has reached a quorum; less than 0 if it does not."""
+        """Return how long a leader has had contact with a quorum, or a negative number if it has none."""
         return (self._cluster.events.now_us - self._quorum_since_us(leader, group)) // MS
 
     def _is_given_to(self, number: int | None, leader: Process, group: int) -> bool:
-        """Whether a leader has just given a group to a node, or to any."""
+        """Return whether `leader` just transferred a group to node `number`, or to any node if None."""
         target, seen_us, giver = self._transfers.get(group, (0, NEVER_US, leader))
         is_recent = self._cluster.events.now_us - seen_us < 2 * WATCH_MS * MS
         return is_recent and giver is leader and number in (None, target)
 
     def _elected(self, number: int, group: int) -> None:
-        """A node was elected."""
+        """Record a new leader, and fail if its campaign was unjustified."""
         process = self._cluster.machines[number].process
         assert process is not None
         term = self._terms[group] = process.node.replicas[group].raft.term
@@ -258,16 +256,17 @@ class Availability:
                 self._check_contact(node, group, now_us)
 
     def _check_contact(self, node: _Node, group: int, now_us: int) -> None:
-        """Check that a leader has not been cut off for long, not counting its first pauses since then.
+        """Check that a leader without a quorum steps down in time, allowing for its first busy periods.
 
-        A keepalive that a partition has delayed counts as contact, although its sender may hang by now.
+        A keepalive that a partition delayed counts as contact, even if its sender has since hung.
         """
         if self._quorum_since_us(node.process, group, or_busy=True) <= now_us:
             return
         late_us = self._cluster.network.late_keepalive_us.get(node.process.number, 0)
         reached_us = max(self._reached_us.get(group, now_us), late_us)
         pauses_us = [ended_us for ended_us in node.pauses_us if ended_us > reached_us]
-        # The end of a pause counts as contact once; so does an old keepalive of each follower in a quorum.
+        # One busy period is excused, plus one per follower in a quorum, whose old keepalive counts as
+        # contact.
         counted = 1 + max(1, len(node.process.node.replicas[group].raft.configuration.voters) // 2)
         since_us = pauses_us[:counted][-1] if pauses_us else reached_us
         config = self._cluster.config
@@ -300,7 +299,7 @@ class Availability:
             )
 
     def _begins(self, process: Process, group: int, index: int) -> None:
-        """A replica begins to execute a long entry."""
+        """Check that an idle replica starts a long entry at about the same time as the first replica."""
         now_us = process.main_thread.now_us
         begun = _LongEntry(now_us, process.number, _held_back(process.node.replicas.get(group), index))
         first = self._entries.setdefault((group, index), begun)
@@ -323,7 +322,7 @@ class Availability:
 
 
 def _held_back(replica: Replica | None, index: int) -> frozenset[int]:
-    """Return a leader's followers that it probes or sends a snapshot, or can't send an entry for now."""
+    """Return the followers that can't be sent entry `index` yet: probed, in a snapshot, or throttled."""
     if replica is None:
         return frozenset()
     return frozenset(
@@ -338,7 +337,7 @@ def _held_back(replica: Replica | None, index: int) -> frozenset[int]:
 
 
 def _lives(process: object) -> bool:
-    """Whether a process runs, and does not hang."""
+    """Return whether a process is alive and isn't paused, hung, or busy beyond its keepalive limit."""
     assert isinstance(process, Process)
     thread = process.main_thread
     over = thread.is_busy and thread.now_us - thread.ticked_us > thread.busy_max_s * 1000 * MS
@@ -346,6 +345,6 @@ def _lives(process: object) -> bool:
 
 
 def _led(process: Process, group: int) -> Replica | None:
-    """Return a process's replica of a group if it leads it."""
+    """Return a process's replica of a group if that replica is the leader, and otherwise None."""
     replica = process.node.replicas.get(group)
     return replica if replica is not None and replica.raft.role is Role.LEADER else None

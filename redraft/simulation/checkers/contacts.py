@@ -1,7 +1,7 @@
-"""What nodes think of each other, quiet peers included, in runs where the network is reliable.
+"""Checks the nodes' failure detectors on a reliable network, including for peers that are rarely pinged.
 
-- A node that is stopped, hangs or is cut off is known not to answer within NOTICED_MS, by every free node.
-- Two nodes that have been free and linked for CLEARED_MS know that the other answers.
+- Every node that isn't busy notices within NOTICED_MS that a peer is stopped, hung or partitioned.
+- Two nodes that have been connected and not busy for CLEARED_MS consider each other responsive.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ CLEARED_MS = 600
 
 
 class Contacts:
-    """The observations of one run."""
-
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._expected: dict[tuple[int, int], tuple[tuple[int, bool], int]] = {}
-        """By node and peer: their link and whether the peer can answer, and since when that is so."""
+        """Maps (node, peer) to the true (link id, is responsive), and the time since which that holds."""
         cluster.events.after(0, self._watch)
 
     def _watch(self) -> None:
@@ -42,7 +40,10 @@ class Contacts:
         cluster.events.after(WATCH_MS * MS, self._watch)
 
     def _truth(self, process: Process, peer: Process) -> tuple[int, bool] | None:
-        """Return the id of their link and whether the peer answers on it; None if that is open."""
+        """Return the id of the link to `peer` and whether the peer can respond on it.
+
+        Return None if the link is down or the peer is merely busy.
+        """
         network, one, other = self._cluster.network, process.number, peer.number
         link, back = network.links.get((one, other)), network.links.get((other, one))
         if link is None or back is None or link.closed or back.closed or not (link.is_up and back.is_up):

@@ -1,4 +1,9 @@
-"""Counts how often clients get in each other's way: a run tests only the mechanisms that it meets."""
+"""Counts contention between clients, to show that a run really exercises locks and reservations.
+
+- `reservation`: an entry reserves a key for a blocked client.
+- `shared_lock`: two transactions lock the same key.
+- `locks_on_one_tag`: two transactions lock different keys in the same slot.
+"""
 
 from __future__ import annotations
 
@@ -9,15 +14,13 @@ from redraft.storage.keyspace.group_votes import LOCKING, TransactionId
 
 
 class Contention:
-    """Looks at the state of each group after the turns in which its leader has applied entries."""
-
     def __init__(self) -> None:
         self.counts = Counter[str]()
         self._applied: dict[int, int] = {}
         self._counted: set[tuple[str, int, TransactionId]] = set()
 
     def turned(self, process: Process) -> None:
-        """Count entries that reserve keys, and transactions that lock a key or a slot beside another one."""
+        """Count new key reservations and overlapping locks in the groups that `process` leads."""
         for group, replica in process.node.leaders.led.items():
             if self._applied.get(group) == replica.applier.applied_index:
                 continue

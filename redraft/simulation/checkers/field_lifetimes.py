@@ -1,11 +1,11 @@
-"""Checks that fields of hashes live exactly until their deadlines, by the clock of their group.
+"""Checks that hash fields live exactly until their expiry times, by their group's clock.
 
-Each field is written once, and its life is extended at most once.  Clients know a group's clock only within
-bounds, and a write whose outcome is unknown may take effect at any later time, or never.
+Each field is written once, and its expiry time is extended at most once.  Clients know only bounds on a
+group's clock, and a write with an unknown outcome may take effect at any later time, or never.
 
-- No field goes early: a read has each acknowledged field whose deadline has not come.
-- No field stays late: a read has no field whose deadline has passed.
-- No field comes back: once a reply has shown it gone, no later request finds it.
+- No field expires early: a read returns every acknowledged field that isn't due yet.
+- No field expires late: a read returns no field whose expiry time has passed.
+- No field reappears: once a reply has shown that it is gone, no later request finds it.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from redraft.simulation.world.violations import Checker
 
 
 class Span(NamedTuple):
-    """A time of a group is within these bounds."""
+    """The lower and upper bounds of a time on a group's clock."""
 
     earliest_ms: float = -math.inf
     latest_ms: float = math.inf
 
     def after(self, duration_ms: float) -> Span:
-        """Return the bounds of a later time."""
+        """Return the bounds shifted later by `duration_ms`."""
         return Span(self.earliest_ms + duration_ms, self.latest_ms + duration_ms)
 
 
 @dataclass
 class Life:
-    """What the replies so far say about a field."""
+    """What the replies so far have revealed about one hash field's lifetime."""
 
     deadline: Span
     was_written: bool = False
@@ -42,31 +42,34 @@ Lives = dict[bytes, Life]
 
 
 class FieldLifetimes:
-    """The fields of one hash.  Each request takes what is `known` when it is sent."""
+    """A model of the fields of one hash.
+
+    Call `known` when sending a read, and pass its result to `found`.
+    """
 
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.lives: Lives = {}
 
     def known(self) -> Lives:
-        """Return a copy of the lives."""
+        """Return a snapshot of what is currently known about each field."""
         return {field: replace(life) for field, life in self.lives.items()}
 
     def will_write(self, field: bytes) -> None:
-        """A request for a new field is sent."""
+        """Record that a request to create `field` is being sent."""
         self.lives[field] = Life(Span())
 
     def will_extend(self, field: bytes) -> None:
-        """A request is sent that may give a field a later deadline."""
+        """Record that a request to extend the expiry time of `field` is being sent."""
         life = self.lives[field]
         life.deadline = Span(life.deadline.earliest_ms)
 
     def written(self, field: bytes, deadline: Span) -> None:
-        """A write is acknowledged, or an extension."""
+        """Record that creating or extending `field` was acknowledged."""
         self.lives[field].deadline, self.lives[field].was_written = deadline, True
 
     def found(self, known: Lives, fields: Collection[bytes], clock: Span) -> None:
-        """A request has found these fields, and none of the others in `known`."""
+        """Check a read that returned exactly `fields` against what was `known` when it was sent."""
         for field in fields:
             self._require(field in self.lives, field, "was never written")
             self._require(field not in known or not known[field].is_gone, field, "has come back")

@@ -1,4 +1,4 @@
-"""At the end of a run every engine on disk has one generation for each of its replicas, and nothing else."""
+"""Checks that a run leaves only one store directory per replica on each node's disk."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
     from redraft.simulation.world.cluster import Cluster
 
 KEEP_MS = 3000.0
-"""In the place of the minutes for which a node keeps the files of a transfer that has stopped."""
+"""How long a simulated node keeps the files of an interrupted transfer.  In production it is minutes."""
 REMOVED_MS = 8000
 
 
 def check_leftovers(cluster: Cluster) -> None:
-    """Raise ViolationError if copies, received files or generations stay although nobody needs them."""
+    """Raise ViolationError if unneeded store copies, received files or old generations aren't removed."""
     is_clean = not _leftovers(cluster) or cluster.events.run(
         REMOVED_MS * MS, lambda: not _leftovers(cluster), every_us=200 * MS
     )

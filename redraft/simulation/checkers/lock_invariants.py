@@ -1,4 +1,4 @@
-"""What holds of locked keys after each turn of a leader: rules whose breach clients would rarely notice."""
+"""Checks locking invariants after each turn of a leader, since clients would rarely notice a violation."""
 
 from __future__ import annotations
 
@@ -13,20 +13,18 @@ from redraft.storage.keyspace.keyspace import Keyspace
 
 
 class _Seen(NamedTuple):
-    """A group's transactions after a turn."""
+    """The transactions that had voted, or were queued for locks, in a group at the end of a turn."""
 
     voted: set[TransactionId]
     claims: dict[TransactionId, Claim]
 
 
 class LockInvariants:
-    """Compares the locks of each group with those after the turn before."""
-
     def __init__(self) -> None:
         self._seen: dict[int, _Seen] = {}
 
     def turned(self, process: Process) -> None:
-        """Raise ViolationError if a group that the node leads has broken a rule."""
+        """Check the locking invariants in each group that `process` leads."""
         for group, replica in process.node.leaders.led.items():
             applier, votes = replica.applier, replica.applier.keyspace.transactions
             before = self._seen.get(group)
@@ -37,7 +35,7 @@ class LockInvariants:
 
 
 def _check_expiry(keyspace: Keyspace) -> None:
-    """Locked keys do not expire."""
+    """Check that the next key to expire isn't locked."""
     first = keyspace.expiry_queue.first()
     Checker.LOCK_RULES.require(
         first is None or not keyspace.transactions.locks([first[1]], [first[2]]),
@@ -46,7 +44,7 @@ def _check_expiry(keyspace: Keyspace) -> None:
 
 
 def _check_order(applier: Applier, before: _Seen) -> None:
-    """No transaction has locked keys for which another one was waiting before it."""
+    """Check that no transaction has locked a key for which an earlier transaction is still queued."""
     votes = applier.keyspace.transactions
     for new in votes.votes.keys() - before.voted:
         for earlier in takewhile(new.__ne__, before.claims):

@@ -1,12 +1,12 @@
-"""What a cluster must reach once all faults have ended, and within which time.
+"""Checks that a cluster recovers within fixed time limits once all faults have ended.
 
-| within | from | goal |
+| Limit | Counted from | Goal |
 | --- | --- | --- |
-| ANSWERED_MS | all nodes run and all groups have leaders | every request has an answer |
-| UNLOCKED_MS | the same | no key is locked |
-| CONVERGED_MS | the end of the faults | every replica has caught up, and nothing else is under way |
+| ANSWERED_MS | All nodes run and all groups have leaders | Every request is answered, even if abandoned |
+| UNLOCKED_MS | All nodes run and all groups have leaders | No key is locked |
+| CONVERGED_MS | The end of the faults | Every replica has caught up, and no operation is in progress |
 
-Blocked clients are judged by their history (`queue_history`).  Afterwards all replicas must be equal.
+Afterwards, the replicas of each group must be equal.  `queue_history` checks the progress of blocked clients.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ CONVERGED_MS = 20_000
 
 
 def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: Callable[[], bool]) -> None:
-    """Let time pass until all goals are reached; raise ViolationError if one takes too long."""
+    """Run the cluster until it has fully recovered.  Raise ViolationError if it misses a time limit."""
     events = cluster.events
     began_us = led_since_us = events.now_us
 

@@ -1,8 +1,7 @@
-"""Checks the history of queues by the rules of `tools.consistency.queues`, and that waiting clients wake.
+"""Checks queue histories with `tools.consistency.queues`, and checks that blocked clients are woken.
 
-While nothing is wrong, no client is blocked beside an element for longer than SERVED_MS.
-
-Pure functions.  Times are virtual microseconds.
+In the absence of faults, no client stays blocked for longer than SERVED_MS while an element is available to
+it.  All timestamps are in virtual microseconds.
 """
 
 from __future__ import annotations
@@ -14,11 +13,14 @@ from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.queues import Pop, Push, Stay, find_violation, stays_by_key
 
 SERVED_MS = 3000
-"""A lost message about a blocked client takes up to 2 s to heal (`redraft.node.blocking.blocked_keys`)."""
+"""How long a client may stay blocked while an element is available.
+
+Recovering from a lost wake-up message takes up to 2 s (see `redraft.node.blocking.blocked_keys`).
+"""
 
 
 def check_queues(pushes: Mapping[bytes, Push], pops: Sequence[Pop], calm_since_us: float) -> None:
-    """Raise ViolationError if a rule is broken.  The last pops must have emptied the queues."""
+    """Raise ViolationError if the queue history is invalid.  The final pops must have drained the queues."""
     violation = find_violation(pushes, pops)
     Checker.QUEUES.require(violation is None, str(violation))
     stays = stays_by_key(pushes, pops)

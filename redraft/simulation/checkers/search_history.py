@@ -1,15 +1,17 @@
-"""Checks the answers to queries against a model that scans all documents and shares no code with indexes.
+"""Checks query results against a model that scans all documents and shares no code with the indexes.
 
-Documents are kept on shelves.  A shelf has a few keys in two slots and one write at a time, so its states
-form a known sequence.  A query may show the two slots as of different writes, which is called a cut.  Every
-shelf must have a cut that explains its part of the answer:
+A *shelf* is one client's few keys, in two slots.  It has one write in flight at a time, so its states form a
+known sequence.  A query may see the two slots as of different writes, and such a pair of writes is a *cut*.
+Every shelf must have a cut that explains its part of the result:
 
-- The cut includes each write that was acknowledged, or shown by another query, before the query began.
-- It includes all or nothing of a write to both slots.
-- Within a group, no write is included that was sent after a missing one was acknowledged.
+- The cut includes each write that was acknowledged, or seen by another query, before the query began.
+- The cut includes all or nothing of a write to both slots.
+- Within a group, no write is included that was sent after a missing write was acknowledged.
 
 An expiry counts as a write, which is acknowledged when a key with a later expiry time is found to be gone.
-The last rule does not apply to it, because a query keeps the clock of its read index, like any read.
+The last rule doesn't apply to expiries, because a query keeps the clock of its read index, like any read.
+
+The hits' values, order and total are checked, and no key may appear twice.  Scores are not checked.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ RANKS = 101
 
 
 class Document(NamedTuple):
-    """All fields of a document but its color follow from its version, which is unique."""
+    """A test document.  All its fields except the color are derived from its unique version number."""
 
     is_json: bool
     version: int
@@ -45,13 +47,13 @@ class Document(NamedTuple):
 
 
 State = dict[bytes, Document | None]
-"""A key without a document holds a string."""
+"""The contents of one client's existing keys.  None stands for a string, which no index covers."""
 Hit = tuple[bytes, Document]
 
 
 @dataclass
 class Write:
-    """A write leaves its shelf in a state, and changes documents under some hash tags."""
+    """One write to a client's keys: their resulting state, and the hash tags whose documents it changed."""
 
     state: State
     tags: set[bytes]
@@ -62,7 +64,7 @@ class Write:
 
 @dataclass
 class Answer:
-    """An answer has the first `limit` matches, by their `order` and then by key."""
+    """A query and its result, which should be the first `limit` matches sorted by `order` and then by key."""
 
     command: list[bytes]
     matches: Callable[[Document], bool]
@@ -73,27 +75,26 @@ class Answer:
     sent_us: float
     done_us: float
     groups: Mapping[bytes, int]
-    """Hash tags with the same number were in one group throughout the query."""
+    """Maps each hash tag to a number.  Tags with equal numbers shared a group throughout the query."""
 
     def position(self, hit: Hit) -> tuple[int, bytes]:
         """Return the value by which a hit is sorted."""
         return self.order(hit[1]), hit[0]
 
     def must_have(self, match: Hit) -> bool:
-        """Whether a match lies within the limit, judging by the last hit."""
+        """Return whether a matching document ranks high enough that the result must include it."""
         if len(self.hits) < self.limit:
             return True
         return bool(self.hits) and self.position(match) <= self.position(self.hits[-1])
 
     def require(self, condition: bool, problem: str) -> None:
-        """Raise ViolationError unless a condition holds."""
         if not condition:
             query = f"{b' '.join(self.command)!r} from {self.sent_us} to {self.done_us} us"
             Checker.SEARCH.require(False, f"{query} {problem}; it has counted {self.total}: {self.hits}")
 
 
 class Shelf:
-    """A shelf has two keys under each of two hash tags, and remembers the writes that were not refused."""
+    """One client's four keys, two under each of two hash tags, and its writes that weren't rejected."""
 
     def __init__(self, number: int, tags: Sequence[bytes]) -> None:
         self.tags = tags
@@ -101,13 +102,16 @@ class Shelf:
         self.writes = [Write({}, set(tags), -inf, -inf)]
 
     def begin(self, state: State, now_us: float) -> Write:
-        """Note that a write is being sent."""
+        """Record that a write is being sent which will leave the client's keys in `state`."""
         changed = {tag for key, tag in self.keys.items() if state.get(key) != self.writes[-1].state.get(key)}
         self.writes.append(Write(state, changed, now_us))
         return self.writes[-1]
 
     def explain(self, answer: Answer) -> dict[tuple[int, int], int]:
-        """Return the cuts that agree with the hits, each with its number of matches."""
+        """Return the states of these keys that agree with the hits, each with its number of matches.
+
+        A state is a pair of indexes into `writes`, one per hash tag.
+        """
         first = max(at for at, write in enumerate(self.writes) if write.done_us < answer.sent_us)
         end = sum(write.sent_us <= answer.done_us for write in self.writes)
         hits, cuts = {hit for hit in answer.hits if hit[0] in self.keys}, {}

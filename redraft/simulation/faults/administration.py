@@ -23,34 +23,34 @@ from redraft.topology.state import TOPOLOGY_GROUP, Command, Join, Place, Remove
 
 RETRY_MS = (100, 500)
 REPLY_TIMEOUT_MS = 4000
-"""After this time a command is sent again: its node may be dead or paused."""
+"""The time after which an operator command is resent, in case its node is dead or paused."""
 JOINED_MAX = 4
 """The largest number of nodes that join in one run."""
 PROCESS_SHARE = 0.4
-"""The part of them that are another process of a machine."""
+"""The fraction of joining nodes that run as an additional process on an existing machine."""
 JOINED_OFFSET = 2000
-"""The ports of joined nodes follow from numbers above this, those of founding nodes from smaller ones."""
+"""The offset that keeps the ids and ports of joining nodes apart from those of the initial nodes."""
 GROUPS_MAX = 6
-"""With this many groups no more are created."""
+"""The number of groups at which the operator stops creating and splitting groups."""
 VOTERS_MIN = 3
-"""A group keeps this many voters if there are enough nodes, so that it survives the other faults."""
+"""The fewest voters that the operator leaves a group, nodes permitting, so that it survives other faults."""
 
 
 class Administration:
-    """The operator of one run."""
+    """A simulated operator who changes the cluster's membership and groups at random."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._rng = rng
         self.preferred = 0
-        """The node that gets the commands while it runs; 0: any."""
+        """The node that receives the operator's commands while it is running, or 0 for a random node."""
         self._joined = 0
         self._pending = 0
-        """The number of commands that are not decided yet."""
+        """The number of operator commands whose outcome is still unknown."""
         self._lost: set[int] = set()
-        """Machines that are lost for good."""
+        """The machines that are permanently lost."""
         self._reserved = 0
-        """A machine whose disk may be corrupt: until that shows, no other node may be removed."""
+        """The machine whose disk may have been corrupted, or 0.  While set, no other node is removed."""
 
     @property
     def done(self) -> bool:
@@ -60,19 +60,19 @@ class Administration:
 
     @property
     def has_all_machines(self) -> bool:
-        """Whether no machine is lost, or about to be: a new group might lose its majority with it."""
+        """Whether no machine is lost or about to be lost, which could cost a new group its majority."""
         return not (self._lost or self._reserved)
 
     # ---- commands ----
 
     def join(self) -> None:
-        """Add a node; sometimes as another process of a machine."""
+        """Add a node, sometimes as an additional process on an existing machine."""
         if self._joined < JOINED_MAX:
             is_process = self._cluster.is_upgraded() and self._rng.random() < PROCESS_SHARE
             self.add_node(self._rng.choice(self._cluster.usable_machines).number if is_process else 0)
 
     def add_node(self, beside: int = 0) -> None:
-        """Add a node, on the machine of another one unless that is 0."""
+        """Add a node on the machine of node `beside`, or on a new machine if `beside` is 0."""
         self._joined += 1
         new = member_at(JOINED_OFFSET + self._joined)
         machine = (
@@ -102,10 +102,7 @@ class Administration:
                 self.submit(Remove(self._rng.choice(processes)))
 
     def reserve_loss(self, number: int) -> bool:
-        """Reserve the loss of a machine whose disk is about to be corrupted.
-
-        False if the cluster needs it.
-        """
+        """Mark a machine as about to lose its disk.  Return False if the cluster can't afford the loss."""
         topology = self._leader_topology()
         if topology is None or self._lost or self._reserved or self._pending:
             return False
@@ -121,7 +118,7 @@ class Administration:
         return True
 
     def _leader_topology(self) -> Topology | None:
-        """Return the topology group's newest state from its leader, or None: other nodes may be behind."""
+        """Return the topology from the topology group's leader, since other nodes may lag, or None."""
         leader = self._cluster.leader(TOPOLOGY_GROUP)
         process = self._cluster.machines[leader].process if leader else None
         if process is None or not process.node.replicas[TOPOLOGY_GROUP].can_propose:
@@ -131,7 +128,7 @@ class Administration:
         return applier.topology
 
     def _survives_a_loss(self, group: int) -> bool:
-        """Whether a group survives the loss of any one voter, with no membership change in progress."""
+        """Return whether a group can lose any one voter and has no membership change in progress."""
         leader = self._cluster.leader(group)
         process = self._cluster.machines[leader].process if leader else None
         if process is None:
@@ -140,7 +137,7 @@ class Administration:
         return raft.may_change and len(raft.configuration.voters) >= VOTERS_MIN
 
     def replace_machine(self, number: int) -> None:
-        """Give up the reserved machine: remove its node, and add another one."""
+        """Remove the machine that was marked by `reserve_loss`, and add a new node in its place."""
         assert number == self._reserved
         self._lost.add(number)
         self._cluster.lose_machine(number)
@@ -148,7 +145,7 @@ class Administration:
         self.submit(Remove(number))
 
     def move(self) -> None:
-        """Place a group on other voters, or with another preferred leader."""
+        """Give a random group new voters or a new preferred leader."""
         topology, rng = self._cluster.topology(), self._rng
         if topology is None or self._lost or self._reserved:
             return
@@ -188,7 +185,7 @@ class Administration:
     # ---- sending ----
 
     def submit(self, command: Command, then: Callable[[bytes], None] = lambda _reply: None) -> None:
-        """Send a command until it is decided; `then` gets the reply if it succeeded."""
+        """Resend a command until its outcome is known, and call `then` with the reply if it succeeded."""
         self._pending += 1
         self._cluster.trace_event(0, f"command: {command}")
         self._send(_PendingCommand(command, then))
@@ -243,8 +240,6 @@ class Administration:
 
 
 class _PendingCommand:
-    """A command that is not decided yet."""
-
     __slots__ = ("attempt", "command", "decided", "then")
 
     def __init__(self, command: Command, then: Callable[[bytes], None]) -> None:

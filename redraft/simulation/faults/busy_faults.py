@@ -1,6 +1,6 @@
-"""Nodes that are busy: long commands, and main threads that hang.
+"""Faults that make nodes busy: slow commands and hung main threads.
 
-A long write keeps each replica of its group busy, for a different time.
+A slow write occupies every replica of its group, each for a different time.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from redraft.simulation.world.machine import Process
 
 
 class SendLongCommand(Protocol):
-    """See `redraft.simulation.workloads.clients.Clients.send_long_command`."""
+    """A callback that sends node `number` a read or write that takes about `duration_ms` to execute."""
 
     def __call__(self, number: int, duration_ms: int, *, write: bool) -> None: ...
 
 
 class BusyFaults:
-    """Each kind of fault is a method, which also schedules its end."""
+    """The faults for busy nodes.  Each public method injects one kind of fault and schedules its end."""
 
     def __init__(
         self, context: FaultContext, send_long_command: SendLongCommand, durations_ms: tuple[int, ...]
@@ -33,12 +33,12 @@ class BusyFaults:
 
     @property
     def work(self) -> list[Callable[[], None]]:
-        """What keeps nodes busy."""
+        """The faults that only keep nodes busy."""
         return [self.long_write, self.long_read, self.long_turn]
 
     @property
     def disruptions(self) -> list[Callable[[], None]]:
-        """Faults that should cost a node its groups, or that must not because nodes are busy."""
+        """The faults that test failover and leadership transfer while nodes are busy."""
         return [
             self.hang_while_others_are_free,
             self.kill,
@@ -54,15 +54,14 @@ class BusyFaults:
         self._send(self._context.any_machine(), self.duration_ms(), write=True)
 
     def long_read(self) -> None:
-        """Send a long read to a node."""
         self._send(self._context.victim(), self.duration_ms(), write=False)
 
     def long_turn(self) -> None:
-        """Keep a node busy with something else, such as a very large request."""
+        """Keep a node busy outside command execution, as parsing a very large request would."""
         self._keep_busy(self._context.victim(), self.duration_ms())
 
     def hang(self) -> None:
-        """Let a node's main thread hang in a system call, until somebody kills the process."""
+        """Hang a node's main thread in a system call, and kill the process later."""
         process = self._context.cluster.machines[self._context.victim()].process
         if process is not None:
             process.run_in_turn(partial(self._if_active, process.main_thread.hang))
@@ -75,7 +74,7 @@ class BusyFaults:
     # ---- disruptions ----
 
     def hang_while_others_are_free(self) -> None:
-        """Let a node hang, without new faults for so long that the others must have replaced it."""
+        """Hang a node, and suspend other faults for long enough that its groups must fail over."""
         process = self._context.cluster.machines[self._context.victim()].process
         if process is not None:
             process.run_in_turn(partial(self._if_active, process.main_thread.hang))
@@ -83,7 +82,6 @@ class BusyFaults:
             self._context.schedule((2 * REPLACED_MS,), partial(self._kill, process))
 
     def kill(self) -> None:
-        """Kill a node, busy or not."""
         process = self._context.cluster.machines[self._context.victim()].process
         if process is not None:
             self._kill(process)
@@ -102,7 +100,7 @@ class BusyFaults:
             process.resume()
 
     def cut_off(self) -> None:
-        """Cut a node off, while it is busy again and again."""
+        """Partition a node from all others, and make it busy repeatedly."""
         number = self._context.victim()
         self._context.cluster.trace_event(number, "is cut off")
         self._context.block_for(self._around(number), (2000, 4000))
@@ -114,7 +112,7 @@ class BusyFaults:
             self._context.schedule((250, 300), partial(self._pause_again, number, times - 1))
 
     def cut_off_half(self) -> None:
-        """Cut a node off except for its keepalive connections, and keep it busy after it has noticed."""
+        """Partition a node except for its keepalives, and make it busy once it has stepped down."""
         number, network = self._context.victim(), self._context.cluster.network
         pairs = self._around(number)
         self._context.cluster.trace_event(number, "is cut off except for keepalives")
@@ -145,13 +143,12 @@ class BusyFaults:
         return [pair for other in others for pair in ((number, other), (other, number))]
 
     def break_link(self) -> None:
-        """Break a link, perhaps of a busy node."""
         one, other = self._context.victim(), self._context.any_machine()
         if one != other:
             self._context.cluster.break_link(one, other)
 
     def transfer(self) -> None:
-        """Transfer a group to a node that is busy just then."""
+        """Transfer a group's leadership to a node that becomes busy at that very moment."""
         cluster, rng = self._context.cluster, self._context.rng
         group = rng.choice(cluster.map.groups).group_id
         leader = cluster.leader(group)
@@ -172,5 +169,5 @@ class BusyFaults:
         self._keep_busy(target, self.duration_ms())
 
     def duration_ms(self) -> int:
-        """Return how long a command takes."""
+        """Return a random duration for a slow command."""
         return self._context.rng.choice(self._durations_ms)

@@ -1,4 +1,4 @@
-"""The context of the faults in a run: the cluster, randomness, and the machine that has faults now.
+"""The state that all faults of a run share: the cluster, the random generator and the current victim.
 
 Faults may come in bursts, in which several hit the same machine within a short time, as they do in practice.
 """
@@ -17,8 +17,6 @@ BURST_PROBABILITY = 0.2
 
 
 class FaultContext:
-    """What all kinds of faults use."""
-
     def __init__(
         self,
         cluster: Cluster,
@@ -26,10 +24,10 @@ class FaultContext:
         probe: Callable[[int], None],
         pause_writes: Callable[[int], None],
     ) -> None:
-        """`probe` lets a client read all keys from a node, since a node with faults must not return wrong
-        values.
+        """Set up the faults' access to the cluster and its clients.
 
-        `pause_writes` stops all writes for some milliseconds.
+        `probe` has a client read all keys from a node, to check that a faulty node returns no wrong values.
+        `pause_writes` stops all client writes for a number of milliseconds.
         """
         self.cluster = cluster
         self.pause_writes = pause_writes
@@ -43,7 +41,7 @@ class FaultContext:
         self._burst_left = 0
 
     def next_fault(self) -> bool:
-        """Prepare the next fault; return whether more faults of a burst follow it."""
+        """Start or advance a burst of faults, and return whether it continues after the next fault."""
         if self._burst_left:
             self._burst_left -= 1
         elif self.rng.random() < BURST_PROBABILITY:
@@ -53,11 +51,11 @@ class FaultContext:
     # ---- where ----
 
     def any_machine(self) -> int:
-        """Return any machine that is not lost."""
+        """Return a random machine that hasn't been permanently lost."""
         return self.rng.choice([machine.number for machine in self.cluster.usable_machines])
 
     def victim(self) -> int:
-        """Choose a machine for a fault: in a burst the same one, otherwise a leader in half of the cases."""
+        """Choose the machine for a fault, favoring leaders and the target of the current burst."""
         cluster, rng = self.cluster, self.rng
         if self._burst_left and rng.random() < 0.7:
             cluster.fault_site = self._burst_machine
@@ -74,11 +72,11 @@ class FaultContext:
     # ---- when ----
 
     def schedule(self, choices_ms: Sequence[int], callback: Callable[[], None]) -> None:
-        """Call `callback` after one of these delays and up to a millisecond more."""
+        """Call `callback` after a delay drawn from `choices_ms`, plus up to a millisecond of jitter."""
         self.cluster.events.after(self.rng.choice(choices_ms) * MS + self.rng.randrange(MS), callback)
 
     def block_for(self, pairs: list[tuple[int, int]], choices_ms: Sequence[int]) -> None:
-        """Hold back all messages in these directions for a while, then deliver them."""
+        """Delay all messages between the (sender, receiver) `pairs` for a time drawn from `choices_ms`."""
         if self.active:
             self.cluster.network.block(pairs)
             self.schedule(choices_ms, partial(self.cluster.network.unblock, pairs))

@@ -29,16 +29,14 @@ FAILING_CALLS_PROBABILITY = 0.3
 BUSY_PROBABILITY = 0.3
 """The probability that a run has busy nodes."""
 DURATIONS_MS = ((50, 200, 500), (200, 1000, 3000))
-"""How long commands keep nodes busy in a run."""
+"""The possible sets of durations for slow commands.  A run with mixed faults draws one set."""
 BUSY_END_US = 2000 * MS
-"""A process that is busy for longer at the end of all faults is killed."""
+"""When the faults end, a process that would stay busy for longer than this is killed."""
 LONG_MS = (200, 200, 500, 1000, 1000, 4000, 12_000)
-"""The same in runs without other faults."""
+"""The durations of slow commands in runs that focus on busy nodes."""
 
 
 class Faults:
-    """The faults of one run."""
-
     def __init__(
         self,
         cluster: Cluster,
@@ -47,9 +45,8 @@ class Faults:
         probe: Callable[[int], None],
         pause_writes: Callable[[int], None],
     ) -> None:
-        """See `FaultContext` for `probe` and `pause_writes`."""
         self.counts = Counter[str]()
-        """By kind: how often it happened."""
+        """The number of injected faults of each kind."""
         self.context = FaultContext(cluster, rng, probe, pause_writes)
         self.machines = MachineFaults(self.context, administration)
         self.mean_us = rng.choice((40, 120, 400, 1500)) * MS
@@ -61,7 +58,10 @@ class Faults:
         self._weights: list[int] = []
 
     def start(self, send_long_command: SendLongCommand, *, only_busy: bool) -> None:
-        """Draw kinds of faults, and inject them; `only_busy`: nodes are busy, but the network is reliable."""
+        """Choose the kinds of faults and start injecting them.
+
+        With `only_busy`, the faults are limited to `BusyFaults` and the network is reliable.
+        """
         context, machines, administration = self.context, self.machines, self._administration
         cluster, rng = context.cluster, context.rng
         network = NetworkFaults(context)
@@ -121,7 +121,7 @@ class Faults:
         events.after(max(delay_us, self.context.calm_until_us - events.now_us), self._inject)
 
     def _inject(self) -> None:
-        """Inject one fault, and let clients read from the node that has it."""
+        """Inject one fault, and have clients read from the affected node."""
         context = self.context
         if not context.active:
             return

@@ -1,7 +1,8 @@
-"""Faults of machines: processes that crash or pause, wrong clocks, failing disks.
+"""Machine faults: crashed and paused processes, wrong clocks and failing disks.
 
-Faults stay within the guarantees: a disk loses synced data only by corruption or by total loss, and a machine
-with such a disk leaves the cluster for good.
+The faults stay within redraft's fault model.  A disk loses synced data only through corruption or total loss,
+and its machine then leaves the cluster permanently.  That fault is injected only while every group can afford
+to lose a voter.
 """
 
 from __future__ import annotations
@@ -21,19 +22,19 @@ from redraft.simulation.world.machine import LOG, SNAPSHOTS, Process
 from redraft.storage.wal.file_system import EXHAUSTED
 
 FULL_BYTES = 8 << 10
-"""The largest free space of a full disk."""
+"""The most free space that is left on a disk that is made full."""
 CRASH_EFFECTS_MAX = 40
-"""A process crashes before one of this many next effects."""
+"""The most side effects (file operations, messages and replies) before a scheduled crash happens."""
 TRIES = 4
-"""Retries of the loss of a disk that the cluster needs at first."""
+"""How often a disk loss is retried if the cluster can't afford it yet."""
 HOUR_MS = 3_600_000.0
 ERRORS = (errno.ENOSPC, errno.EMFILE, errno.EIO, errno.EINVAL, errno.ENOBUFS, errno.ENOMEM)
-"""What failing system calls report."""
+"""The errno values with which system calls may fail."""
 READS = frozenset(("open", "read"))
 
 
 class MachineFaults:
-    """Each kind of fault is a method, which also schedules its end."""
+    """The machine faults.  Each is injected by one method, which also schedules its end."""
 
     def __init__(self, context: FaultContext, administration: Administration) -> None:
         self._context = context
@@ -44,7 +45,7 @@ class MachineFaults:
     # ---- processes ----
 
     def crash(self) -> None:
-        """Crash a node now or before one of its next effects, by a signal or a power cut."""
+        """Crash a node by a signal or power cut, either now or before one of its next I/O operations."""
         process = self._context.cluster.machines[self._context.victim()].process
         if process is None:
             return
@@ -75,7 +76,7 @@ class MachineFaults:
         process = self._context.cluster.machines[self._context.victim()].process
         if process is None or process.paused:
             return
-        if self._context.rng.random() < 0.5:  # just after it has sent pings, so that their replies are late
+        if self._context.rng.random() < 0.5:  # Pause right after sending pings, so the replies are late.
             process.run_in_turn(partial(self._ping_and_pause, process))
         else:
             self.pause_process(process)
@@ -86,7 +87,6 @@ class MachineFaults:
             self.pause_process(process)
 
     def pause_process(self, process: Process) -> None:
-        """Pause a process for a while."""
         process.paused = process.main_thread.stopped = True
         self._context.cluster.trace_event(process.number, "is paused")
         led = [
@@ -98,14 +98,14 @@ class MachineFaults:
         self._context.schedule((30, 150, 350, 500), partial(self._resume, process, led, retries))
 
     def _resume(self, process: Process, led: list[int], retries: int) -> None:
-        """Resume a process once others lead its groups, or when that takes too long."""
+        """Resume a paused process once another node leads one of its groups, or when `retries` run out."""
         if not (process.alive and process.paused):
             return
         taken = any(self._context.cluster.leader(group) not in (0, process.number) for group in led)
         if led and not taken and retries:
             self._context.cluster.events.after(20 * MS, partial(self._resume, process, led, retries - 1))
             return
-        self._context.probe(process.number)  # this read arrives at the end of the pause
+        self._context.probe(process.number)  # This read is waiting when the process resumes.
         self._context.cluster.events.after(
             self._context.rng.choice((1, 5, 30)) * MS, partial(self._resume_now, process)
         )
@@ -118,7 +118,7 @@ class MachineFaults:
     # ---- clocks ----
 
     def clock_step(self) -> None:
-        """Set a wall clock to a right or wrong time."""
+        """Step a random machine's wall clock to the correct time, or to up to an hour off."""
         number, rng = self._context.any_machine(), self._context.rng
         offset_ms = rng.choice((0.0, rng.uniform(-1000, 1000), HOUR_MS, -HOUR_MS))
         self._context.cluster.trace_event(number, f"wall clock is off by {offset_ms:.0f} ms")
@@ -132,7 +132,7 @@ class MachineFaults:
             self.advance_group_clock(rng.choice(leaders), rng.choice((30, 300, 3000)))
 
     def advance_group_clock(self, leader: Replica, by_ms: int) -> None:
-        """Advance a group's clock as an election does while the wall clocks are ahead for a moment."""
+        """Advance a group's clock, as an election would while the wall clocks are briefly ahead."""
         assert leader.clock is not None
         cluster = self._context.cluster
         cluster.trace_event(0, f"the clock of group {leader.group.group_id} is ahead by {by_ms} ms")
@@ -160,18 +160,18 @@ class MachineFaults:
         self._context.schedule((100, 500, 1500), end)
 
     def failed_sync(self) -> None:
-        """Let a sync fail: the node must stop, and must not trust the page cache when it starts again."""
+        """Make an upcoming sync fail.  The node must exit, and must distrust the page cache on restart."""
         self._context.cluster.machines[
             self._context.victim()
         ].files.sync_fails_in = self._context.rng.randint(1, 6)
 
     def failing_calls(self) -> None:
-        """Let some system calls on files fail for a while, each time or now and then."""
+        """Make some file system calls fail for a while, either persistently or intermittently."""
         number, rng = self._context.victim(), self._context.rng
         files = self._context.cluster.machines[number].files
         names = set(rng.choice((CALLS, rng.sample(CALLS, 1), rng.sample(CALLS, 3))))
         error = rng.choice(ERRORS)
-        if error not in EXHAUSTED and names & READS:  # to the node its snapshots look damaged
+        if error not in EXHAUSTED and names & READS:  # The node may conclude that its disk is corrupt.
             if self._administration.reserve_loss(number):
                 self._context.cluster.machines[number].corrupted = True
             else:
@@ -179,7 +179,8 @@ class MachineFaults:
         files.failing = failing = FailingCalls(frozenset(names), error, rng.choice((1.0, 0.3, 0.03)))
         which = "all calls" if len(names) == len(CALLS) else ", ".join(sorted(names))
         self._context.cluster.trace_event(number, f"failing: {which}: {os.strerror(error)}")
-        # Snapshots are read at a start, and metadata is written at a change: too rarely to fail by chance.
+        # Snapshots are read only at startup, and metadata is written only on topology changes.  Both are too
+        # rare to be hit by chance, so trigger them.
         occasion = rng.choice(("none", "restart", "change"))
         if occasion == "change":
             self._administration.move()
@@ -195,7 +196,7 @@ class MachineFaults:
         self._context.schedule((30, 200, 800), end)
 
     def corrupt_disk(self, tries: int = TRIES) -> None:
-        """Flip a bit on a disk, in the middle of the log, in a snapshot or in a store."""
+        """Flip one synced bit in an older log segment, a snapshot or a store file."""
         number, rng = self._context.victim(), self._context.rng
         machine = self._context.cluster.machines[number]
         logs = [
@@ -222,7 +223,7 @@ class MachineFaults:
             self._try_again(self.lose_disk, tries)
 
     def _try_again(self, kind: Callable[[int], None], tries: int) -> None:
-        """Retry a fault later, because the cluster needs the disk now."""
+        """Retry a disk fault later, because the cluster can't afford to lose the disk now."""
         if tries and self._context.active:
             self._context.schedule((10, 50, 200), partial(kind, tries - 1))
 

@@ -1,4 +1,4 @@
-"""Faults of the network: all kinds of partitions, broken links, and partitions around leader changes."""
+"""Network faults: partitions of any shape, broken links, and partitions timed around leader changes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from redraft.simulation.world.network import NetworkConditions
 
 
 class NetworkFaults:
-    """Each kind of fault is a method, which also schedules its end."""
+    """The network faults.  Each public method injects one kind of fault and schedules its end."""
 
     def __init__(self, context: FaultContext) -> None:
         self._context = context
@@ -42,7 +42,7 @@ class NetworkFaults:
         self._block(across, f"partition: {sorted(side)} against the rest")
 
     def one_way(self) -> None:
-        """Block one direction between a machine and another one, or all others."""
+        """Block traffic in one direction between a machine and one or all of its peers."""
         victim = self._context.victim()
         others = [number for number in sorted(self._context.cluster.machines) if number != victim]
         if others and self._context.rng.random() < 0.5:
@@ -68,7 +68,7 @@ class NetworkFaults:
         self._context.schedule((100, 400, 900, 2000), end)
 
     def gradual_partition(self) -> None:
-        """Block the directions from and to a machine one after the other."""
+        """Partition a machine in two stages, each of which blocks a random half of its link directions."""
         victim, rng = self._context.victim(), self._context.rng
         self._context.cluster.trace_event(victim, "is partitioned step by step")
         for wait_ms in (0, rng.randint(20, 450)):
@@ -82,7 +82,7 @@ class NetworkFaults:
             self._context.schedule((wait_ms,), partial(self._context.block_for, pairs, (100, 300, 600)))
 
     def flap(self) -> None:
-        """Break a link."""
+        """Break the link between two random nodes, which then reconnect."""
         one, other = self._context.victim(), self._context.any_machine()
         if one != other:
             self._context.cluster.break_link(one, other)
@@ -97,7 +97,7 @@ class NetworkFaults:
     # ---- leaders ----
 
     def transfer(self) -> None:
-        """Transfer a group's leadership to another voter, as the balancer does; it may return soon."""
+        """Transfer a random group's leadership to another voter, as the leader balancer does."""
         rng = self._context.rng
         found = self._choose_leader()
         if found is None:
@@ -107,7 +107,7 @@ class NetworkFaults:
         self._transfer(process, group, target)
         if rng.random() < 0.3:
             self._context.schedule((2, 20, 100), self.transfer)
-        if rng.random() < 0.5:  # partition the old leader during the transfer
+        if rng.random() < 0.5:  # Partition the old leader during the transfer.
             cut = partial(self._isolate, process.number, target)
             self._context.cluster.events.after(rng.choice((1, rng.randrange(200, 4 * MS))), cut)
 
@@ -137,7 +137,7 @@ class NetworkFaults:
         self._context.schedule((60, 150, 250), back)
 
     def isolate_leader(self) -> None:
-        """Partition a leader from one follower, and from the others when that one campaigns."""
+        """Partition a leader from one follower, and from the rest about when that follower campaigns."""
         found = self._choose_leader()
         if found is None:
             return
@@ -152,7 +152,7 @@ class NetworkFaults:
         after_ms = rng.randint(150, 420)
         self._context.schedule((after_ms,), partial(self._context.block_for, into, (150, 300)))
         voters = [number for number in others if number != rival]
-        if voters and rng.random() < 0.5:  # a restarted voter forgets its promise to the leader
+        if voters and rng.random() < 0.5:  # A restarted voter forgets the leader's lease.
             self._context.schedule(
                 (max(after_ms - 20, 0), after_ms + 30), partial(self._crash, rng.choice(voters))
             )
@@ -162,7 +162,7 @@ class NetworkFaults:
             self._context.cluster.kill(number, power=True)
 
     def _choose_leader(self) -> tuple[int, Process, list[int]] | None:
-        """Choose a group; return it, the leader's process and the other voters, or None."""
+        """Return a random group, its leader's process and its other voters, or None if it lacks either."""
         cluster, rng = self._context.cluster, self._context.rng
         group = rng.choice(cluster.map.groups).group_id
         leader = cluster.leader(group)

@@ -1,8 +1,8 @@
-"""Slot migrations in a run, and faults that are injected at their steps.
+"""Random slot migrations, and faults that are timed to hit each of their phases.
 
 Migrations begin and are cancelled at random times, several at once, between any groups.  When a migration
-reaches a new phase, a fault may hit the leader of the source group, the target group or the topology group,
-or the network between them, and later once more the next leader.  `counts` has the number of faults by phase.
+enters a new phase, a fault may hit the leader of the source, target or topology group, or the network between
+them.  A second fault may then hit the next leader.  `counts` records the faults by phase.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from redraft.topology.slots import ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
 CRASH_EFFECTS_MAX = 6
-"""A process crashes before one of this many next effects."""
+"""The most side effects (file operations, messages and replies) before a scheduled crash happens."""
 
 
 @contextmanager
 def small_imports(rng: random.Random) -> Iterator[None]:
-    """In most runs, let a copy of few keys take many imports, and in some the history of writes be short."""
+    """Randomly shrink the import batches and the write history, so that a few keys reach those limits."""
     keys_max = rng.choice((1, 2, migration_driver.IMPORT_KEYS))
     history_bytes = rng.choice((300, write_history.HISTORY_BYTES_MAX))
     with (
@@ -44,8 +44,6 @@ def small_imports(rng: random.Random) -> Iterator[None]:
 
 
 class SlotMigrations:
-    """The migrations of one run."""
-
     def __init__(
         self,
         context: FaultContext,
@@ -56,10 +54,10 @@ class SlotMigrations:
         write: Callable[[int, int], None],
         rarer: int = 1,
     ) -> None:
-        """`keys` are the clients' keys, whose slots are migrated more often than others.
+        """Prepare migrations that favor the slots of `keys`, which the clients use.
 
-        `write` lets clients write them at one node and read them at another.
-        `rarer`: by how much migrations, and faults in them, are rarer than in other runs.
+        `write` has clients write those keys through one node and read them through another.  `rarer` divides
+        the rate of migrations and of their faults.
         """
         self.counts = Counter[str]()
         self._context = context
@@ -69,16 +67,16 @@ class SlotMigrations:
         self._write = write
         self._busy_slots = sorted({key_slot(key) for key in keys})
         self._phases: dict[tuple[int, int], str] = {}
-        """By (node, migration): the phase when it was last checked."""
+        """Maps (node, migration id) to the phase that was last observed."""
         self._held: dict[int, tuple[int, list[tuple[int, int]]]] = {}
-        """By migration: the source's leader, and the directions in which its last messages are held back."""
+        """Maps each migration with delayed messages to its source's leader and the blocked links."""
         self._mean_us = rng.choice((30_000, 100_000, 400_000)) * rarer
         self._fault_probability = rng.choice((0.0, 0.2, 0.5)) / rarer
 
     # ---- migrations ----
 
     def start(self) -> None:
-        """Begin and cancel migrations from now on."""
+        """Schedule the next random start or cancellation of a migration, which schedules another in turn."""
         self._context.cluster.events.after(
             int(self._rng.expovariate(1 / self._mean_us)) + 1, self._change_one
         )
@@ -177,7 +175,7 @@ class SlotMigrations:
     def _inject_again(
         self, kind: Callable[[Process, MigrationRecord], object], migration: MigrationRecord
     ) -> None:
-        """Inject another fault into the node that has continued the migration."""
+        """Inject a second fault after a new source leader has had time to resume the migration."""
         leader = self._leader(migration.source)
         if leader is not None and self._context.active:
             self._count("second_fault")
@@ -197,7 +195,7 @@ class SlotMigrations:
         self._crash(self._leader(TOPOLOGY_GROUP))
 
     def _partition(self, process: Process, migration: MigrationRecord) -> None:
-        """Block one or both directions between the leaders of the two groups."""
+        """Block one or both directions between the leaders of a migration's source and target."""
         target = self._leader(migration.target)
         if target is not None and target is not process:
             pairs = [(process.number, target.number), (target.number, process.number)]
@@ -211,7 +209,7 @@ class SlotMigrations:
             self._machines.pause_process(process)
 
     def _transfer_source(self, process: Process, migration: MigrationRecord, excluded: int = 0) -> int:
-        """Transfer the leadership to any voter except `excluded`; return the voter, or 0 if there is none."""
+        """Transfer the source group to a random voter other than `excluded`.  Return that voter, or 0."""
         replica = process.node.replicas.get(migration.source)
         if replica is not None and replica.can_propose:
             apart = (process.number, excluded)
@@ -226,7 +224,7 @@ class SlotMigrations:
         self._administration.submit(CancelMigration(migration.migration_id))
 
     def _delay_last_messages(self, process: Process, migration: MigrationRecord) -> None:
-        """Hold back messages from the source's leader to the target until the next leader copies."""
+        """Delay the source leader's messages to the target until a new leader has resumed the copy."""
         target = self._leader(migration.target)
         if target is not None and target is not process:
             pairs = [(process.number, target.number)]

@@ -1,8 +1,9 @@
-"""Splits in place in a run, and faults that are injected at their steps.
+"""Random in-place group splits, and faults that are timed to hit each of their steps.
 
-Groups are split, also those that were just split off, and merged again.  Some splits name other nodes, are
-cancelled, or are followed by a move.  When a node reaches a step of a split, a fault may hit it or all nodes.
-`counts` has the number of faults by step.
+Groups are split, including those that were just split off, and merged again.  Some splits place the new group
+on other nodes.  When a node reaches a step of a split, it may crash, alone or with all other nodes, or be
+paused or partitioned.  A disk may also fill up, a group may be moved, or the split may be cancelled.
+`counts` records the faults by step.
 """
 
 from __future__ import annotations
@@ -24,13 +25,11 @@ from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.slots import ranges_of, slots_in
 
 CRASH_EFFECTS_MAX = 12
-"""A process crashes before one of this many next effects."""
+"""The most side effects (file operations, messages and replies) before a scheduled crash happens."""
 LAST_STEP = "on_disk"
 
 
 class Splits:
-    """The splits of one run."""
-
     def __init__(
         self,
         context: FaultContext,
@@ -40,7 +39,10 @@ class Splits:
         keys: list[bytes],
         rarer: int = 1,
     ) -> None:
-        """`keys` are the clients' keys; `rarer`: by how much splits and faults are rarer than usual."""
+        """Prepare splits that separate the clients' `keys`.
+
+        `rarer` divides the rate of splits and faults.
+        """
         self.counts = Counter[str]()
         self._context = context
         self._administration = administration
@@ -48,12 +50,12 @@ class Splits:
         self._rng = rng
         self._busy_slots = sorted({key_slot(key) for key in keys})
         self._steps: dict[tuple[int, int], str] = {}
-        """By (node, new group): the step when it was last checked."""
+        """Maps (node, child group) to the step of the split that was last observed."""
         self._mean_us = rng.choice((100_000, 300_000)) * rarer
         self._fault_probability = rng.choice((0.0, 0.1, 0.3)) / rarer
 
     def start(self) -> None:
-        """Split and merge groups from now on."""
+        """Schedule the next random split or merge, which schedules another in turn."""
         self._context.cluster.events.after(int(self._rng.expovariate(1 / self._mean_us)), self._change_one)
 
     def _change_one(self) -> None:
@@ -128,7 +130,7 @@ class Splits:
 
 
 def _step_of(process: Process, group: int, birth: Birth) -> str:
-    """Return how far a node is with a split."""
+    """Return the name of the step that a split has reached on one node."""
     parent, child = process.node.replicas.get(birth.parent), process.node.replicas.get(group)
     if parent is not None and is_over(parent.applier.keyspace, birth.migration):
         return "ended" if child is None or child.borrows or child.raft.is_uninitialized else LAST_STEP

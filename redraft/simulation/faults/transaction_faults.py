@@ -1,8 +1,9 @@
-"""Faults that are injected at the steps of transactions over several groups.
+"""Faults that are timed to hit each step of a cross-group transaction.
 
-A transaction has reached a new step when its node is about to send the first messages, or when the leader of
-a group has a new vote.  Then a fault may hit the node, the leader of one of the groups, or what they send to
-each other.  So steps get lost, come late, or only to some groups.  `counts` has the number of faults.
+A transaction reaches a new step when its coordinator is about to send the first messages, or when a group's
+leader records a new vote.  The coordinator or a leader may then crash, leadership may be transferred, groups
+may be split or merged, memory may run out, or messages may be delayed.  Steps are thus lost, arrive late, or
+reach only some groups.  `counts` records the faults by kind.
 """
 
 from __future__ import annotations
@@ -23,24 +24,27 @@ from redraft.simulation.world.machine import Process
 from redraft.storage.keyspace.group_votes import Phase, TransactionId
 
 CRASH_EFFECTS_MAX = 10
-"""A process crashes before one of this many next effects."""
+"""The most side effects (file operations, messages and replies) before a scheduled crash happens."""
 HELD_MS = (50, 300, 900, 1800)
-"""How long messages are held back: the longer ones until others have ended the transaction."""
+"""The possible delays of a transaction's messages.  The longer delays let recovery end it first."""
 
 SPLITS_PROBABILITY = 0.4
 """The probability that groups are split and merged in a run."""
 FAULT_PROBABILITIES = (0.002, 0.01, 0.03, 0.1)
-"""Of a fault at a step, by run.  Faults stall the clients, so runs with few have many more transactions."""
+"""The probabilities of a fault per transaction step, of which each run draws one.
+
+Faults stall the clients, so runs with few faults complete many more transactions.
+"""
 OUT_OF_MEMORY_PROBABILITY = 0.15
-"""After a vote, in runs whose clients all expect -OOM."""
+"""The probability that memory fills up after a vote, in runs whose clients all tolerate -OOM."""
 LATE_MS = (400, 700, 1000)
-"""How late a single PREPARE or LOCK or its reply may be: mostly others have ended the transaction by then."""
+"""The possible delays of one PREPARE or LOCK, or its reply.  Recovery usually ends the transaction first."""
 LATE_PROBABILITIES = (0.0, 0.05, 0.15)
 OFTEN_LATE = 0.4
 
 
 class _Intercepted(Request):
-    """A step whose reply goes to `then`."""
+    """A copy of a transaction step's request whose replies are diverted to a callback."""
 
     __slots__ = ("_then",)
     reroutes = False
@@ -50,13 +54,10 @@ class _Intercepted(Request):
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
         self._then(replies)
 
 
 class TransactionFaults:
-    """The faults of one run."""
-
     def __init__(
         self, context: FaultContext, administration: Administration, rng: random.Random, *, fills_memory: bool
     ) -> None:
@@ -80,22 +81,25 @@ class TransactionFaults:
         self._fills_memory = fills_memory
 
     def focus_on_late_steps(self) -> None:
-        """Let leaders end many transactions, also leaders that do not know all groups."""
+        """Delay many steps, so that leaders often recover transactions, sometimes with a stale topology."""
         self._late_probability, self._probability = OFTEN_LATE, min(FAULT_PROBABILITIES)
 
     def begins(self, process: Process, groups: Sequence[int]) -> None:
-        """A node is about to begin a transaction."""
+        """Intercept the steps of a coordinator that is starting a transaction, and maybe inject a fault."""
         process.server.front.coordinator.steps._submit = partial(self._submit, process)
         self._inject(process.number, groups)
 
     def _submit(self, process: Process, step: Request) -> None:
-        """Submit a step, perhaps late, or with a reply that is late or lost; all else goes on meanwhile."""
+        """Submit a transaction step, at times delaying it or its reply, or losing the reply.
+
+        Other traffic is unaffected.
+        """
         submit, rng = process.node.requests.submit, self._rng
         is_late = self._context.active and rng.random() < self._late_probability
         words = split_request(step.data)
         is_recovery = words[2] == b"ASK" and TransactionId.decode(words[3]).origin != process.number
         if is_late and is_recovery and self._late_probability == OFTEN_LATE:
-            self._count("unknown_group")  # as if it was just split off, and this node's topology is behind
+            self._count("unknown_group")  # Pretend that this node hasn't heard of a new group yet.
             process.run_in_turn(partial(step.fail, REFUSED))
             return
         if not is_late or words[2] not in {b"PREPARE", b"LOCK"}:
@@ -141,11 +145,11 @@ class TransactionFaults:
         self.counts[f"{kind}_of_transaction"] += 1
 
     def _hold_back_requests(self, node: int, group: int) -> None:
-        """Let the next steps come late to one of the groups."""
+        """Delay the coordinator's messages to one group's leader."""
         self._hold_back(node, self._context.cluster.leader(group))
 
     def _hold_back_replies(self, node: int, group: int) -> None:
-        """Let a group's replies come late."""
+        """Delay the messages from one group's leader to the coordinator."""
         self._hold_back(self._context.cluster.leader(group), node)
 
     def _hold_back(self, sender: int, receiver: int) -> None:
@@ -153,7 +157,7 @@ class TransactionFaults:
             self._context.block_for([(sender, receiver)], HELD_MS)
 
     def _crash_node(self, node: int, _group: int) -> None:
-        """Crash the transaction's node before one of its next effects."""
+        """Crash a node before one of its next I/O operations."""
         process = self._context.cluster.machines[node].process
         if process is not None and not process.effects_until_crash:
             self._context.cluster.fault_site = node
@@ -169,13 +173,12 @@ class TransactionFaults:
         self._administration.split_or_merge()
 
     def _fill_memory(self) -> None:
-        """Let all nodes be over `maxmemory` until they measure again."""
+        """Make all nodes believe that they exceed `maxmemory` until their next measurement."""
         self._count("fill_memory")
         for process in self._context.cluster.processes:
             process.node.health.over_memory = True
 
     def _transfer_leader(self, _node: int, group: int) -> None:
-        """Transfer the leadership of one of the groups."""
         cluster = self._context.cluster
         leader = cluster.machines[cluster.leader(group)].process if cluster.leader(group) else None
         if leader is None:

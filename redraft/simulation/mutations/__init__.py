@@ -1,1 +1,4 @@
-"""Ways to break the code on purpose, which show what the simulator finds."""
+"""Mutations: deliberate bugs that prove that the simulator detects violations of each rule.
+
+Start with `registry.py`.  `catalog.py` pairs each mutation with a scenario and a checker.
+"""

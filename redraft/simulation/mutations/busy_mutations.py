@@ -1,4 +1,4 @@
-"""Mutations of what keeps a busy node's groups, and takes them from one that hangs."""
+"""Mutations of the keepalive rules, by which a busy node keeps its groups and a hung node loses them."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ MODULES = (
     standby_mutations,
     transaction_mutations,
 )
-"""Their import registers the mutations."""
+"""The modules that register mutations as a side effect of being imported."""
 
 FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "vote-before-fsync": (raft.power_cuts, Checker.DURABILITY),
@@ -236,6 +236,6 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
 
 @contextmanager
 def mutated(name: str) -> Iterator[None]:
-    """Activate the mutation of that name; raises KeyError if there is none."""
+    """Apply the named mutation within the context.  Raise KeyError if the name is unknown."""
     with MUTATIONS[name].context():
         yield

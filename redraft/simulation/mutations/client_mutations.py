@@ -1,4 +1,4 @@
-"""Mutations of replies, users, memory accounting, and the time of commands over several groups."""
+"""Mutations of reply encoding, ACL users, memory accounting, and expiry in cross-group commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutations of slot migrations: slot ownership, copying, and the decision."""
+"""Mutations of slot migrations (ownership, copying and handover) and of the controller's layouts."""
 
 from __future__ import annotations
 

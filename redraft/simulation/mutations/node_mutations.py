@@ -242,7 +242,7 @@ def watch_by_slot() -> Iterator[None]:
 
 @mutation("a semantics version is used only when all members know it")
 def semantics_unknown_to_a_member() -> Iterator[None]:
-    """The leader of the topology group switches as soon as it knows the version itself."""
+    """Make the topology leader enable a semantics version as soon as its own release supports it."""
 
     def known_by_all(upgrade: SemanticsUpgrade) -> int:
         return upgrade.newest
@@ -253,7 +253,6 @@ def semantics_unknown_to_a_member() -> Iterator[None]:
 
 @mutation("a node that may have missed changes invalidates all copies")
 def lost_changes_unreported() -> Iterator[None]:
-    """Found in runs as a cache."""
     with replaced(ChangeFeed, _lost=lambda _feed: None):
         yield
 

@@ -1,7 +1,7 @@
-"""Mutations: ways to break the code on purpose, each of which replaces a function for a while.
+"""The registry of mutations, which break the code on purpose by temporarily replacing a function.
 
-This module registers them for `catalog`.  A mutation is active in its context, in this process and in
-processes forked from it.  Production code does not know about mutations.
+A mutation is active within its context manager, in this process and in processes forked from it.  Production
+code knows nothing about mutations.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 
 class Mutation(NamedTuple):
-    """One way to break the code."""
+    """A deliberate bug, with the context manager that applies it."""
 
     name: str
     breaks: str
-    """The rule that it breaks."""
+    """A sentence that states the rule that the mutation breaks."""
     context: Callable[[], AbstractContextManager[None]]
 
 

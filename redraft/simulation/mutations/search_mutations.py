@@ -1,4 +1,4 @@
-"""Mutations of the rules that keep the answers of search fresh, whole and atomic."""
+"""Mutations of the rules that keep search results current, complete and atomic."""
 
 from __future__ import annotations
 

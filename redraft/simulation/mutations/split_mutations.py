@@ -1,4 +1,4 @@
-"""Mutations of splits in place: the parent's entries, and each node's division."""
+"""Mutations of in-place splits: the parent's log entries, and how a node derives the child's state."""
 
 from __future__ import annotations
 

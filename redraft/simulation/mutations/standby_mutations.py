@@ -1,4 +1,4 @@
-"""Mutations of the fence and the clocks of a standby."""
+"""Mutations of a standby cluster's write fencing and group clocks."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""A run from its start to its verdict, and the runs in which a seed draws all that happens."""
+"""Simulation runs, from building a cluster to checking the outcome.
+
+Start with `run.py`, the common base, and then read `random_run.py`.
+"""

@@ -1,8 +1,8 @@
-"""A large cluster goes through the loss of a zone, growth by a third and a rolling restart, and is measured.
+"""Measures how a large cluster handles the loss of a zone, growth by a third and a rolling restart.
 
-The nodes are the production code with its default timeouts and its controller, on a reliable network.  Groups
-are nearly empty, so times are those of elections, plans and changes of configuration, not of copying.  A few
-clients work throughout, and all invariants are checked.  A run depends on its seed and size only.
+The nodes run with production timeouts and the controller, on a reliable network.  Groups are nearly empty, so
+the times reflect elections, planning and configuration changes rather than copying.  A few clients work
+throughout, and all invariants are checked.  A run depends only on its seed and size.
 """
 
 from __future__ import annotations
@@ -36,52 +36,55 @@ from redraft.topology.state import Remove
 
 ZONES: Final = 4
 DEAD_NODE_MS: Final = 3000
-"""Instead of five minutes, in which nothing would happen."""
+"""The time after which the controller replaces a dead node.  The default would add five idle minutes."""
 SETTINGS: Final = {"controller": True, "controller_dead_node_ms": DEAD_NODE_MS, "controller_layout": "fixed"}
 TURN_US: Final = 5000
-"""Long turns take many messages each, which makes a run several times as fast."""
+"""The duration of an event loop turn.  Long turns batch messages, which speeds up a run several times."""
 DRIFT: Final = 100e-6
-"""Of monotonic clocks, as in hardware.  With the 2% of other runs, leaders would hardly ever rest."""
+"""The largest drift of monotonic clocks, typical of real hardware.
+
+With the 2% of other runs, leaders of idle groups would hardly ever quiesce.
+"""
 LOOK_MS: Final = 100
-"""How often the run looks at the cluster."""
+"""The interval at which the cluster's state is sampled."""
 WAIT_MS: Final = 1_800_000
-"""How long it waits for anything."""
+"""The timeout for each condition that the run waits for."""
 REST_MS: Final = 2500
-"""The cluster is at rest if the topology stays the same for so long, more than two plans."""
+"""How long the topology must be stable for the cluster to count as settled: over two controller plans."""
 DOWN_MS: Final = 500
-"""How long a node is down in its restart."""
+"""The downtime of each node in a rolling restart."""
 RESTART_SHARE: Final = 0.1
-"""This part of the nodes, all in one zone, are restarted at a time."""
+"""The fraction of all nodes that are restarted together, always within one zone."""
 CLIENT_GROUPS: Final = 8
-"""Groups in which the clients have keys."""
+"""The approximate number of groups in which the clients have keys."""
 
 
 @dataclass
 class Phase:
-    """What was measured in one part of the run; times are virtual, but for `cpu_s`."""
+    """The measurements of one phase of the run.  Times are virtual, except for `plan_ms` and `cpu_s`."""
 
     name: str
     nodes: int = 0
     seconds: float = 0.0
-    """Until the last replica and the last leader were in place."""
+    """The time until every replica and leader was in its final place."""
     leaderless_s: float = 0.0
     """The longest time in which some group had no leader."""
     moves: int = 0
     fewest_moves: int = 0
-    """What the nodes have gained in replicas: no way to the same numbers has fewer moves."""
+    """The fewest replica moves that could have produced the same replica counts on all nodes."""
     replicas: tuple[int, int] = (0, 0)
-    """The fewest and the most on a node afterwards."""
+    """The smallest and largest number of replicas on a node at the end of the phase."""
     entries: int = 0
-    """Of the topology group."""
+    """The number of log entries that changed the topology."""
     messages: tuple[float, float] = (0.0, 0.0)
-    """Sent and received per second: the mean of the nodes, and the most at one."""
+    """The messages sent and received per node and second, as (mean, maximum) over the nodes."""
     plan_ms: float = 0.0
     """The CPU time of the controller's slowest plan."""
     cpu_s: float = 0.0
 
 
 class LargeRun:
-    """Node N is in zone N mod `ZONES`; `execute` it once."""
+    """A single-use run of a large cluster, whose initial nodes are assigned to zones round-robin."""
 
     def __init__(self, seed: int, nodes: int, groups: int) -> None:
         cluster = self.cluster = Cluster(seed, nodes=nodes, groups=groups, all_slots=True, settings=SETTINGS)
@@ -101,7 +104,7 @@ class LargeRun:
         self._epoch = self._unrest_us = self._led_us = 0
 
     def execute(self, report: Callable[[Phase], None]) -> None:
-        """Run, and report each phase at its end; raises ViolationError."""
+        """Run all phases, calling `report` after each.  Raise ViolationError if a check fails."""
         phases = {
             "start": self._start,
             "at rest": lambda: self._wait(REST_MS),
@@ -110,7 +113,7 @@ class LargeRun:
             "rolling restart": self._restart_all,
         }
         collects = gc.isenabled()
-        gc.disable()  # each collection would visit the objects of all nodes, and only dead ones leave garbage
+        gc.disable()  # A collection would visit every node's objects, and only dead nodes leave garbage.
         try:
             with capture_logs(None), shared_topologies(), replaced(controller, make_plan=self._timed_plan):
                 for name, act in phases.items():
@@ -142,7 +145,7 @@ class LargeRun:
         self._come_to_rest()
 
     def _lose_zone(self) -> None:
-        """The controller replaces its replicas; then the operator removes its nodes."""
+        """Lose a zone, wait for the controller to replace its replicas, and then remove its nodes."""
         lost = self._zone(0)
         for number in lost:
             self.cluster.lose_machine(number)
@@ -153,7 +156,7 @@ class LargeRun:
         self._until(lambda: all(map(self._topology().was_removed, lost)), "the removal")
 
     def _grow(self) -> None:
-        """The new nodes are in the zones that are left."""
+        """Add a third as many nodes as the cluster began with, all at once, in the surviving zones."""
         count = len(self.cluster.machines) + self._founders // 3
         for _ in range(self._founders // 3):
             self._administration.add_node()
@@ -231,7 +234,7 @@ class LargeRun:
     # ---- measuring ----
 
     def _look(self) -> None:
-        """Note moves, groups without a leader, and whether anything is under way."""
+        """Sample the cluster, recording replica moves, leaderless time and changes in progress."""
         topology, phase, now_us = self._topology(), self._phase, self.cluster.events.now_us
         if topology.epoch > self._epoch:
             self._epoch, self._unrest_us = topology.epoch, now_us

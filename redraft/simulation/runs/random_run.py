@@ -1,4 +1,8 @@
-"""Runs in which the seed draws everything: the cluster, its workloads, and its kinds of faults."""
+"""Runs whose cluster, workloads and kinds of faults are all drawn from the seed.
+
+Transactions need a leader in every group, so runs with front ends begin without faults and have fewer of them
+afterwards.  Some runs mix releases, disk engines or the controller's layout changes into their workload.
+"""
 
 from __future__ import annotations
 
@@ -21,35 +25,38 @@ from redraft.simulation.workloads.transactions import Kind as TransactionKind
 from redraft.simulation.world.event_queue import MS
 
 STEPS = 10_000
-"""Events of a run before its faults end."""
+"""The default number of events that a run processes before its faults end."""
 RARE_REQUESTS = 20
-"""By how much plain clients wait longer where they are not the point, so that a run covers more time."""
+"""The factor that slows the basic clients in runs about other workloads, so that a run covers more time."""
 RARER_MIGRATIONS = 5
-"""By how much migrations are rarer in a run with front ends."""
+"""The factor by which slot migrations are less frequent in runs with front ends."""
 RARER_FAULTS = (1, 10, 30, 100)
-"""By how much other faults are rarer in such a run: transactions need leaders in all groups."""
+"""The possible factors by which faults are less frequent in runs with front ends."""
 START_MS = 2000
-"""How long the clients of such a run wait for the cluster to know all commands."""
+"""The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
 CALM_SHARE = 0.3
-"""Of the steps of such a run, before its faults begin: clients that faults stall seldom meet."""
+"""The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
 SCRIPTS_SHARE = 0.7
-"""Of the transactions, in a run with scripts."""
+"""The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""
 SPLITS_SHARE = 0.3
-"""Of the runs with faults: groups are split in place again and again."""
+"""The fraction of runs with faults in which groups are repeatedly split in place."""
 FIELDS_SHARE = 0.4
-"""Of the runs in which nothing flushes or evicts keys: clients use hashes with expiring fields."""
+"""The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
 ADAPTIVE_SHARE = 0.4
-"""Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
+"""The fraction of runs in which the controller gathers and spreads slots.
+
+Only clusters with several groups, each on every node, qualify.
+"""
 USERS_SHARE = 0.3
-"""This share of the runs with front ends has a restricted user whose password changes."""
+"""The fraction of runs with front ends that include a restricted user whose password keeps changing."""
 SEARCH_SHARE = 0.2
-"""This share of the seeds that draw a plain run get a run with search instead."""
+"""The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
-"""This share of the runs with front ends begins with the clock of one group ahead."""
+"""The fraction of runs with front ends that begin with one group's clock ahead of the others."""
 
 
 class Kind(Enum):
-    """What a run is about."""
+    """The main workload of a random run."""
 
     PLAIN = "plain"
     BUSY = "busy"
@@ -70,7 +77,7 @@ SHARES = {
     Kind.CACHES: 5,
     Kind.LONG: 2,
 }
-"""Of a hundred runs whose kind is drawn."""
+"""The percentage of seeds that draw each kind of run.  Search runs are taken from the plain runs."""
 ON_DISK_SHARES = {
     Kind.PLAIN: 0.4,
     Kind.QUEUES: 0.2,
@@ -78,7 +85,7 @@ ON_DISK_SHARES = {
     Kind.SCRIPTS: 0.2,
     Kind.SEARCH: 0.4,
 }
-"""Of the runs of a kind: most machines have an engine on disk."""
+"""Maps each kind of run to the fraction of its runs in which most machines use a disk engine."""
 
 
 @dataclass(frozen=True)
@@ -92,8 +99,6 @@ class RunOptions:
 
 
 class RandomRun(Run):
-    """The run of a seed."""
-
     def __init__(self, seed: int, options: RunOptions, trace: Callable[[str], None] | None = None) -> None:
         rng = self._rng = random.Random(seed)
         shares = {kind: share for kind, share in SHARES.items() if _fits(kind, options)}
@@ -138,7 +143,7 @@ class RandomRun(Run):
         if self.shape.front_ends:
             self._start_front_end_clients()
             self._step_until(events.processed + int((self._steps - events.processed) * CALM_SHARE))
-        if kind is Kind.QUEUES and rng.random() < 0.2:  # no faults: workers must be served under load, too
+        if kind is Kind.QUEUES and rng.random() < 0.2:  # Check wake-ups under load, without faults.
             self.queues.calm_since_us = 0
         else:
             self._start_faults()
@@ -176,7 +181,7 @@ class RandomRun(Run):
             self.backups.start(mean_ms=rng.choice((30, 150)))
 
     def _transaction_kinds(self) -> list[TransactionKind]:
-        """Draw a few kinds: with all of them in each run, none would meet its rare cases."""
+        """Draw a few kinds of transaction.  Mixing all kinds would dilute each too much to hit rare cases."""
         rng, of = self._rng, self.transactions
         if not self.shape.all_slots and rng.random() < 0.3:
             return [of.append, of.read_members, *[of.write_member] * 6]
@@ -207,7 +212,7 @@ class RandomRun(Run):
         has_transactions = self.kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
         if self.shape.front_ends:
             faults.mean_us *= rng.choice(RARER_FAULTS if has_transactions else RARER_FAULTS[:2])
-        if not self.shape.old_nodes:  # older releases say nothing again
+        if not self.shape.old_nodes:  # Older releases don't resend soft state.
             cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
         if has_transactions or self.shape.search:
             at_steps = TransactionFaults(
@@ -226,7 +231,8 @@ class RandomRun(Run):
             migrations = SlotMigrations(
                 faults.context, self.administration, faults.machines, rng, keys, self._write_everywhere, rarer
             )
-            if not self.shape.adaptive or rng.random() < 0.3:  # else its faults hit the controller's alone
+            # Otherwise, only the controller starts the migrations that the faults hit.
+            if not self.shape.adaptive or rng.random() < 0.3:
                 migrations.start()
             cluster.on_tick.append(migrations.ticked)
             cluster.on_turn.append(migrations.turned)
@@ -257,7 +263,7 @@ class RandomRun(Run):
 
 
 def _fits(kind: Kind, options: RunOptions) -> bool:
-    """Whether a kind of run can have the numbers of nodes and groups that are asked for."""
+    """Return whether a kind of run is possible with the requested cluster size and length."""
     if kind is Kind.LONG:
         return options.nodes is None and options.steps == STEPS
     return options.groups != 1 or kind not in {Kind.TRANSACTIONS, Kind.SCRIPTS}
@@ -271,10 +277,10 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
         (2, 2, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
     )
     factor = rng.choice([size for size in (3, 3, 5, 7) if size <= nodes] or [1])
-    if kind is Kind.LONG:  # a replica needs a node to move to
+    if kind is Kind.LONG:  # Moving a replica requires a spare node.
         nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
     is_mixed = rng.random() < (0.5 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
-    is_mixed &= kind is not Kind.SEARCH  # Search begins only after an upgrade.
+    is_mixed &= kind is not Kind.SEARCH  # Older releases don't support search.
     return Shape(
         nodes,
         groups,

@@ -1,6 +1,6 @@
-"""A run: a cluster of some shape, what a subclass lets happen in it, then recovery and the final checks.
+"""The base of all runs: build a cluster, let a subclass disturb it, heal it, and run the final checks.
 
-Invariant: a run depends on its seed only, and all runs end in the same way, with all checkers.
+A run depends only on its seed and options.  Random runs and scenarios end the same way, with all checkers.
 """
 
 from __future__ import annotations
@@ -46,44 +46,44 @@ from redraft.storage.keyspace import recent_writes
 from redraft.tools.consistency.linearizability import violations
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
-"""Shorter times than in production, so that more happens in a run."""
+"""The node settings of a run.  Timeouts are shorter than in production, so that more happens per run."""
 BUSY_SETTINGS = {"election_timeout_ms": 500, "heartbeat_ms": 100}
-"""The defaults, for runs with busy nodes: these are silent for up to 250 ms before their keepalives begin."""
+"""Production timeouts for runs with busy nodes, which are silent for up to 250 ms before keepalives start."""
 
 
 @dataclass(frozen=True)
 class Shape:
-    """What a cluster is like from its start."""
+    """The initial configuration of a simulated cluster."""
 
     nodes: int = 3
     groups: int = 1
     settings: Mapping[str, Any] = field(default_factory=dict)
     old_nodes: Collection[int] = ()
-    """These begin with an earlier release; half of the restarts install the newest."""
+    """The nodes that start with an earlier release.  Half of all restarts upgrade a node to the newest."""
     old_semantics: int = semantics.OLDEST
-    """The semantics version of that release."""
+    """The semantics version of the earlier release that `old_nodes` run."""
     front_ends: bool = False
-    """Whether nodes have their front ends, which queues, transactions and backups need."""
+    """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     one_tag: bool = True
-    """Whether the queues and the transactions' keys of a group all have the same tag."""
+    """Whether all queue and transaction keys of a group share one hash tag."""
     queue_type: bytes = LIST
     recent_keys: int = 0
-    """How many written keys a group remembers for WATCH; 0: as many as in production."""
+    """The number of recently written keys that a group tracks for WATCH, or 0 for the production limit."""
     only_busy: bool = False
-    """Whether nodes are busy, but nothing else is wrong (`redraft.simulation.checkers.availability`)."""
+    """Whether the run injects only `BusyFaults` on a reliable network, and checks availability."""
     busy_max_s: float = BUSY_MAX_S
     disk_engines: float = 0.0
-    """The part of the machines that have an engine on disk."""
+    """The fraction of machines that use a disk engine."""
     long_operations: bool = False
     """Whether snapshots and migrations take long (`redraft.simulation.workloads.long_operations`)."""
     small_imports: bool = False
-    """Whether migrations take many imports (`redraft.simulation.faults.slot_migrations`)."""
+    """Whether slot migrations may copy keys in tiny batches (`redraft.simulation.faults.slot_migrations`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
     search: bool = False
-    """Whether search works in tiny slices (`redraft.simulation.workloads.searches`)."""
+    """Whether search uses tiny time slices (`redraft.simulation.workloads.searches`)."""
 
 
 @dataclass
@@ -98,11 +98,11 @@ class Summary:
     process_starts: int = 0
     elections: int = 0
     counts: Counter[str] = field(default_factory=Counter)
-    """How often each fault has happened, and what the workloads have met."""
+    """The number of injected faults and notable workload events, by name."""
 
 
 class Run(ABC):
-    """A cluster with its clients, which do nothing yet; `execute` it once."""
+    """A simulated cluster with its workloads and faults.  Nothing runs until the one call of `execute`."""
 
     def __init__(self, seed: int, shape: Shape, trace: Callable[[str], None] | None) -> None:
         self.seed = seed
@@ -162,15 +162,15 @@ class Run(ABC):
             cluster.on_turn += [LockInvariants().turned, contention.turned]
 
     def rng_of(self, purpose: str) -> random.Random:
-        """Return a generator for one purpose, so that its draws change nothing else."""
+        """Return a separate random generator for `purpose`, so that its draws don't perturb the others."""
         return random.Random(f"{self.seed} {purpose}")
 
     @abstractmethod
     def _provoke(self) -> None:
-        """Let clients work and faults happen."""
+        """Drive the workloads and faults that make up the body of the run."""
 
     def execute(self) -> Summary:
-        """Run; raises ViolationError, or any exception that a bug causes."""
+        """Run to the end and return statistics.  Raise ViolationError, or whatever exception a bug causes."""
         started_s, cluster = time.process_time(), self.cluster
         with self._surroundings():
             for number in list(cluster.machines):
@@ -193,8 +193,8 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
-            # The few clients of a run would seldom make a leader busy enough to be thrifty, and its short
-            # faults would seldom leave a gap in the changes that a node is told.
+            # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
+            # are too short to leave gaps in the change feed.
             stack.enter_context(replaced(thrifty, JOINED_MIN=1))
             stack.enter_context(replaced(change_feed, KEPT_MS=100.0))
             for module in (snapshot_receiver, transfer_directories):
@@ -210,7 +210,7 @@ class Run(ABC):
             if self.shape.search:
                 stack.enter_context(small_slices(self.rng_of("slices")))
             stack.callback(random.setstate, random.getstate())
-            random.seed(self.seed)  # front ends draw the seeds of scripts from it
+            random.seed(self.seed)  # Front ends seed scripts from the global generator.
             stack.callback(self.cluster.close)
             yield
 

@@ -1,1 +1,4 @@
-"""Directed scenarios: each provokes, step by step, a situation in which some rules matter."""
+"""Scripted scenarios, each of which provokes a situation in which particular rules matter.
+
+Start with `stage.py`, which provides the steps, and then read `raft.py`.
+"""

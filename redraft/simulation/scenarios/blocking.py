@@ -1,4 +1,4 @@
-"""Scenarios of blocked clients, and of a group without a quorum.  Node 1 leads group 1, node 2 group 2."""
+"""Scenarios with blocked clients and with groups that lose their quorum.  Node N leads group N."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from redraft.simulation.world.violations import Checker
 
 ONE_GROUP = Shape(front_ends=True)
 FIVE_NODES = Shape(nodes=5, groups=3, front_ends=True, all_slots=True, settings=TWO_GROUPS.settings)
-"""Group 3 has no quorum without nodes 4 and 5; the others do."""
+"""A cluster in which only group 3 loses its quorum when nodes 4 and 5 stop."""
 UNHINDERED_MS = 200
-"""In this time a group with a quorum answers, once the others have noticed that they have lost theirs."""
+"""The time within which a healthy group must answer while another group is known to have no quorum."""
 
 
 def _block_worker(stage: Stage, number: int) -> Session:
@@ -36,7 +36,7 @@ def _push(stage: Stage, number: int) -> None:
 
 @scenario(ONE_GROUP)
 def worker_outlives_leader(stage: Stage) -> None:
-    """A worker is blocked while its group gets another leader."""
+    """A client is blocked on a queue while the group's leader restarts."""
     _block_worker(stage, 3)
     stage.restart(1)
     _push(stage, stage.leader([1, 2, 3]))
@@ -44,7 +44,7 @@ def worker_outlives_leader(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def woken_worker_leaves(stage: Stage) -> None:
-    """The first of two workers disconnects while its wake-up is on its way."""
+    """The first of two blocked clients disconnects while its wake-up message is in flight."""
     first = _block_worker(stage, 3)
     _block_worker(stage, 2)
     stage.network.block([(1, 3)])
@@ -56,7 +56,7 @@ def woken_worker_leaves(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def woken_worker_is_cut_off(stage: Stage) -> None:
-    """A worker's pop times out in a partition of 2 s, which breaks no link and changes no leader."""
+    """A woken client's pop times out during a 2 s partition that breaks no link and changes no leader."""
     _block_worker(stage, 3)
     _push(stage, 1)
     stage.await_sent(Match(ForwardBatch, sender=3, group=1))
@@ -66,7 +66,7 @@ def woken_worker_is_cut_off(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def pop_from_locked_queue(stage: Stage) -> None:
-    """A queue has elements, and is locked for longer than a worker waits."""
+    """A transaction keeps a non-empty queue locked for longer than the timeout of a blocking pop."""
     queues = stage.queues
     _push(stage, 1)
     stage.wait(20)
@@ -79,7 +79,7 @@ def pop_from_locked_queue(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def destination_is_locked(stage: Stage) -> None:
-    """An element comes for a BLMOVE while a transaction has locked its destination, and changes nothing."""
+    """An element arrives for a BLMOVE whose destination is locked by a transaction that changes nothing."""
     queues = stage.queues
     destination = b"taken" + queues.names[0]
     queues.pop(stage.process(1), queues.names[:1], 0, destination=destination)
@@ -99,7 +99,7 @@ def _lose_quorum_of_group_3(stage: Stage) -> None:
 
 @scenario(replace(FIVE_NODES, all_slots=False))
 def neighbour_stays_locked(stage: Stage) -> None:
-    """A key with a queue's tag is locked by a transaction with a group that has lost its quorum."""
+    """A transaction that is stuck on a group without a quorum locks a key with a queue's hash tag."""
     queues = stage.queues
     _block_worker(stage, 2)
     _lose_quorum_of_group_3(stage)
@@ -111,7 +111,10 @@ def neighbour_stays_locked(stage: Stage) -> None:
 
 
 def _count_keys_as_quorum_goes(stage: Stage, last: Match) -> None:
-    """Group 3 loses its quorum after a message of DBSIZE: only keys that a transaction writes may wait."""
+    """Stop group 3's quorum when a DBSIZE transaction sends `last`, and check the other groups.
+
+    Only keys that a transaction is writing may be unavailable.
+    """
     names, server = stage.transactions.names, stage.process(1).server
     server.call([[b"MULTI"], [b"DBSIZE"], [b"EXEC"]], lambda _replies: None)
     stage.await_sent(last)
@@ -135,11 +138,11 @@ def _count_keys_as_quorum_goes(stage: Stage, last: Match) -> None:
 
 @scenario(FIVE_NODES)
 def quorum_is_lost_before_lock(stage: Stage) -> None:
-    """A read has locked all keys of two groups when the third loses its quorum."""
+    """A read-only transaction has locked all keys of two groups when the third loses its quorum."""
     _count_keys_as_quorum_goes(stage, Match(ForwardBatch, sender=1, group=3, word=b"LOCK"))
 
 
 @scenario(FIVE_NODES)
 def quorum_is_lost_after_lock(stage: Stage) -> None:
-    """A read has locked all keys of all groups when one loses its quorum."""
+    """A read-only transaction has locked all keys of all groups when one group loses its quorum."""
     _count_keys_as_quorum_goes(stage, Match(BatchReply, sender=3, group=3))

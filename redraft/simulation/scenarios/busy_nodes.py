@@ -10,7 +10,7 @@ from redraft.simulation.scenarios.stage import Match, Stage, scenario
 
 BUSY = Shape(only_busy=True)
 ELECTION_MS = 1500
-"""In this time followers that hear nothing elect another leader."""
+"""The time within which the followers of a silent leader elect a replacement."""
 
 
 def _cut_off_except_keepalives(stage: Stage, number: int) -> None:
@@ -37,7 +37,7 @@ def busy_new_leader(stage: Stage) -> None:
 
 @scenario(BUSY)
 def very_busy_followers(stage: Stage) -> None:
-    """Nodes read nothing for longer than the kernel waits for an idle peer."""
+    """Busy nodes leave their sockets unread for longer than the TCP user timeout."""
     for number in stage.cluster.machines:
         stage.keep_busy(number, USER_TIMEOUT_MS + 500)
         stage.wait(500)
@@ -61,7 +61,7 @@ def hanging_leader(stage: Stage) -> None:
 
 @scenario(BUSY)
 def cut_off_leader_pauses(stage: Stage) -> None:
-    """A leader that is cut off is busy again and again."""
+    """A partitioned leader is repeatedly busy for short periods."""
     stage.isolate(1)
     stage.hold(Match(RequestVote))
     for _ in range(8):
@@ -71,7 +71,7 @@ def cut_off_leader_pauses(stage: Stage) -> None:
 
 @scenario(BUSY)
 def former_leader_is_busy(stage: Stage) -> None:
-    """A leader steps down unheard, and then its keepalives arrive."""
+    """A leader steps down without its followers noticing, and then only its keepalives reach them."""
     stage.network.block([(2, 1), (3, 1)])
     stage.wait(350)
     _cut_off_except_keepalives(stage, 1)
@@ -82,7 +82,7 @@ def former_leader_is_busy(stage: Stage) -> None:
 
 @scenario(Shape(only_busy=True, settings={"read_mode": "lease"}))
 def replaced_leader_hears_keepalives(stage: Stage) -> None:
-    """A leader that does not know that it was replaced is read, and hears only that the others are busy."""
+    """A client reads from a deposed leader that has received only keepalives since it was replaced."""
     _cut_off_except_keepalives(stage, 1)
     stage.hold(Match(RequestVote, group=0))
     stage.pause(1)
@@ -97,7 +97,7 @@ def replaced_leader_hears_keepalives(stage: Stage) -> None:
 
 @scenario(BUSY)
 def transfer_to_busy_node(stage: Stage) -> None:
-    """A node gets busy just when it is told to take over."""
+    """A node becomes busy just as leadership is being transferred to it."""
     stage.wait(SETTLED_MS)
     stage.keep_busy(2, ELECTION_MS)
     stage.begin_transfer(2)
@@ -106,7 +106,7 @@ def transfer_to_busy_node(stage: Stage) -> None:
 
 @scenario(BUSY)
 def preferred_leader_is_busy(stage: Stage) -> None:
-    """Another node leads, while the one that should is busy."""
+    """A group's preferred leader is busy while another node leads."""
     stage.transfer(2)
     stage.wait(100)
     stage.keep_busy(1, 6000)
@@ -115,7 +115,7 @@ def preferred_leader_is_busy(stage: Stage) -> None:
 
 @scenario(BUSY)
 def long_write(stage: Stage) -> None:
-    """All replicas execute a long entry."""
+    """All replicas execute a log entry that takes about a second."""
     stage.wait(500)
     stage.clients.send_long_command(1, 1000, write=True)
     stage.wait(3200)

@@ -23,14 +23,14 @@ def both_protocols_with_long_replies(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def restricted_user(stage: Stage) -> None:
-    """A user tries to write its own keys and others."""
+    """A user with key restrictions tries to write both permitted and forbidden keys."""
     stage.users.start(mean_ms=2)
     stage.until(lambda: stage.users.counts["deny_write"] >= 8, "denied writes")
 
 
 @scenario(Shape(front_ends=True))
 def password_changes_behind_partition(stage: Stage) -> None:
-    """A node that has just accepted a password is cut off, and the password changes."""
+    """A password changes while a node that has just accepted the old password is partitioned."""
     users = stage.users
     users.change_password(stage.process(1))
     stage.until(lambda: not users.unanswered, "the first password")
@@ -52,7 +52,7 @@ def documents_and_filters_fill_the_cache(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def one_group_is_ahead(stage: Stage) -> None:
-    """Commands combine expiring keys of two groups whose clocks differ by more than the keys live."""
+    """Commands combine expiring keys of two groups whose clocks differ by more than the keys' TTL."""
     stage.faults.machines.advance_group_clock(stage.replica(1), 700)
     stage.transactions.scripts_share = 0.5
     stage.transactions.start([stage.transactions.combine_expiring], mean_ms=5, open_max=6)

@@ -22,11 +22,11 @@ IN_MEMORY = Shape(groups=2)
 STEP_MS = 200
 STEPS_MAX = 200
 PATIENCE_STEPS = 15
-"""For so long an operator repeats a command that must be refused."""
+"""The number of steps for which the operator repeats a command that the cluster must refuse."""
 
 
 class CrashLoop:
-    """A planted bug, a service manager that restarts the nodes, and an operator."""
+    """A crash loop's actors: a planted bug, a service manager that restarts nodes, and an operator."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
@@ -35,12 +35,12 @@ class CrashLoop:
         self.kept_down: set[int] = set()
 
     def poison(self) -> None:
-        """Send the request, and wait until a node comes to it."""
+        """Send the request that triggers the bug, and wait until a node tries to apply it."""
         send(self._stage.process(1), self.bug.request, lambda _reply: None, write=True)
         self._stage.until(lambda: self.bug.index, "the request")
 
     def run(self, steps: int, action: Callable[[], None] = lambda: None) -> None:
-        """In each step, start the nodes that are down, act, and let time pass."""
+        """Run `steps` rounds, each of which restarts dead nodes, calls `action` and lets time pass."""
         for _ in range(steps):
             for number, machine in self._stage.cluster.machines.items():
                 if machine.process is None and number not in self.kept_down:
@@ -49,11 +49,11 @@ class CrashLoop:
             self._stage.wait(STEP_MS)
 
     def until_set_aside(self, numbers: Iterable[int]) -> None:
-        """Run until these nodes have set their replicas aside."""
+        """Run until the given nodes have set their replicas aside, that is, stopped applying entries."""
         self._until(numbers, lambda number: self._stage.replica(number).applier.guard.set_aside, lambda: None)
 
     def until_past(self, numbers: Iterable[int], action: Callable[[], None] = lambda: None) -> None:
-        """Run until these nodes have a state beyond the entry."""
+        """Run until the given nodes' applied index has reached the entry that triggers the bug."""
         index = self.bug.index
         self._until(
             numbers, lambda each: self._stage.process(each).node.api.applied_index(GROUP) >= index, action
@@ -69,7 +69,7 @@ class CrashLoop:
         Checker.CONVERGENCE.require(False, "the crash loop does not end")
 
     def decide(self, *, skips: bool = True, accepts_loss: bool = False) -> None:
-        """Give the operator's command to all running nodes at once."""
+        """Tell all running nodes at once to skip the crashing request, or to retry it."""
 
         def give(process: Process) -> None:
             with suppress(CommandError):
@@ -79,11 +79,11 @@ class CrashLoop:
             process.run_in_turn(partial(give, process))
 
     def force(self) -> None:
-        """Skip the request, and accept a loss."""
+        """Tell all running nodes to skip the crashing request, even at the risk of losing a write."""
         self.decide(accepts_loss=True)
 
     def disturb(self) -> None:
-        """Perhaps kill a node, cut its power or its links, or let an operator decide something."""
+        """Take a random action: restart or partition a node, heal the network, or skip or retry the entry."""
         stage, number = self._stage, self.rng.choice(NODES)
         actions: list[Callable[[], None]] = [
             partial(stage.restart, number),
@@ -108,7 +108,10 @@ def _crash_loop(stage: Stage, crashes: Iterable[int]) -> Iterator[CrashLoop]:
 
 @scenario(MIXED)
 def request_crashes_all_replicas(stage: Stage) -> None:
-    """Operators compete amid faults.  Later the bug is fixed, and the nodes replay their logs."""
+    """A request crashes every replica, and operators make conflicting decisions during faults.
+
+    The bug is then fixed, and the nodes replay their logs.
+    """
     with _crash_loop(stage, NODES) as loop:
         loop.poison()
         loop.run(60, loop.disturb)
@@ -122,7 +125,7 @@ def request_crashes_all_replicas(stage: Stage) -> None:
 
 @scenario(MIXED)
 def request_crashes_some_replicas(stage: Stage) -> None:
-    """One or two replicas are rebuilt amid faults, although operators ask to skip the request."""
+    """A request crashes one or two replicas, which must be rebuilt even if operators ask to skip it."""
     with _crash_loop(stage, stage.rng_of("victims").choices(NODES, k=2)) as loop:
         loop.poison()
         loop.run(loop.rng.choice((0, 40)), loop.disturb)
@@ -132,7 +135,7 @@ def request_crashes_some_replicas(stage: Stage) -> None:
 
 @scenario(MIXED)
 def only_survivor_is_down(stage: Stage) -> None:
-    """The leader applies the entry, and is down while the others are set aside."""
+    """Only the leader applies a request that crashes its followers, and is down when a skip is requested."""
     with _crash_loop(stage, (2, 3)) as loop:
         loop.poison()
         stage.cluster.kill(1, power=False)
@@ -145,7 +148,10 @@ def only_survivor_is_down(stage: Stage) -> None:
 
 @scenario(IN_MEMORY)
 def applied_request_crashes_at_replay(stage: Stage) -> None:
-    """The request was acknowledged, so it is not skipped.  It is tried again after a fix."""
+    """An acknowledged request crashes nodes on replay.
+
+    It must not be skipped, and is retried after a fix.
+    """
     with _crash_loop(stage, ()) as loop:
         loop.poison()
         loop.run(PATIENCE_STEPS)
@@ -161,7 +167,10 @@ def applied_request_crashes_at_replay(stage: Stage) -> None:
 
 @scenario(Shape(groups=2, old_nodes=NODES, old_semantics=RELEASE_0_3))
 def request_was_applied_during_rollback(stage: Stage) -> None:
-    """Release 0.3 acknowledges the request without a note in the witness.  It is not skipped later."""
+    """A request that release 0.3 acknowledged crashes nodes after an upgrade.
+
+    It must not be skipped, although that release left no record of it in the witness file.
+    """
     with _crash_loop(stage, ()) as loop:
         loop.poison()
         loop.run(PATIENCE_STEPS)
@@ -178,7 +187,7 @@ def request_was_applied_during_rollback(stage: Stage) -> None:
 
 @scenario(MIXED)
 def kills_during_one_entry(stage: Stage) -> None:
-    """All nodes are killed again and again in the middle of the same entry."""
+    """All nodes are repeatedly killed while applying the same entry, which must not count as a crash loop."""
     with _crash_loop(stage, ()) as loop:
         loop.bug.kills.update(NODES)
         loop.poison()
@@ -190,7 +199,11 @@ def kills_during_one_entry(stage: Stage) -> None:
 
 @scenario(Shape(nodes=4, disk_engines=0.5))
 def group_moves_while_set_aside(stage: Stage) -> None:
-    """No replica is given up before the decision, and the new one never meets the request."""
+    """A group is moved during a crash loop.
+
+    No replica may be dropped before the operator decides, and the new replica must never execute the crashing
+    request.
+    """
     with _crash_loop(stage, (*NODES, 4)) as loop:
         loop.poison()
         loop.until_set_aside(NODES)
@@ -203,7 +216,11 @@ def group_moves_while_set_aside(stage: Stage) -> None:
 
 @scenario(Shape(nodes=4))
 def node_is_lost_in_crash_loop(stage: Stage) -> None:
-    """The operator removes the lost node, and accepts that it may have applied the entry."""
+    """A node is lost during a crash loop.
+
+    The operator removes it, and must accept that it may have applied the entry before the entry can be
+    skipped.
+    """
     with _crash_loop(stage, NODES) as loop:
         stage.cluster.kill(3, power=False)
         stage.cluster.machines[3].retired = True
@@ -220,7 +237,10 @@ def node_is_lost_in_crash_loop(stage: Stage) -> None:
 
 @scenario(Shape(groups=2, front_ends=True))
 def committed_transaction_crashes_a_group(stage: Stage) -> None:
-    """Its request is skipped only when the operator accepts that, and then its locks are released."""
+    """A committed transaction crashes one group.
+
+    It is skipped only if the operator accepts the loss, and its locks are then released.
+    """
     with _crash_loop(stage, NODES) as loop:
         other = b"other" + tags_of_group(stage.cluster, 2)[0]
         commands = [[b"MULTI"], loop.bug.request, [b"INCR", other], [b"EXEC"]]

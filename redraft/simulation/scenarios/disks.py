@@ -26,7 +26,7 @@ def _write_and_snapshot(stage: Stage, number: int) -> None:
 
 @scenario(Shape())
 def restart_from_snapshot(stage: Stage) -> None:
-    """A follower makes a snapshot of many chunks, and starts from it after another write."""
+    """A follower takes a snapshot of many chunks, receives another write, and restarts from the snapshot."""
     stage.cluster.machines[3].chunk_keys = 1
     stage.restart(3)
     _write_and_snapshot(stage, 3)
@@ -36,7 +36,7 @@ def restart_from_snapshot(stage: Stage) -> None:
 
 @scenario(Shape())
 def power_cut_after_snapshot(stage: Stage) -> None:
-    """Nodes lose their power after a snapshot, and nothing is written any more."""
+    """Both followers lose power after taking a snapshot, and no further writes follow."""
     _write_and_snapshot(stage, 3)
     stage.snapshot(2)
     stage.wait(150)
@@ -46,7 +46,7 @@ def power_cut_after_snapshot(stage: Stage) -> None:
 
 @scenario(Shape())
 def snapshot_is_not_saved(stage: Stage) -> None:
-    """A follower can't finish its snapshot, and starts again."""
+    """A follower fails to rename its snapshot into place, and then restarts."""
     files = stage.cluster.machines[3].files
     files.failing = FailingCalls(frozenset({"rename"}), errno.ENOSPC, 1.0)
     _write_and_snapshot(stage, 3)
@@ -57,7 +57,7 @@ def snapshot_is_not_saved(stage: Stage) -> None:
 
 @scenario(Shape())
 def no_files_at_start(stage: Stage) -> None:
-    """A node runs out of open files when it loads its snapshot."""
+    """A node runs out of file descriptors while loading its snapshot."""
     _write_and_snapshot(stage, 3)
     stage.cluster.machines[3].load_fails = True
     stage.restart(3)
@@ -65,7 +65,7 @@ def no_files_at_start(stage: Stage) -> None:
 
 @scenario(Shape())
 def failed_sync(stage: Stage) -> None:
-    """A node stops after a failed sync, starts with what the page cache has, and loses its power."""
+    """A node exits after a failed sync, restarts with unsynced data in the page cache, and loses power."""
     machine = stage.cluster.machines[3]
     for _ in range(2):
         machine.files.sync_fails_in = 1
@@ -88,7 +88,7 @@ def topology_is_not_saved(stage: Stage) -> None:
 
 @scenario(Shape(disk_engines=1.0))
 def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
-    """Keys are written and go to the store after a thread has read them, and before it reports that."""
+    """Keys are rewritten and checkpointed while a prefetch of their old values is still in flight."""
     process = stage.process(1)
 
     def write_to_store() -> None:
@@ -112,6 +112,6 @@ def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
 
 @scenario(Shape(nodes=4, disk_engines=1.0, long_operations=True))
 def slow_snapshot_under_writes(stage: Stage) -> None:
-    """A replica moves, and its snapshot takes longer than the log is kept."""
+    """A replica moves, and its snapshot takes longer than the leader normally retains its log."""
     operations = LongOperations(stage.cluster, stage.administration, stage.rng_of("long"), ["move_replica"])
     Checker.LONG_OPERATIONS.require(stage.wait(9000, lambda: operations.done), "the replica never catches up")

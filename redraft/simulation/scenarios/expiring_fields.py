@@ -6,12 +6,12 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 
 MANY_FIELDS = 150
-"""More than the commands that meet them remove."""
+"""A number of fields that is too large for the commands that find them expired to remove them all."""
 
 
 @scenario(Shape())
 def fields_expire_during_failover(stage: Stage) -> None:
-    """The leader dies, and the clocks of the other nodes are behind its own."""
+    """Hash fields expire while the leader dies and a node whose clock is behind takes over."""
     stage.fields.start(mean_ms=3)
     stage.wait(400)
     for number in (2, 3):
@@ -23,7 +23,7 @@ def fields_expire_during_failover(stage: Stage) -> None:
 
 @scenario(Shape())
 def many_fields_expire_at_once(stage: Stage) -> None:
-    """A read finds them gone.  Then a client tries to keep some that are still stored."""
+    """Many fields expire together, and a client tries HPERSIST on expired fields that are still stored."""
     fields, large = stage.fields, stage.fields.hashes[1]
     for life_ms in (60_000, *[100] * MANY_FIELDS):
         fields.write(stage.process(1), large, life_ms)

@@ -1,4 +1,4 @@
-"""Scenarios in which the controller adapts the layout to real clients.  It runs on node 1."""
+"""Scenarios in which the controller, on node 1, adapts the layout to the nodes' real load reports."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Readers:
 
 @scenario(Shape(groups=3, front_ends=True, adaptive=True))
 def gathering_and_spreading(stage: Stage) -> None:
-    """The controller's node dies while slots are gathered, and their leader while they are spread."""
+    """The controller's node dies while slots are being gathered, and their leader while they are spread."""
     stage.clients.start(count=4, think_ms=20, pauses=False)
     readers = Readers(stage)
     readers.node = 2

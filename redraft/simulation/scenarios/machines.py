@@ -24,7 +24,7 @@ def _add_processes(stage: Stage, *beside: int) -> None:
 
 
 def _gather_and_spread(stage: Stage, nodes: int) -> None:
-    """Let each process become the primary of a slot, and then spread the slots as for a saturated leader."""
+    """Wait until each process is the primary of a slot, and then have the controller spread all slots."""
 
     def are_primaries() -> bool:
         topology = stage.cluster.topology()
@@ -42,7 +42,7 @@ def _gather_and_spread(stage: Stage, nodes: int) -> None:
 
 
 def _expect_equal_shares(stage: Stage, nodes: int) -> None:
-    """So many nodes must come to lead about equally many slots."""
+    """Require that the cluster settles with `nodes` nodes that lead about equal numbers of slots."""
 
     def are_equal() -> bool:
         topology, led = stage.cluster.topology(), Counter[int]()
@@ -64,7 +64,7 @@ def _expect_equal_shares(stage: Stage, nodes: int) -> None:
 
 @scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED))
 def one_machine(stage: Stage) -> None:
-    """A node becomes a machine of four processes, loses its power, and goes on with the last two."""
+    """A single machine grows from one process to four, loses power, and shrinks to the last two processes."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
     with replaced(controller, REPORT_MS=100.0):
         _add_processes(stage, 1, 1, 1)
@@ -79,7 +79,7 @@ def one_machine(stage: Stage) -> None:
 
 @scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED))
 def three_machines(stage: Stage) -> None:
-    """Each gets a second process.  All groups serve while one machine is down."""
+    """Three machines each get a second process.  All groups must stay available while one machine is down."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
     with replaced(controller, REPORT_MS=100.0):
         _add_processes(stage, 1, 2, 3)

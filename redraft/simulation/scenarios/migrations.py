@@ -24,12 +24,12 @@ SLOW_KEYS = 60
 
 
 def begin_migration(stage: Stage, source: int = 1, target: int = 2) -> None:
-    """Move the slots that group 1 has had at first."""
+    """Start migrating the slots that group 1 owned initially."""
     stage.administration.submit(BeginMigration(stage.cluster.map.groups[0].slots, source, target))
 
 
 def await_migrations(stage: Stage) -> None:
-    """Wait until all have ended."""
+    """Wait until every running node has seen all migrations end."""
 
     def have_ended() -> bool:
         return stage.administration.done and not any(
@@ -41,7 +41,7 @@ def await_migrations(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def migration_under_writes(stage: Stage) -> None:
-    """Slots move, with writes until the last moment."""
+    """Slots migrate while clients keep writing to them."""
     for machine in stage.cluster.machines.values():
         machine.sync_latency_us = (5000, 10_000)
     stage.clients.start(count=8, think_ms=2, pauses=False)
@@ -60,7 +60,7 @@ def migrations_begin_together(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def frozen_source_is_read(stage: Stage) -> None:
-    """The target takes writes, while a node with the old topology reads from the frozen source."""
+    """A migration's target accepts writes while a node with a stale topology reads from the frozen source."""
     stage.write(1)
     stage.hold(Match(AppendEntries, receiver=3, group=0))
     stage.hold(Match(AppendEntries, group=1, word=b"RELEASE"))
@@ -85,7 +85,7 @@ def cancel_during_hand_over(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def second_attempt(stage: Stage) -> None:
-    """The source's next leader copies again, and then the first one's ACCEPT arrives."""
+    """A new leader of the source restarts a migration, and then the old leader's ACCEPT arrives."""
     stage.write(1)
     begin_migration(stage)
     stage.stall_at(ACCEPT)
@@ -106,7 +106,7 @@ def deletion_between_attempts(stage: Stage) -> None:
     )
     stage.network.block([(2, 1)])
     stage.call(1, [b"DEL", key])
-    with replaced(SlotMigration, _may_resume=False):  # as while a node has release 0.2
+    with replaced(SlotMigration, _may_resume=False):  # Act as if a node still ran release 0.2.
         stage.transfer(3)
         stage.reconnect()
         await_migrations(stage)
@@ -114,7 +114,7 @@ def deletion_between_attempts(stage: Stage) -> None:
 
 
 def _interrupt_a_copy(stage: Stage, before_transfer: Callable[[], None]) -> None:
-    """Keys are deleted in the middle of a copy, and the leader changes when it has sent some of that."""
+    """Delete keys that a migration has copied, and change the leader once some deletions have been sent."""
     keys = [b"key%d%b" % (number, tags_of_group(stage.cluster, 1)[0]) for number in range(SLOW_KEYS)]
     keys.sort(key=scan_name)
     stage.call(1, *([b"SET", key, b"v"] for key in keys))
@@ -137,7 +137,7 @@ def _interrupt_a_copy(stage: Stage, before_transfer: Callable[[], None]) -> None
 
 @scenario(SLOW_COPY)
 def copy_is_continued(stage: Stage) -> None:
-    """The source's next leader goes on by its history of the writes, and copies no slot again."""
+    """A new source leader resumes a migration from its write history, without recopying any slot."""
     imports = stage.record(Match(ForwardBatch, sender=3, word=b"IMPORT"))
     _interrupt_a_copy(stage, lambda: None)
     sent = b"".join(getattr(message, "batch", b"") for _group, message in imports)
@@ -146,7 +146,7 @@ def copy_is_continued(stage: Stage) -> None:
 
 @scenario(SLOW_COPY)
 def copy_is_continued_after_a_restart(stage: Stage) -> None:
-    """The source's next leader has no history of the writes: it copies the slot that has changed again."""
+    """A new source leader has lost its write history in a restart, so it recopies the changed slot."""
 
     def restart() -> None:
         stage.snapshot(3)
@@ -158,7 +158,7 @@ def copy_is_continued_after_a_restart(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def transfer_before_freeze(stage: Stage) -> None:
-    """FREEZE enters the log of the source's next leader, behind a write that the old one does not have."""
+    """FREEZE enters a new source leader's log after a write that the old leader hasn't seen."""
     stage.network.conditions.latency_us = (50, 100)
     for machine in stage.cluster.machines.values():
         machine.sync_latency_us, machine.turn_duration_us = (50, 100), 30

@@ -7,12 +7,12 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 
 NODES = 16
-"""So many that a quiet peer waits for its turn longer than it may take to notice its silence."""
+"""A cluster size at which the round-robin pings of quiet peers are too rare to notice a failure in time."""
 
 
 @scenario(Shape(nodes=NODES, only_busy=True))
 def quiet_peer_stops(stage: Stage) -> None:
-    """A node without a group is stopped for a while; only the topology's leader asks it often."""
+    """A node without data groups is paused.  Only the topology group's leader pings it frequently."""
     stage.wait(CLEARED_MS)
     stage.pause(NODES)
     stage.wait(NOTICED_MS + 200)

@@ -15,7 +15,7 @@ ONE_ENTRY_AT_A_TIME = {"append_bytes_max": 4096, "inflight_appends_max": 1}
 
 @scenario(Shape())
 def power_cuts(stage: Stage) -> None:
-    """Each node loses its power right after a write."""
+    """Each node in turn loses power right after a write."""
     for number in (2, 3, 1):
         stage.write(1)
         stage.restart(number, power=True)
@@ -23,7 +23,7 @@ def power_cuts(stage: Stage) -> None:
 
 @scenario(Shape())
 def slow_disk_at_leader(stage: Stage) -> None:
-    """The leader needs its own slow disk for a quorum."""
+    """One follower is partitioned, so commits have to wait for the leader's slow disk."""
     stage.isolate(3)
     stage.cluster.machines[1].sync_latency_us = (50_000, 100_000)
     stage.write(1)
@@ -56,7 +56,7 @@ def entries_of_older_term(stage: Stage) -> None:
 
 @scenario(Shape(settings={"log_tail_bytes": 0}))
 def follower_is_behind_the_log(stage: Stage) -> None:
-    """A follower returns after the others have cut their logs."""
+    """A follower returns after the other nodes have compacted their logs."""
     stage.cluster.kill(3, power=False)
     stage.send_large(1, 3)
     stage.write(1)
@@ -67,7 +67,7 @@ def follower_is_behind_the_log(stage: Stage) -> None:
 
 @scenario(Shape())
 def late_append(stage: Stage) -> None:
-    """A follower gets an append again after later ones, which it has acknowledged."""
+    """A follower receives a duplicate of an old AppendEntries after acknowledging newer entries."""
     appends = stage.record(Match(AppendEntries, receiver=2, group=1, word=b"SET"))
     stage.isolate(3)
     stage.hold(Match(AppendReply, group=1))
@@ -82,7 +82,7 @@ def late_append(stage: Stage) -> None:
 
 @scenario(Shape())
 def diverging_logs(stage: Stage) -> None:
-    """A leader that was cut off returns with a longer log than the leader after the next."""
+    """A partitioned leader rejoins two terms later, with a longer log than the current leader's."""
     stage.isolate(1)
     for _ in range(5):
         stage.send_large(1)
@@ -108,7 +108,7 @@ def _move_without_old_voters(stage: Stage, is_in_phase: Callable[[], object]) ->
 
 @scenario(Shape(nodes=5))
 def only_learners_answer(stage: Stage) -> None:
-    """Two of three voters are to be replaced, and hear nothing while the new ones are learners."""
+    """Two of three voters are being replaced, and get no entries while their replacements are learners."""
     raft = stage.replica(1).raft
     _move_without_old_voters(
         stage, lambda: raft.configuration.learners and raft.commit_index >= raft.configuration_index
@@ -117,14 +117,14 @@ def only_learners_answer(stage: Stage) -> None:
 
 @scenario(Shape(nodes=5))
 def only_new_voters_answer(stage: Stage) -> None:
-    """The same while the configuration is joint."""
+    """Two of three voters are being replaced, and get no entries during the joint configuration."""
     raft = stage.replica(1).raft
     _move_without_old_voters(stage, lambda: raft.configuration.is_joint)
 
 
 @scenario(Shape(nodes=4))
 def replica_returns(stage: Stage) -> None:
-    """A node drops its replica, and gets a blank one later."""
+    """A node is removed from a group, and later rejoins it with an empty replica."""
     node = stage.process(3).node
     stage.write(1)
     stage.administration.submit(Place(1, (1, 2, 4)))

@@ -12,14 +12,14 @@ from redraft.simulation.workloads.caches import SMALL_CACHE
 
 LEASES = Shape(settings={"read_mode": "lease"})
 UNNOTICED_US = (200_000, 200_000)
-"""When the leader notices that a link has broken: after its lease."""
+"""The delay before nodes notice a broken link, chosen to outlast the leader's lease."""
 
 # ---- reads ----
 
 
 @scenario(Shape())
 def lagging_follower(stage: Stage) -> None:
-    """A follower is read that lacks an acknowledged write."""
+    """A client reads from a follower that lacks an acknowledged write."""
     stage.hold(Match(AppendEntries, receiver=3))
     stage.write(1)
     stage.read(3)
@@ -28,7 +28,7 @@ def lagging_follower(stage: Stage) -> None:
 
 @scenario(Shape())
 def new_leader_is_read(stage: Stage) -> None:
-    """A new leader is read that does not know yet that the last write is committed."""
+    """A client reads from a new leader that doesn't yet know that the last write is committed."""
     stage.wait(50)
     index = stage.replica(1).raft.last_index
     stage.hold(Match(AppendEntries, sender=1, group=1, where=lambda message: message.commit_index > index))
@@ -43,7 +43,7 @@ def new_leader_is_read(stage: Stage) -> None:
 
 @scenario(LEASES)
 def paused_leader(stage: Stage) -> None:
-    """A leader is read at the end of a pause in which it was replaced."""
+    """A client reads from a leader as it resumes from a pause during which it was replaced."""
     stage.await_sent(Match(Pong, receiver=1))
     stage.wait(2)
     stage.isolate(1)
@@ -70,14 +70,17 @@ def _take_over_unheard(stage: Stage) -> None:
 
 @scenario(LEASES)
 def late_transfer(stage: Stage) -> None:
-    """A node takes over after the leader has given up the transfer; that one hears nothing, and is read."""
+    """A leadership transfer succeeds after the leader has abandoned it.
+
+    A client then reads from the old leader, which is unaware of the change.
+    """
     _give_up_transfer(stage)
     _take_over_unheard(stage)
 
 
 @scenario(Shape())
 def late_answers_to_round(stage: Stage) -> None:
-    """The same without leases; after the read the leader gets the answers to a round from before."""
+    """A client reads from a deposed leader, which then gets delayed replies to an earlier heartbeat round."""
     _give_up_transfer(stage)
     stage.hold(Match(Pong, receiver=1))
     stage.await_sent(Match(Ping, sender=1))
@@ -88,14 +91,14 @@ def late_answers_to_round(stage: Stage) -> None:
 
 
 def _campaign_during_lease(stage: Stage, disturb_voter: Callable[[], object]) -> None:
-    """Node 3 has lost the leader, and asks node 2 for its vote just when that loses the leader, too."""
+    """Have node 3 ask for node 2's vote just after node 2 loses contact with a leader that holds a lease."""
     appends = stage.record(Match(AppendEntries, receiver=2, group=1))
     requests = stage.record(Match(RequestVote, sender=3, group=1))
     stage.write(1)
     stage.wait(50)
     stage.network.block([(1, 3), (3, 1)])
     stage.hold(Match(RequestVote, sender=3, receiver=2, group=1))
-    for _ in range(5):  # node 2 gets a copy of an append now and then; at the end it has only heartbeats
+    for _ in range(5):  # Resend an old append to node 2 now and then.  Its last contact is by heartbeat only.
         stage.network.deliver_late(stage.network.links[1, 2], appends[-1])
         stage.wait(180)
         if requests:
@@ -111,13 +114,13 @@ def _campaign_during_lease(stage: Stage, disturb_voter: Callable[[], object]) ->
 
 @scenario(LEASES)
 def campaign_during_lease(stage: Stage) -> None:
-    """A candidate asks a voter that has just heard from the leader."""
+    """A candidate requests the vote of a node that has just heard from a leader with a lease."""
     _campaign_during_lease(stage, lambda: None)
 
 
 @scenario(LEASES)
 def campaign_after_broken_link(stage: Stage) -> None:
-    """The same when the voter's link to the leader has just broken."""
+    """During a lease, a candidate requests the vote of a node whose link to the leader just broke."""
 
     def break_link() -> None:
         stage.network.break_link(1, 2, UNNOTICED_US)
@@ -128,7 +131,7 @@ def campaign_after_broken_link(stage: Stage) -> None:
 
 @scenario(LEASES)
 def campaign_after_restart(stage: Stage) -> None:
-    """The same when the voter has just started again."""
+    """During a leader's lease, a candidate requests the vote of a node that has just restarted."""
 
     def restart() -> None:
         stage.network.break_link(1, 2, UNNOTICED_US)
@@ -142,7 +145,7 @@ def campaign_after_restart(stage: Stage) -> None:
 
 @scenario(Shape())
 def lost_replies(stage: Stage) -> None:
-    """A node hears nothing of two writes: one it sends again on a new link, and one times out."""
+    """The replies to two forwarded writes are lost.  One is resent on a new link, and the other times out."""
     stage.hold(Match(AppendReply, group=1))
     stage.clients.write(1, 3)
     stage.wait(10)
@@ -157,7 +160,7 @@ def lost_replies(stage: Stage) -> None:
 
 @scenario(Shape())
 def leader_without_quorum(stage: Stage) -> None:
-    """A write waits for a quorum for longer than a request may take."""
+    """A write waits for a quorum until the request times out."""
     stage.isolate(1)
     stage.clients.write(1, 1)
     stage.wait(stage.cluster.config.request_timeout_ms + 100)
@@ -165,7 +168,7 @@ def leader_without_quorum(stage: Stage) -> None:
 
 @scenario(Shape())
 def late_request(stage: Stage) -> None:
-    """A request reaches a leader after another one has executed it, and has given the leadership back."""
+    """A delayed request reaches a leader after an interim leader has already executed a retry of it."""
     stage.clients.write(1, 3)
     stage.stall_at(Match(ForwardBatch, sender=3, group=1))
     stage.transfer(2)
@@ -187,6 +190,6 @@ def clients_share_batches(stage: Stage) -> None:
 
 @scenario(Shape(settings=SMALL_CACHE))
 def congested_cache(stage: Stage) -> None:
-    """Leaders often have no room to tell tracking clients of changes."""
+    """Links are often too congested for leaders to send the invalidations for client-side caches."""
     stage.caches.start(mean_ms=2, congestions=(0.9,))
     stage.wait(600)

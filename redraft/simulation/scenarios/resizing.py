@@ -18,12 +18,12 @@ CONTROLLED = {"controller": True, "controller_interval_ms": 100, "controller_dea
 
 
 class Moves:
-    """Counts the replicas that leaders fill, and checks the limit of each node."""
+    """An observer that counts replica moves, and checks each leader's limit on concurrent moves."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
         self._filling: dict[int, set[tuple[int, int]]] = {}
-        """By leader: (group, learner)."""
+        """Maps each leader to the (group, learner) pairs that it is bringing up to date."""
         self._made: set[tuple[int, int]] = set()
         self._at_once = 0
         stage.cluster.on_tick.append(self._ticked)
@@ -43,7 +43,10 @@ class Moves:
         self._at_once = max(self._at_once, len(set().union(*self._filling.values())))
 
     def expect(self, change: Callable[[], object], nodes: set[int], moves: int) -> None:
-        """After a change these nodes must come to have all replicas, evenly, by about so many moves."""
+        """Apply `change`, and require that the replicas end up balanced across `nodes`.
+
+        At most `moves` + 1 replicas may move, and several must move concurrently.
+        """
         stage, self._made, self._at_once = self._stage, set(), 0
         change()
 
@@ -61,7 +64,7 @@ class Moves:
 
 @scenario(Shape(groups=GROUPS, settings=CONTROLLED))
 def grow_repair_and_drain(stage: Stage) -> None:
-    """Three nodes become five, one is lost for good, and one is drained."""
+    """A cluster grows from three nodes to five, permanently loses a node, and drains another."""
     moves, administration = Moves(stage), stage.administration
     stage.clients.start(count=2, think_ms=100, pauses=False)
 
@@ -78,6 +81,6 @@ def grow_repair_and_drain(stage: Stage) -> None:
 
 @scenario(Shape(nodes=4, groups=12))
 def removal_moves_many_replicas(stage: Stage) -> None:
-    """All placements change at once, without a controller."""
+    """Removing a node changes many groups' placements at once, with no controller to pace the moves."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
     Moves(stage).expect(lambda: stage.administration.submit(Remove(4)), {1, 2, 3}, 9)

@@ -26,7 +26,7 @@ TWO_GROUPS = replace(ONE_GROUP, groups=2)
 
 
 def _indexed_shelf(stage: Stage) -> Shelf:
-    """Return a full shelf with slots in the first and the last group, once all nodes have indexed it."""
+    """Create an index and documents in the first and last group, and wait until all nodes can query them."""
     writers = stage.searches.writers
     writers.json_share = 0
     shelf = writers.new_shelf((writers.tags[0], writers.tags[-1]))
@@ -68,7 +68,7 @@ def queries_under_writes(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def slow_selections(stage: Stage) -> None:
-    """Each step of a query takes a tick.  It counts documents that are both red and not red, so none."""
+    """Slow queries count the documents that are both red and not red during writes, and must find none."""
     _indexed_shelf(stage)
     writers, nothing = stage.searches.writers, (b"@color:{red} -@color:{red}", lambda _document: False)
     writers.edits = [writers.put_all]
@@ -81,7 +81,7 @@ def slow_selections(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def queries_under_transactions(stage: Stage) -> None:
-    """Transactions on documents in both groups overlap without end."""
+    """A query must finish despite a continuous stream of overlapping transactions on its documents."""
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)
     writers.edits = [writers.put_all]
     stage.network.conditions.latency_us = (1000, 4000)
@@ -94,7 +94,7 @@ def queries_under_transactions(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def query_before_late_commit(stage: Stage) -> None:
-    """One group has executed a transaction on documents, and the other one has not."""
+    """A query runs when only one of two groups has executed a transaction on its documents."""
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)
     writers.write(shelf, writers.put_all, stage.process(3))
     stage.stall_at(step(b"COMMIT"))
@@ -117,7 +117,7 @@ def transaction_during_query(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def documents_expire_beside_lock(stage: Stage) -> None:
-    """Expired documents stay stored, because another key of their slot is locked."""
+    """A query runs while expired documents are still stored, because another key in their slot is locked."""
     _indexed_shelf(stage)
     writers = stage.searches.writers
     _rewrite(stage, shelf := writers.new_shelf(writers.tags[::2]))
@@ -135,7 +135,7 @@ def documents_expire_beside_lock(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def query_with_old_topology(stage: Stage) -> None:
-    """A node has not heard that documents have moved to a new group."""
+    """A client queries a node that doesn't yet know that documents have moved to a new group."""
     _indexed_shelf(stage)
     stage.hold(Match(AppendEntries, receiver=3, group=0))
     stage.administration.submit(CreateGroup((1, 2)))
@@ -150,7 +150,7 @@ def query_with_old_topology(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def documents_migrate(stage: Stage) -> None:
-    """Documents move to the other group, and then too many are added to be noted one by one."""
+    """Documents migrate to another group, and then more change than the index can track individually."""
     _indexed_shelf(stage)
     begin_migration(stage)
     await_migrations(stage)
@@ -162,7 +162,7 @@ def documents_migrate(stage: Stage) -> None:
 
 @scenario(replace(ONE_GROUP, all_slots=True))
 def documents_are_flushed(stage: Stage) -> None:
-    """Documents disappear without a command that names them."""
+    """FLUSHALL, SWAPDB and FLUSHDB remove indexed documents without naming their keys."""
     shelf = _indexed_shelf(stage)
     for words in ([b"FLUSHALL"], [b"SWAPDB", b"0", b"1"], [b"FLUSHDB"]):
         write = shelf.begin({}, stage.cluster.events.now_us)
@@ -192,7 +192,7 @@ def snapshot_replaces_documents(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def index_changes_behind_node(stage: Stage) -> None:
-    """A node is asked for a field whose definition it has not received yet."""
+    """A query uses a new index field on a node that hasn't received the altered definition yet."""
     _indexed_shelf(stage)
     stage.hold(Match(AppendEntries, receiver=3, group=0))
     stage.searches.change_index(stage.process(1))

@@ -1,4 +1,4 @@
-"""Scenarios of splits in place.  Node 1 leads the parent, group 1, which keeps only a slot without keys."""
+"""Scenarios of in-place splits.  Node 1 leads the parent, group 1, which keeps only one empty slot."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from redraft.topology.slots import ranges_of, slots_in
 
 NODES = (1, 2, 3)
 CHILD = 2
-"""In a cluster of one group."""
+"""The id of the group that the first split creates in a single-group cluster."""
 DIVISION_EFFECTS = 120
-"""A node on disk has fewer from BEGIN to END."""
+"""An upper bound on the I/O operations of a node with a disk engine between a split's BEGIN and END."""
 SHORT_LOGS = {"snapshot_log_bytes": 1024, "log_tail_bytes": 0}
 
 
 def begin_split(stage: Stage) -> None:
-    """Split off the slots of the clients' keys."""
+    """Start splitting group 1, so that the slots of the clients' keys move to a new group."""
     busy = {key_slot(tag) for tag in tags_of_group(stage.cluster, 1)}
     owned = slots_in(stage.cluster.map.groups[0].slots)
     kept = min(owned - busy, default=max(owned))
@@ -33,7 +33,7 @@ def begin_split(stage: Stage) -> None:
 
 
 def _has_ended(stage: Stage, number: int) -> bool:
-    """Whether a node has applied END."""
+    """Return whether a node has applied the split's END entry."""
     record = stage.process(number).node.topology.records.get(CHILD)
     birth = record.birth if record is not None else None
     return birth is not None and is_over(stage.replica(number).applier.keyspace, birth.migration)
@@ -48,7 +48,7 @@ def _cut_power(stage: Stage) -> None:
 
 @scenario(Shape())
 def split_under_writes(stage: Stage) -> None:
-    """A group is split, with writes until the last moment."""
+    """A group is split while clients keep writing to it."""
     stage.clients.start(count=8, think_ms=2, pauses=False)
     stage.wait(20)
     begin_split(stage)
@@ -57,7 +57,7 @@ def split_under_writes(stage: Stage) -> None:
 
 @scenario(Shape())
 def power_cut_after_split(stage: Stage) -> None:
-    """All nodes lose the new group's first state, which was in memory only, and make it again."""
+    """All nodes lose power before a split's new group is on disk, and must derive its state again."""
     stage.write(1)
     begin_split(stage)
     stage.until(lambda: all(_has_ended(stage, number) for number in NODES), "END")
@@ -67,7 +67,7 @@ def power_cut_after_split(stage: Stage) -> None:
 
 @scenario(Shape())
 def parent_is_saved_after_split(stage: Stage) -> None:
-    """A save begins as soon as the split has ended, and the power fails when the parent's is written."""
+    """Nodes save snapshots right after a split, and lose power as soon as the parent's is durable."""
     stage.write(1)
     begin_split(stage)
     await_migrations(stage)
@@ -88,7 +88,7 @@ def parent_is_saved_after_split(stage: Stage) -> None:
 
 @scenario(Shape())
 def node_returns_after_split(stage: Stage) -> None:
-    """A node gets BEGIN and END together, and the topology later: it still needs no snapshot."""
+    """A node receives a split's BEGIN and END before the new topology, and must still need no snapshot."""
     stage.cluster.kill(3, power=False)
     begin_split(stage)
     await_migrations(stage)
@@ -103,7 +103,7 @@ def node_returns_after_split(stage: Stage) -> None:
 
 @scenario(Shape())
 def split_is_replayed(stage: Stage) -> None:
-    """Nodes apply BEGIN again after a restart, while the new group has a snapshot and later writes."""
+    """Nodes replay a split's BEGIN after a restart, when the new group already has a snapshot and writes."""
     begin_split(stage)
     await_migrations(stage)
     stage.until(lambda: not any(stage.replica(each, CHILD).borrows for each in NODES), "snapshots")
@@ -113,7 +113,7 @@ def split_is_replayed(stage: Stage) -> None:
 
 @scenario(Shape(settings=SHORT_LOGS))
 def voter_has_missed_split(stage: Stage) -> None:
-    """A node gets a snapshot of the parent after END, and the new group's election needs its vote."""
+    """A node misses a split and catches up by snapshot, but the new group's election needs its vote."""
     stage.write(1)
     stage.cluster.kill(3, power=False)
     begin_split(stage)
@@ -130,7 +130,7 @@ def voter_has_missed_split(stage: Stage) -> None:
 
 @scenario(Shape())
 def new_group_is_cut_off(stage: Stage) -> None:
-    """The parent commits entries while the new group's leader reaches nobody."""
+    """During a split, the parent can commit entries but the new group's leader can't replicate."""
     stage.hold(Match(AppendEntries, group=CHILD))
     begin_split(stage)
     stage.await_held()
@@ -140,7 +140,7 @@ def new_group_is_cut_off(stage: Stage) -> None:
 
 @scenario(Shape(groups=2, front_ends=True))
 def split_before_commit(stage: Stage) -> None:
-    """Slots are to be split off between the vote and COMMIT."""
+    """A split is requested between a transaction's vote and its COMMIT."""
     stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.stall_at(step(b"PREPARE"))
     begin_split(stage)
@@ -151,7 +151,7 @@ def split_before_commit(stage: Stage) -> None:
 
 @scenario(Shape(front_ends=True))
 def clocks_are_behind_at_split(stage: Stage) -> None:
-    """Wall clocks have gone back before a key with an expiry time is split off: it must not live longer."""
+    """Wall clocks step back before an expiring key is split off.  The key's TTL must not grow."""
     key = tags_of_group(stage.cluster, 1)[0]
     for machine in stage.cluster.machines.values():
         machine.clock.offset_ms -= 700
@@ -164,7 +164,7 @@ def clocks_are_behind_at_split(stage: Stage) -> None:
 
 @scenario(Shape(disk_engines=0.8))
 def faults_while_stores_divide(stage: Stage) -> None:
-    """From BEGIN on, each node dies before one of its next effects, or has a full disk, or both."""
+    """During a split on disk engines, each node crashes at a random I/O operation, and some disks fill up."""
     rng = stage.rng_of("division")
     stage.clients.start(count=2, think_ms=20, pauses=False)
     stage.write(1)

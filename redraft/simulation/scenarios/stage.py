@@ -1,8 +1,8 @@
-"""What a directed scenario acts on: a run without random faults, and the steps of which scenarios are made.
+"""The stage on which scenarios play: a run without random faults, and the steps for scripting it.
 
 A scenario is a function that takes a `Stage`.  Time passes only inside the stage's methods.  A step waits for
-what it needs, such as a message or a leader, so a scenario does not depend on the seed or on timers.  It
-checks little itself: the run ends like any other, with all checkers.
+what it needs, such as a message or a leader, so a scenario doesn't rely on the timing of one seed.  Scenarios
+need few assertions, because the run ends like any other, with all checkers.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 SETTINGS = {"replication_factor": 3, "request_timeout_ms": 600, "read_mode": "index"}
 STEP_MS = 10_000
-"""How long a step waits for what has to happen."""
+"""The timeout for an event that a scenario depends on."""
 TRANSFER_MS = 100
-"""After this time a transfer is tried again."""
+"""The time after which a scenario retries a leadership transfer."""
 LARGE_BYTES = 5000
-"""More than fits into an entry with other commands."""
+"""The size of a value that is too large to share a log entry with other commands."""
 
 Script = Callable[["Stage"], None]
 
 
 @dataclass(frozen=True)
 class Scenario:
-    """A cluster's shape, and what happens in it."""
+    """A named script, and the configuration of the cluster that it runs on."""
 
     name: str
     shape: Shape
@@ -61,18 +61,17 @@ def scenario(shape: Shape) -> Callable[[Script], Scenario]:
 
 @dataclass(frozen=True)
 class Match:
-    """Some messages between nodes; a field that is None matches all."""
+    """A predicate on messages between nodes.  A field that is None matches anything."""
 
     kind: type | tuple[type, ...] | None = None
     sender: int | None = None
     receiver: int | None = None
     group: int | None = None
     word: bytes | None = None
-    """A word of a command that the message carries."""
+    """A command name or argument that must occur in the message's payload."""
     where: Callable[[Any], object] | None = None
 
     def __call__(self, sender: int, receiver: int, group: int, message: Any) -> bool:
-        """Whether a message is one of them."""
         return (
             (self.kind is None or isinstance(message, self.kind))
             and self.sender in {None, sender}
@@ -120,11 +119,11 @@ class Stage(Run):
     # ---- time ----
 
     def wait(self, duration_ms: int, until: Callable[[], object] | None = None) -> bool:
-        """Let time pass, or less of it if something happens; return whether that did."""
+        """Advance time by `duration_ms`, stopping early if `until` becomes true.  Return whether it did."""
         return self.cluster.events.run(duration_ms * MS, until)
 
     def until(self, holds: Callable[[], object], what: str) -> None:
-        """Let time pass until something happens that has to."""
+        """Advance time until `holds` returns true.  On a timeout, fail with a message that names `what`."""
         Checker.SCENARIO.require(self.wait(STEP_MS, holds), f"the scenario has waited in vain for {what}")
 
     # ---- nodes ----
@@ -137,16 +136,15 @@ class Stage(Run):
         return process
 
     def replica(self, number: int, group: int = 1) -> Replica:
-        """Return a node's replica."""
         return self.process(number).node.replicas[group]
 
     def leads(self, number: int, group: int = 1) -> bool:
-        """Whether a node runs, and takes writes as a group's leader."""
+        """Return whether a node is running and ready to accept writes as a group's leader."""
         node = self.cluster.node(number)
         return node is not None and group in node.replicas and node.replicas[group].can_propose
 
     def leader(self, among: Iterable[int], group: int = 1) -> int:
-        """Wait until one of some nodes leads a group, and return it."""
+        """Wait until a node in `among` leads the group, and return its number."""
         self.until(lambda: any(self.leads(each, group) for each in among), f"a leader of group {group}")
         return next(each for each in among if self.leads(each, group))
 
@@ -168,7 +166,7 @@ class Stage(Run):
         Checker.SCENARIO.require(has_happened, f"node {target} does not get group {group}")
 
     def restart(self, number: int, *, power: bool = False) -> None:
-        """Start a node again, after killing it if it runs; it has its links at once."""
+        """Start a node, killing it first if it is running, and connect it to its peers immediately."""
         if self.cluster.machines[number].process is not None:
             self.cluster.kill(number, power=power)
         if self.cluster.start(number):
@@ -182,19 +180,18 @@ class Stage(Run):
         process.paused = process.main_thread.stopped = True
 
     def keep_busy(self, number: int, duration_ms: int) -> None:
-        """Let a node's next turn take long."""
+        """Make a node's next event loop turn take `duration_ms`."""
         process = self.process(number)
         process.run_in_turn(partial(process.main_thread.work, duration_ms * MS))
 
     def snapshot(self, number: int, group: int = 1) -> None:
-        """Let a node begin a snapshot."""
         process = self.process(number)
         process.run_in_turn(partial(process.node.snapshots.make, self.replica(number, group)))
 
     # ---- the network ----
 
     def around(self, number: int) -> list[tuple[int, int]]:
-        """Return the directions from and to a node."""
+        """Return all (sender, receiver) pairs that involve a node."""
         others = [other for other in self.cluster.machines if other != number]
         return [pair for other in others for pair in ((number, other), (other, number))]
 
@@ -203,15 +200,15 @@ class Stage(Run):
         self.network.block(self.around(number))
 
     def link(self, one: int, other: int) -> None:
-        """Give two nodes a new link at once."""
+        """Connect two nodes immediately, replacing any existing link."""
         self.network.connect(self.process(one), self.process(other))
 
     def reconnect(self) -> None:
-        """End all partitions and stalls; what they have held back arrives."""
+        """End all partitions and stalls, and deliver the messages that they delayed."""
         self.network.unblock(sorted(self.network.blocked))
 
     def hold(self, match: Match) -> None:
-        """Take messages off their links from now on: they are lost, unless `release` passes them on."""
+        """Intercept matching messages from now on.  They are lost unless `release` delivers them."""
         self._holding.append(match)
         self.network.intercept = self._intercept
 
@@ -222,7 +219,7 @@ class Stage(Run):
         return is_held
 
     def record(self, match: Match) -> list[Message]:
-        """Return a list to which these messages are added from now on, so that they can be repeated."""
+        """Return a list that collects matching messages from now on, so that they can be replayed."""
         found: list[Message] = []
 
         def note(sender: int, receiver: int, group: int, message: Any) -> None:
@@ -233,29 +230,29 @@ class Stage(Run):
         return found
 
     def await_held(self) -> None:
-        """Wait until another message is taken off its link."""
+        """Wait until `hold` intercepts one more message."""
         count = len(self._held)
         self.until(lambda: len(self._held) > count, "a message to hold")
 
     def release(self, *, lose: bool = False) -> None:
-        """Hold no more messages, and deliver those that were held, or lose them."""
+        """Stop intercepting messages, and deliver the intercepted ones unless `lose` is set."""
         held, self._held, self._holding = self._held, [], []
         for link, message in () if lose else held:
             self.network.deliver_late(link, message)
 
     def release_only(self, kind: type) -> None:
-        """Deliver the messages of one kind that were held so far."""
+        """Deliver the intercepted messages of one type, and keep intercepting."""
         for link, message in self._held:
             if isinstance(message[1], kind):
                 self.network.deliver_late(link, message)
         self._held = [each for each in self._held if not isinstance(each[1][1], kind)]
 
     def stall_at(self, match: Match) -> None:
-        """Wait for a message, and stall its direction of the link from that message on."""
+        """Wait for a matching message, and delay it and all later messages in its direction on that link."""
         self._await(match, lambda *pair: self.network.block([pair]))
 
     def await_sent(self, match: Match) -> None:
-        """Wait until a message is on its way."""
+        """Wait until a matching message has been sent."""
         self._await(match, lambda _sender, _receiver: None)
 
     def _await(self, match: Match, then: Callable[[int, int], None]) -> None:
@@ -269,25 +266,25 @@ class Stage(Run):
     # ---- clients, whose operations are part of the history ----
 
     def write(self, number: int, group: int = 1) -> None:
-        """Write to the keys of a group through a node, and wait for the reply, whichever it is."""
+        """Write to a group's keys through a node, and wait for the reply, which may be an error."""
         answered: list[bool] = []
         self.clients.write(group, number, partial(answered.append, True))
         self.until(lambda: answered, "the reply to a write")
 
     def read(self, number: int) -> None:
-        """Read all keys through a node, and give that a moment."""
+        """Start reading all keys through a node, and advance time briefly without awaiting the replies."""
         self.clients.probe(number)
         self.wait(10)
 
     def send_large(self, number: int, count: int = 1, group: int = 1) -> None:
-        """Send writes that need an entry each; they are not part of the history."""
+        """Send writes that each fill a log entry.  They aren't recorded in the checked history."""
         tag = tags_of_group(self.cluster, group)[0]
         for at in range(count):
             words = [b"SET", b"large%d%b" % (at, tag), self._rng.randbytes(LARGE_BYTES)]
             send(self.process(number), words, lambda _reply: None, write=True)
 
     def call(self, number: int, *commands: list[bytes]) -> list[bytes]:
-        """Send a pipeline to a node's front end, and return the replies; they are not part of the history."""
+        """Send a pipeline to a node and return the replies, without recording it in the checked history."""
         answers: list[list[bytes] | None] = []
         self.process(number).server.call(commands, answers.append)
         self.until(lambda: answers, f"the replies to {commands}")

@@ -1,4 +1,4 @@
-"""Scenarios in which the cluster's role changes while some nodes don't hear of it."""
+"""Scenarios in which a cluster becomes a standby or is promoted while some nodes are out of touch."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ _TEMPORARY = (b"-TRYAGAIN", b"-TIMEOUT", b"-CLUSTERDOWN")
 
 
 def _send(stage: Stage, number: int, owner: bytes, *commands: list[bytes]) -> list[bytes]:
-    """Send commands on a connection of their own.  The returned list gets the last reply, or b""."""
+    """Send commands on a new connection, attached as the standby's `owner` if one is given.
+
+    Return a list that will receive the last reply, or b"" if the connection closes.
+    """
     session, answers = stage.process(number).server.session(), list[bytes]()
 
     def answered(replies: list[bytes] | None) -> None:
@@ -42,7 +45,7 @@ def _send(stage: Stage, number: int, owner: bytes, *commands: list[bytes]) -> li
 
 
 def _call(stage: Stage, number: int, *words: bytes, owner: bytes = b"") -> bytes:
-    """Return the reply to a command, which is repeated after temporary errors."""
+    """Send a command and return its reply, retrying after temporary errors."""
     for _ in range(TRIES_MAX):
         answers = _send(stage, number, owner, list(words))
         stage.until(answers.__len__, f"the reply to {words}")
@@ -62,7 +65,7 @@ def _expect(reply: bytes, expected: bytes, what: str) -> None:
 
 
 def _writes(keys: list[bytes], value: bytes) -> list[list[bytes]]:
-    """Return a command for each way that a write can take."""
+    """Return commands that cover each write path: plain, cross-group and scripted."""
     return [
         [b"INCR", keys[0]],
         [b"INCR", keys[1]],
@@ -74,7 +77,7 @@ def _writes(keys: list[bytes], value: bytes) -> list[list[bytes]]:
 
 @scenario(PATIENT)
 def writes_behind_fence(stage: Stage) -> None:
-    """A cut-off node has writes in flight during BEGIN, a change of owner, and PROMOTE."""
+    """A partitioned node has writes in flight during STANDBY BEGIN, a change of owner, and PROMOTE."""
     keys = names_in_each_group(stage.cluster, b"fenced", 1)
     for owner, change in ((b"", b"BEGIN a source"), (b"a", b"BEGIN b source"), (b"b", b"PROMOTE")):
         writes = _writes(keys, b"1")
@@ -120,7 +123,7 @@ def roles_change_under_faults(stage: Stage) -> None:
 
 @scenario(PATIENT)
 def read_behind_loading(stage: Stage) -> None:
-    """A node that gets no entries of the topology group has a read in flight while the standby is loaded."""
+    """A node that receives no topology updates has a read in flight when the standby starts loading."""
     key = names_in_each_group(stage.cluster, b"loaded", 1)[0]
     _change(stage, b"BEGIN", b"a", b"source")
     _call(stage, 3, *_STANDBY, b"STATE")
@@ -140,7 +143,7 @@ def read_behind_loading(stage: Stage) -> None:
 
 @scenario(PATIENT)
 def standby_holds_its_clocks(stage: Stage) -> None:
-    """Keys outlive their expiry times through a restart of all nodes and a split, until AT and PROMOTE."""
+    """A standby's keys must not expire before AT or PROMOTE, even across a full restart and a split."""
     keys = names_in_each_group(stage.cluster, b"held", 2)
     begun_ms = int(_change(stage, b"BEGIN", b"a", b"source"))
     times = [b"%d" % (begun_ms + life_ms) for life_ms in (100, 200, 300, 3_600_000)]

@@ -1,6 +1,7 @@
-"""Scenarios of transactions.  Node 1 leads group 1 and node 2 group 2; most clients are at node 3.
+"""Scenarios of cross-group transactions.
 
-So a stalled link from node 3 to node 2 holds back the steps of a transaction for group 2 only.
+Node 1 leads group 1, node 2 leads group 2, and most clients use node 3.  Stalling the link from node 3 to
+node 2 therefore delays a transaction's steps for group 2 only.
 """
 
 from __future__ import annotations
@@ -23,16 +24,16 @@ from redraft.transactions import reads
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 RECOVERED_MS = 800
-"""In this time leaders end a transaction that its node seems to have left."""
+"""The time within which leaders resolve a transaction that its coordinator seems to have abandoned."""
 
 
 def step(name: bytes) -> Match:
-    """Match a step that node 3 sends to group 2."""
+    """Return a matcher for the named transaction step, as node 3 sends it to group 2."""
     return Match(ForwardBatch, sender=3, group=2, word=name)
 
 
 def lists_of(stage: Stage) -> list[bytes]:
-    """Return a list of each group."""
+    """Return the key of one list in each group."""
     return stage.transactions.names[::LISTS_PER_GROUP]
 
 
@@ -43,7 +44,7 @@ def _write_until(stage: Stage, name: bytes) -> None:
 
 
 def await_unlocked(stage: Stage, group: int) -> None:
-    """Give leaders the time to end a transaction."""
+    """Wait until recovery has released a group's locks, or has had enough time to do so."""
     votes = stage.replica(group, group).applier.keyspace.transactions
     stage.wait(RECOVERED_MS, lambda: not votes.locked)
     stage.wait(20)
@@ -54,7 +55,7 @@ def _await_answers(stage: Stage) -> None:
 
 
 def _send_multi(stage: Stage, number: int, *commands: list[bytes]) -> list[bytes]:
-    """Return a list that will get the reply to EXEC, which is not part of the history."""
+    """Send a MULTI block outside the checked history, and return a list that will receive EXEC's reply."""
     reply: list[bytes] = []
     pipeline = [[b"MULTI"], *commands, [b"EXEC"]]
     stage.process(number).server.call(pipeline, lambda replies: reply.extend((replies or [])[-1:]))
@@ -62,14 +63,14 @@ def _send_multi(stage: Stage, number: int, *commands: list[bytes]) -> list[bytes
 
 
 def _require_replies(stage: Stage, reply: list[bytes], *reads: list[bytes]) -> None:
-    """The last replies of a transaction must equal those of some reads after it."""
+    """Check that a transaction's last replies equal the results of running `reads` afterwards."""
     stage.until(lambda: reply, "the reply to EXEC")
     found = b"".join(stage.call(1, *reads))
     Checker.REPLIES.require(reply[0].endswith(found), f"EXEC has replied {reply}, but has left {found!r}")
 
 
 def _load(stage: Stage, kinds: Sequence[Kind], duration_ms: int) -> None:
-    """Let many clients compete, on a network whose delays vary much."""
+    """Run many competing transactions on a network with highly variable latency."""
     stage.network.conditions.latency_us = (100, 4000)
     stage.transactions.think_ms = (0,)
     stage.transactions.start(kinds, mean_ms=2, open_max=12)
@@ -81,7 +82,7 @@ def _load(stage: Stage, kinds: Sequence[Kind], duration_ms: int) -> None:
 
 @scenario(TWO_GROUPS)
 def late_prepare(stage: Stage) -> None:
-    """PREPARE reaches a group after leaders have ended the transaction."""
+    """PREPARE reaches a group after recovery has aborted the transaction."""
     _write_until(stage, b"PREPARE")
     await_unlocked(stage, 1)
     stage.reconnect()
@@ -89,7 +90,7 @@ def late_prepare(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def late_commit(stage: Stage) -> None:
-    """One group has executed a transaction; the other one is read and written before it has."""
+    """One group has committed a transaction, and clients use the other group while its COMMIT is delayed."""
     of, (first, second) = stage.transactions, lists_of(stage)
     _write_until(stage, b"COMMIT")
     of.read_one(stage.process(1), [first])
@@ -102,7 +103,7 @@ def late_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def late_commit_without_prediction(stage: Stage) -> None:
-    """Leaders commit a transaction whose client is still waiting for its replies."""
+    """Recovery commits a transaction whose client is still waiting for its replies."""
     names = lists_of(stage)
     stage.transactions.write_some(stage.process(3), names, names, [[b"EXISTS", *[b"no" + names[0]] * 100]])
     stage.stall_at(step(b"COMMIT"))
@@ -112,7 +113,7 @@ def late_commit_without_prediction(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def late_commit_of_mset(stage: Stage) -> None:
-    """All keys are listed after MSET was answered, and before a group has executed it."""
+    """KEYS runs after a cross-group MSET was acknowledged, but before one group has executed it."""
     stage.transactions.set_strings(stage.process(3), lists_of(stage))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(20)
@@ -122,7 +123,7 @@ def late_commit_of_mset(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def backup_during_commit(stage: Stage) -> None:
-    """A backup asks for its instant when one group has executed a transaction, and the other one has not."""
+    """A backup fixes its point in time when only one of two groups has executed a transaction."""
     _write_until(stage, b"COMMIT")
     stage.backups.take_instant(stage.process(1))
     stage.wait(50)
@@ -130,14 +131,14 @@ def backup_during_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def node_dies_in_transaction(stage: Stage) -> None:
-    """A node dies when one group has voted."""
+    """A transaction's coordinator dies after only one group has voted."""
     _write_until(stage, b"PREPARE")
     stage.restart(3)
 
 
 @scenario(TWO_GROUPS)
 def node_dies_on_workspace(stage: Stage) -> None:
-    """A node dies when one group has voted on commands that it has run, and whose replies it knows."""
+    """A coordinator that has already computed a transaction's replies dies after only one group has voted."""
     names = lists_of(stage)
     stage.transactions.write_some(
         stage.process(3), names, names, [[b"SUNION", *(b"set" + each for each in names)]]
@@ -149,7 +150,7 @@ def node_dies_on_workspace(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def lost_vote(stage: Stage) -> None:
-    """A node does not hear a vote until its request has timed out; leaders commit meanwhile."""
+    """A coordinator times out waiting for a vote, while recovery commits the transaction."""
     stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.await_sent(step(b"PREPARE"))
     stage.network.block([(2, 3)])
@@ -158,7 +159,7 @@ def lost_vote(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def recovery_with_old_topology(stage: Stage) -> None:
-    """A leader finds a transaction that a group has executed of which it has never heard."""
+    """A leader recovers a transaction that has committed in a group missing from the leader's topology."""
     stage.hold(Match(AppendEntries, receiver=2, group=0))
     stage.administration.submit(CreateGroup((1, 3)))
     stage.leader([1, 3], 3)
@@ -172,7 +173,7 @@ def recovery_with_old_topology(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def keys_expire_before_commit(stage: Stage) -> None:
-    """Watched keys reach their expiry time between the vote and COMMIT."""
+    """Watched keys reach their expiry time between a transaction's vote and its COMMIT."""
     stage.transactions.watch_expiring(stage.process(3), lists_of(stage), life_ms=150)
     stage.await_sent(step(b"PERSIST"))
     stage.stall_at(step(b"COMMIT"))
@@ -183,7 +184,7 @@ def keys_expire_before_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def memory_fills_before_commit(stage: Stage) -> None:
-    """Nodes run out of memory between the vote and COMMIT."""
+    """Nodes run out of memory between a transaction's vote and its COMMIT."""
     _write_until(stage, b"COMMIT")
     stage.reconnect()
     for _ in range(20):
@@ -196,7 +197,7 @@ def memory_fills_before_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def migration_before_commit(stage: Stage) -> None:
-    """Slots are to move away between the vote and COMMIT."""
+    """A slot migration is requested between a transaction's vote and its COMMIT."""
     stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.stall_at(step(b"PREPARE"))
     begin_migration(stage)
@@ -207,7 +208,7 @@ def migration_before_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def snapshot_in_transaction(stage: Stage) -> None:
-    """A replica starts from a snapshot with a vote, and with recently written keys."""
+    """A replica restarts from a snapshot that contains a prepared transaction and WATCH's recent writes."""
     stage.write(2, 2)
     _write_until(stage, b"COMMIT")
     stage.until(lambda: stage.replica(1, 2).applier.keyspace.transactions.locked, "the vote at node 1")
@@ -221,7 +222,7 @@ def snapshot_in_transaction(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def random_command(stage: Stage) -> None:
-    """A transaction removes random members, and lists the rest."""
+    """A transaction runs SPOP and then SMEMBERS, whose replies can't be predicted before COMMIT."""
     first, second = (b"random" + name for name in lists_of(stage))
     stage.call(1, [b"SADD", second, *(b"%d" % member for member in range(40))])
     read = [b"SMEMBERS", second]
@@ -230,7 +231,7 @@ def random_command(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def terms_change_before_commit(stage: Stage) -> None:
-    """A key reaches its expiry time, and a setting changes, between the reply and COMMIT."""
+    """A key expires and a setting changes between a transaction's predicted reply and its COMMIT."""
     first, second = (b"terms" + name for name in lists_of(stage))
     stage.call(2, [b"HSET", second, b"a", b""], [b"PEXPIRE", second, b"100"])
     reads = [b"OBJECT", b"ENCODING", second], [b"HLEN", second]
@@ -247,7 +248,7 @@ def terms_change_before_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def counter_behind_left_out_branch(stage: Stage) -> None:
-    """Clients of a batch raise one counter, and the other group leaves some of them out."""
+    """Batched transactions increment one counter, and another group rejects one for a locked key."""
     first, second = lists_of(stage)
     _write_until(stage, b"COMMIT")
     replies = [
@@ -263,7 +264,7 @@ def counter_behind_left_out_branch(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def write_between_reads(stage: Stage) -> None:
-    """Transactions are executed when one group has answered some reads, and the other one has not."""
+    """Transactions commit after one group has answered a cross-group read, but before the other has."""
     _write_between_reads(stage)
 
 
@@ -283,7 +284,7 @@ def _write_between_reads(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def write_between_unshared_reads(stage: Stage) -> None:
-    """Transactions are executed in the middle of reads that share no lookup, as after several conflicts."""
+    """Transactions commit during cross-group reads that run unbatched, as they do after several conflicts."""
     with replaced(reads, LOOKUP_TRIES=0):
         _write_between_reads(stage)
 
@@ -306,7 +307,7 @@ def script_on_stale_replica(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def script_at_deposed_leader(stage: Stage) -> None:
-    """A script reads at a node that has not learned yet of the next leader, and of its writes."""
+    """A script reads on a deposed leader that is unaware of its successor's writes."""
     of, names = stage.transactions, lists_of(stage)[:1]
     of.scripts_share = 1.0
     of.write(stage.process(1), names)
@@ -327,7 +328,7 @@ def script_at_deposed_leader(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def write_skew(stage: Stage) -> None:
-    """Two clients watch the same lists and write different ones, each first in the group that it writes."""
+    """Two clients watch the same two lists, and each writes a different one and reaches its group first."""
     of, names = stage.transactions, lists_of(stage)
     of.think_ms = (40,)
     for number, name in enumerate(names, 1):
@@ -339,12 +340,12 @@ def write_skew(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def write_before_exec(stage: Stage) -> None:
-    """A watched list changes."""
+    """A watched list is modified between WATCH and EXEC."""
     of, names = stage.transactions, lists_of(stage)
     of.think_ms = (50,)
     of.write_if_unchanged(stage.process(3), names, names)
     stage.wait(20)
-    stage.network.block([(1, 3)])  # or node 3 would see the change, and refuse EXEC by itself
+    stage.network.block([(1, 3)])  # Otherwise node 3 would see the change and reject EXEC itself.
     of.append(stage.process(1), names)
     stage.wait(45)
     stage.reconnect()
@@ -353,7 +354,7 @@ def write_before_exec(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def writes_beside_watched_keys(stage: Stage) -> None:
-    """Other keys with the tag of watched ones change."""
+    """Keys that share a hash tag with watched keys are modified, which must not abort EXEC."""
     of, names = stage.transactions, lists_of(stage)
     of.think_ms = (50,)
     of.watch_untouched(stage.process(3), names)
@@ -364,13 +365,13 @@ def writes_beside_watched_keys(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def write_behind_prepare(stage: Stage) -> None:
-    """A write to a watched list is in the request batch of PREPARE, behind it."""
+    """A write to a watched list follows the transaction's PREPARE in the same request batch."""
     of, names = stage.transactions, lists_of(stage)
     of.think_ms = (40,)
     of.write_if_unchanged(stage.process(3), names, names)
     stage.wait(30)
     stage.network.block([(3, 2)])
-    of.append(stage.process(3), of.names[-1:])  # the next request batch waits for the answer to this one
+    of.append(stage.process(3), of.names[-1:])  # The next request batch waits for this write's reply.
     stage.wait(40)
     of.append(stage.process(3), names[1:])
     stage.wait(int(LATCHED_MS_MAX) + 5)
@@ -379,7 +380,7 @@ def write_behind_prepare(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def batch_meets_lock(stage: Stage) -> None:
-    """Several clients share a transaction, and one group finds the key of one of them locked."""
+    """Several clients' transactions are batched, and one group finds a key of one client locked."""
     of, others = stage.transactions, stage.transactions.names[1::LISTS_PER_GROUP]
     _write_until(stage, b"COMMIT")
     for names in (others, others, lists_of(stage)):
@@ -398,7 +399,7 @@ def same_member(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def different_members(stage: Stage) -> None:
-    """Of two transactions that lock the same keys together one ends, and then the keys are read."""
+    """Two transactions share the locks on some keys, which are read after only one has finished."""
     of = stage.transactions
     of.write_member(stage.process(3), (), b"late")
     stage.stall_at(step(b"COMMIT"))
@@ -410,7 +411,7 @@ def different_members(stage: Stage) -> None:
 
 @scenario(replace(TWO_GROUPS, all_slots=True))
 def write_during_flushall(stage: Stage) -> None:
-    """A client that has seen one group flushed writes to the other one, which has not executed that yet."""
+    """A client sees FLUSHALL's effect in one group, and writes to a group that hasn't executed it yet."""
     first, second = lists_of(stage)
     stage.call(1, [b"SET", b"old" + first, b""])
     stage.process(3).server.call([[b"FLUSHALL"]], lambda _replies: None)
@@ -427,13 +428,13 @@ def write_during_flushall(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def competing_writers(stage: Stage) -> None:
-    """Transactions share batches, and wait for each other's keys."""
+    """Many transactions are batched together and wait for each other's locks."""
     of = stage.transactions
     _load(stage, [of.write, of.write_burst, of.append], 200)
 
 
 def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
-    """Let a transaction on a workspace use both lists; its first try fails, so it takes locks."""
+    """Start a transaction that reads both groups, and spoil its optimistic attempt so that it takes locks."""
     of, names = stage.transactions, lists_of(stage)
     of.write_some(stage.process(3), names, written, [[b"SUNION", *(b"set" + each for each in names)]])
     stage.stall_at(step(b"PREPARE"))
@@ -445,7 +446,7 @@ def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
 
 @scenario(TWO_GROUPS)
 def write_between_locks(stage: Stage) -> None:
-    """A list is written when a transaction has read it under its lock, and the group has not voted."""
+    """A client writes a list that a transaction has read under a lock, before that group has voted."""
     _lock_both_groups(stage, lists_of(stage)[1:])
     stage.stall_at(step(b"PREPARE"))
     stage.transactions.append(stage.process(2), lists_of(stage)[1:])
@@ -455,7 +456,7 @@ def write_between_locks(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def read_before_late_commit(stage: Stage) -> None:
-    """One group has executed a transaction that took locks first; the other one is read before it has."""
+    """A transaction that locked before reading has committed in one group when a client reads the other."""
     _lock_both_groups(stage, lists_of(stage))
     stage.stall_at(step(b"COMMIT"))
     for number, name in enumerate(lists_of(stage), 1):
@@ -467,7 +468,7 @@ def read_before_late_commit(stage: Stage) -> None:
 
 @scenario(replace(TWO_GROUPS, all_slots=True))
 def lock_is_ended_early(stage: Stage) -> None:
-    """A leader ends the lock of a read that has not reached the other group; then both lists are written."""
+    """Recovery releases a stalled read's lock in its first group, and then both groups are written."""
     stage.transactions.count_all(stage.process(3), ())
     stage.stall_at(step(b"LOCK"))
     stage.network.block([(3, 1)])
@@ -479,5 +480,5 @@ def lock_is_ended_early(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def pipelines(stage: Stage) -> None:
-    """Pipelines have a write to several groups between plain commands."""
+    """Clients send pipelines with a cross-group write between plain commands."""
     _load(stage, [stage.transactions.send_pipeline], 50)

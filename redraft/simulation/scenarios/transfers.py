@@ -1,4 +1,4 @@
-"""Scenarios of snapshots between engines on disk.  Node 1 leads, and node 3 needs the snapshot."""
+"""Scenarios of snapshot transfers between disk engines.  Node 1 leads, and node 3 needs the snapshot."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ SHAPE = Shape(disk_engines=1.0, long_operations=True)
 SENDER, RECEIVER = 1, 3
 FAULTS = ("kill", "power cut", "full disk")
 SEEDS_PER_STEP = 2 * len(FAULTS)
-"""The seeds of `fault_in_transfer_of_files`: each fault on each side, for one step after the other."""
+"""The number of seeds that cover one step of a file transfer: each fault, on the sender and the receiver."""
 STEPS = 200
-"""A transfer has fewer effects on either side (`redraft.simulation.world.machine`)."""
+"""An upper bound on the I/O operations that either side performs during a file transfer."""
 
 
 def _fall_behind(stage: Stage, file_format: str = "tables") -> None:
-    """Let the receiver miss entries that go to several tables, and come back."""
+    """Keep the receiver down while the leader writes several table files, and then restart it."""
     stage.cluster.kill(RECEIVER, power=False)
     stage.cluster.machines[SENDER].file_format = "tables"
     stage.cluster.machines[RECEIVER].file_format = file_format
@@ -33,7 +33,7 @@ def _fall_behind(stage: Stage, file_format: str = "tables") -> None:
         for number in (SENDER, 2):
             stage.process(number).node.snapshots.checkpoints.request(1)
         stage.wait(100)
-    stage.restart(SENDER)  # its stores have that format from now on
+    stage.restart(SENDER)  # The new file format takes effect on restart.
     stage.transfer(SENDER)
     stage.restart(RECEIVER)
 
@@ -52,21 +52,21 @@ def _cut_power_after_transfer(stage: Stage) -> None:
 
 @scenario(SHAPE)
 def power_cut_after_transfer_of_files(stage: Stage) -> None:
-    """The receiver has taken entries after the snapshot."""
+    """A follower installs a snapshot sent as store files, appends more entries, and loses power."""
     _fall_behind(stage)
     _cut_power_after_transfer(stage)
 
 
 @scenario(SHAPE)
 def power_cut_after_stream_to_disk(stage: Stage) -> None:
-    """The same in the common format, as the receiver's store has another format."""
+    """A follower with another store format installs a streamed snapshot, appends, and loses power."""
     _fall_behind(stage, "other tables")
     _cut_power_after_transfer(stage)
 
 
 @scenario(SHAPE)
 def power_cuts_in_transfer_of_files(stage: Stage) -> None:
-    """The receiver is killed or loses its power after each file, and goes on with those that it has."""
+    """A snapshot's receiver crashes after each file, and resumes with the files that it already has."""
     _fall_behind(stage)
     files = stage.cluster.machines[RECEIVER].files
 
@@ -83,7 +83,7 @@ def power_cuts_in_transfer_of_files(stage: Stage) -> None:
 
 @scenario(SHAPE)
 def damaged_chunk_of_a_file(stage: Stage) -> None:
-    """A bit flips on the way."""
+    """A bit of a snapshot file is flipped in transit."""
     is_chunk = Match(InstallSnapshot, group=1, where=lambda message: message.data)
     damaged: list[Message] = []
 
@@ -102,7 +102,7 @@ def damaged_chunk_of_a_file(stage: Stage) -> None:
 
 @scenario(SHAPE)
 def transfer_of_files_is_abandoned(stage: Stage) -> None:
-    """The receiver restarts with a part of the files, and then needs the common format."""
+    """A follower restarts during a file transfer with another store format, so its files become useless."""
     _fall_behind(stage)
     stage.await_sent(Match(InstallSnapshot, group=1, where=lambda message: message.offset > 5000))
     stage.cluster.machines[RECEIVER].file_format = "other tables"
@@ -111,7 +111,10 @@ def transfer_of_files_is_abandoned(stage: Stage) -> None:
 
 @scenario(SHAPE)
 def fault_in_transfer_of_files(stage: Stage) -> None:
-    """The seed chooses the side, the fault, and the effect before which it happens."""
+    """A kill, power cut or full disk hits one step of a snapshot's file transfer, on either side.
+
+    The seed selects the step, fault and side.  The first `STEPS * SEEDS_PER_STEP` seeds cover them all.
+    """
     step, rest = divmod(stage.seed % (STEPS * SEEDS_PER_STEP), SEEDS_PER_STEP)
     number, fault = (SENDER, RECEIVER)[rest % 2], FAULTS[rest // 2]
     _fall_behind(stage)

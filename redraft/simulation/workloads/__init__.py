@@ -1,1 +1,4 @@
-"""What clients and operators do in a run."""
+"""The simulated clients of a run, and the checks on the replies that they get.
+
+Start with `clients.py`, the basic workload that every run uses.
+"""

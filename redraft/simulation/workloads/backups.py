@@ -1,6 +1,6 @@
-"""Backups in a run: a client asks for instants, to which a backup would replay the logs of all groups.
+"""A client that requests backup instants: the log index in each group up to which a backup replays.
 
-An instant has all entries that were committed before it was asked for, and no half of a transaction.
+An instant must include every entry that was committed before the request, and no partial transaction.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ from redraft.simulation.world.server import items_of
 from redraft.simulation.world.violations import Checker
 
 _COMMIT = re.compile(rb"\r\nCOMMIT\r\n\$\d+\r\n([\d.]+)\r\n")
-"""The step that executes a transaction in a group, and the transaction's id."""
+"""A pattern that finds a transaction's COMMIT step in a log entry, and captures the transaction's id."""
 
 
 class Backups:
-    """The instants of a run."""
-
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.counts = Counter[str]()
         self.unanswered = 0
@@ -30,10 +28,10 @@ class Backups:
         self._rng = rng
         self._active = False
         self._instants: list[dict[int, int]] = []
-        """Each has the index of an entry by group."""
+        """The backup instants received so far, each a map from group to log index."""
 
     def start(self, mean_ms: int) -> None:
-        """Ask for instants at random times, one at a time."""
+        """Request backup instants at random intervals, with at most one request in flight."""
 
         def ask() -> None:
             if self._active:
@@ -45,11 +43,10 @@ class Backups:
         ask()
 
     def stop(self) -> None:
-        """Ask for no more."""
         self._active = False
 
     def take_instant(self, process: Process) -> None:
-        """Ask a node for an instant."""
+        """Request a backup instant from a node, and check that it includes all committed entries."""
         if process.node.context.semantics < RELEASE_0_2:
             return
         committed = {group: len(terms) for group, terms in self._cluster.invariants.committed.items()}
@@ -71,7 +68,7 @@ class Backups:
         process.server.call([[b"REDRAFT", b"BACKUP-INSTANT"]], answered)
 
     def check(self) -> None:
-        """Raise ViolationError if an instant has a transaction in some of its groups only."""
+        """Raise ViolationError if a backup instant includes a transaction in only some of its groups."""
         executed = defaultdict[bytes, dict[int, int]](dict)
         for group in {group for instant in self._instants for group in instant}:
             for entry in self._cluster.invariants.committed_entries(group):

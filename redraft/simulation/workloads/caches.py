@@ -1,13 +1,13 @@
-"""A run as a cache: keys in several databases, more than fit into memory, and a tracking client at each node.
+"""A cache workload: more keys than fit in memory, and a client-side cache at each node.
 
-The keys are strings, and JSON documents and Bloom filters that grow with each write.
-The clients use the table of a real node (`redraft.server.pubsub.tracking`).  What must hold:
+The keys are in several databases.  They are strings, and JSON documents and Bloom filters that grow with each
+write.  The clients use the real tracking table (`redraft.server.pubsub.tracking`).  The checks are:
 
-- A key has only values that were written to it, in its own database.
-- When a node acknowledges a write, its client has no copy from before that write, nor from before an earlier
-  write to the same group through any node.
-- No node gets more `set` notifications for a key than it had writes.
-- SETTLED_MS after the cluster has converged every copy is true, and every node is within `maxmemory`.
+- A key holds only values that were written to it, in its own database.
+- When a node acknowledges a write, its client has dropped the copies made stale by that write, and by any
+  earlier write to the same group through any node.
+- No node gets more `set` notifications for a key than the key had writes.
+- Within SETTLED_MS of convergence, every cached copy is current and every node is within `maxmemory`.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ VALUE_BYTES = 300
 SETTLED_MS = 5000
 SMALL_CACHE = {"maxmemory": 3000, "maxmemory_policy": "allkeys-lru"}
 DOCUMENT, FILTER = b"cache-json", b"cache-bloom"
-"""The names of the keys that are no strings begin like this."""
+"""The name prefixes of the JSON keys and the Bloom filter keys."""
 ITEMS_PER_WRITE = 40
 
 
 def cache_settings(rng: random.Random) -> dict[str, Any]:
-    """Draw the settings of such a run."""
+    """Draw random eviction and notification settings for a cache run."""
     return {
         "maxmemory": rng.choice((4000, 8000)),
         "maxmemory_policy": rng.choice(("allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-ttl")),
@@ -58,7 +58,7 @@ def _read_of(key: bytes) -> list[bytes]:
 
 
 def _write_of(key: bytes, number: int, life_ms: bytes) -> list[bytes]:
-    """Return the request of a key's write with that number.  Each gives the key an expiry time."""
+    """Return the request for write `number` to a key.  Every write also sets an expiry time."""
     value = (b"%b=%d" % (key.hex().encode(), number)).ljust(VALUE_BYTES)
     if DOCUMENT in key:
         commands = [
@@ -75,16 +75,16 @@ def _write_of(key: bytes, number: int, life_ms: bytes) -> list[bytes]:
 
 
 class _CachingClient:
-    """A node's `ChangeListener`, and the `Receiver` of its only tracking client."""
+    """A client-side cache at one node, acting as both the `ChangeListener` and the tracking `Receiver`."""
 
     def __init__(self, process: Process, rng: random.Random, congestion: float) -> None:
         self.process = process
         self.copies: dict[bytes, bytes] = {}
         self.invalidations: Counter[bytes] = Counter()
-        """How often the copy of each key was dropped."""
+        """The number of times that each key's cached copy was invalidated."""
         self.events: Counter[tuple[bytes, bytes]] = Counter()
         self.due: dict[tuple[int, bytes], int] = {}
-        """By group and key, the invalidations that acknowledged writes call for."""
+        """Maps (group, key) to the invalidation count that the acknowledged writes require."""
         self.is_busy = False
         self._table = TrackingTable(lambda: 0)
         self._client = self._table.clients[1] = TrackingClient(self._table, 1, self)
@@ -92,7 +92,7 @@ class _CachingClient:
             self._client.prefixes, self._table.broadcasts[1] = (b"cache",), self._client
         feed = process.node.change_feed
         feed.listener = self
-        feed.has_room = lambda _peer: rng.random() >= congestion  # faults alone make few gaps
+        feed.has_room = lambda _peer: rng.random() >= congestion  # Faults alone rarely drop changes.
         process.run_in_turn(partial(feed.set_tracking, on=True))
 
     def changed(self, change: KeyChange, author: int) -> None:
@@ -112,7 +112,7 @@ class _CachingClient:
                 self.invalidations[key] += 1
 
     def read(self, key: bytes) -> None:
-        """Get a copy, unless there is one."""
+        """Read a key into the client-side cache, unless it is already cached."""
         if self.is_busy or key in self.copies or not self.process.node.change_feed.is_complete:
             return
 
@@ -132,14 +132,12 @@ class _CachingClient:
 
 
 class Caches:
-    """The keys of such a run, and the clients that write and cache them."""
-
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.names = names_in_each_group(cluster, b"cache", NAMES_PER_GROUP)
         self.names += names_in_each_group(cluster, DOCUMENT, 1) + names_in_each_group(cluster, FILTER, 1)
         self._keys = [prefix_of(database) + name for database in DATABASES for name in self.names]
         self._rarely_written = set(rng.sample(self._keys, len(self._keys) // 2))
-        """A stale copy of one of these keys would last."""
+        """The keys that are written rarely, so that a stale copy survives long enough to be detected."""
         self._cluster = cluster
         self._rng = rng
         self._clients: dict[Process, _CachingClient] = {}
@@ -150,12 +148,14 @@ class Caches:
         self._active = False
 
     def start(self, *, mean_ms: int, congestions: Sequence[float]) -> None:
-        """Let clients come at random.  Each leader takes one of these parts of its links for congested."""
+        """Start random reads and writes.
+
+        Each node draws from `congestions` the probability that a link has no room for change notifications.
+        """
         self._mean_us, self._congestions, self._active = mean_ms * MS, congestions, True
         self._act()
 
     def stop(self) -> None:
-        """Stop new reads and writes."""
         self._active = False
 
     def _act(self) -> None:
@@ -191,7 +191,7 @@ class Caches:
                 each.due[request.group, key] = count
             earlier[request.group, key] = due[client]
             for (group, written), count in earlier.items():
-                if group == request.group and not client.is_busy:  # a busy client is told with its reply
+                if group == request.group and not client.is_busy:  # Invalidations wait for a pending read.
                     Checker.CACHES.require(
                         client.invalidations[written] >= count, f"a copy of {written!r} has outlived a write"
                     )
@@ -200,7 +200,7 @@ class Caches:
         request = send(client.process, words, then, write=True, key=key)
 
     def settle(self) -> None:
-        """Wait until all copies are true, and no node is over its limit."""
+        """Wait until all cached copies are current and every node is within `maxmemory`."""
         if self._clients:
             is_settled = self._cluster.events.run(SETTLED_MS * MS, self._is_settled, every_us=20 * MS)
             Checker.CACHES.require(is_settled, "a copy stays stale, or a node stays over its limit")
@@ -209,7 +209,7 @@ class Caches:
         cluster = self._cluster
         try:
             values = {key: read_at_leader(cluster, _read_of(key)) for key in self._keys}
-        except ExpiredKeyError:  # an entry is about to delete it
+        except ExpiredKeyError:  # A log entry is about to delete the expired key.
             return False
         return all(
             client.copies.items() <= values.items() and self._is_within_limit(process)
@@ -218,7 +218,7 @@ class Caches:
         )
 
     def _is_within_limit(self, process: Process) -> bool:
-        """The topology can't be evicted, and with its changes may exceed these tiny limits alone."""
+        """Return whether a node is within `maxmemory`, or holds only the topology, which can't be evicted."""
         topology = process.node.replicas.get(TOPOLOGY_GROUP)
         topology_bytes = 0 if topology is None else topology.applier.keyspace.stored_bytes
         return process.node.health.used_bytes() <= max(self._cluster.config.maxmemory, topology_bytes)

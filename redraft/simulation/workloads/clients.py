@@ -1,11 +1,11 @@
-"""The clients of a run: they send requests, wait, give up, reconnect, and record all operations and results.
+"""The basic clients, which send requests, time out, reconnect, and record a history for checking.
 
-A client has one connection to one node, with one request at a time.  A request is a command or a pipeline for
-one group (the front end of a real node splits pipelines by group).  An error that promises that the command
-was not executed makes the outcome FAILED; a timeout, a closed connection or a missing reply leave it UNKNOWN.
+A client has one connection to one node, with one request in flight.  A request is a command or a pipeline for
+one group, as the front end of a real node would produce.  An error that guarantees that the command was not
+executed makes the outcome FAILED.  A timeout, a closed connection or a missing reply leaves it UNKNOWN.
 
-There are four kinds of keys: registers (SET, GET), expiring registers (SET PX: a write, and a deletion some
-time after it), counters (INCR, GET) and lists (APPEND of a token, GET).
+There are four kinds of keys: registers (SET, GET), expiring registers (SET PX, modeled as a write and a later
+deletion), counters (INCR, GET) and lists (APPEND of a token, GET).
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from redraft.tools.consistency.history import Kind, Operation, Outcome
 from redraft.topology.cluster_map import Group
 
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
-"""Errors that promise that a command was not executed."""
+"""The errors that guarantee that a command was not executed."""
 TRACED_BYTES = 200
 PADDING_BYTES = (0, 0, 0, 1000, 5000)
 READS_REPLIES_US = 100
-"""How long a client takes to read its first replies, if these are large."""
+"""The time that a client takes to read the partial replies of a pipeline before the rest is executed."""
 ONE_SHOT_NUMBER = 100
-"""The first number of clients that send only one request."""
+"""The offset added to the numbers of single-request clients, to tell them from regular clients."""
 NEVER_SENT = b"-TRYAGAIN"
-"""The result of commands of a pipeline that belong to another group than the first: they were not sent."""
+"""The reply recorded for pipeline commands that weren't sent because they belong to a different group."""
 OnReply = Callable[[bytes], None]
 Command = tuple[list[bytes], OnReply]
 Item = TypeVar("Item")
 
 
 def outcome_of(reply: bytes | None) -> Outcome:
-    """Return what a client knows from a reply, or from the end of its connection; other errors are bugs."""
+    """Classify a reply, where None means a closed connection.  An unexpected error fails the run."""
     if reply is None or reply.startswith(b"-TIMEOUT"):
         return Outcome.UNKNOWN
     if not reply.startswith(b"-"):
@@ -74,14 +74,12 @@ class Pipeline(Request):
         self._first_replies: list[bytes] = []
 
     def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
         assert self._on_replies is not None, "a request has one reply"
         assert len(replies) == self.count
         on_replies, self._on_replies = self._on_replies, None
         on_replies(self._first_replies + replies)
 
     def complete_part(self, replies: list[bytes]) -> None:
-        """See `Request.complete_part`."""
         assert self._on_replies is not None, "a request has one reply"
         assert 0 < len(replies) < self.count
         self._first_replies += replies
@@ -117,17 +115,16 @@ class Client:
         self.number = number
         self.reads_only = reads_only
         self.reconnect_probability = reconnect_probability
-        """The probability that it connects to another node before a request."""
+        """The probability that the client reconnects to a random node before a request."""
         self.timeout_us = timeout_us
-        """The time after which it closes its connection and gives up a request."""
+        """The time after which the client abandons a request and closes its connection."""
         self.one_shot = one_shot
-        """Whether it sends only one request."""
+        """Whether the client sends only one request."""
         self.on_reply: Callable[[], None] | None = None
-        """Called after each reply."""
         self.session = 0
         self.process: Process | None = None
         self.requests = 0
-        """The number of requests so far; replies to older ones are ignored."""
+        """The number of the client's latest request.  Replies to earlier requests are ignored."""
         self.answered = True
 
 
@@ -144,7 +141,6 @@ class Keys:
 
     @property
     def all_keys(self) -> list[bytes]:
-        """All of these keys."""
         return self.registers + self.expiring + self.counters + self.lists
 
 
@@ -152,24 +148,24 @@ class Clients:
     """All clients of a run, and the history of their operations."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, groups: Sequence[Group] = ()) -> None:
-        """They have keys in these groups; in all if none are given."""
+        """Create keys for the clients in `groups`, or in all groups by default."""
         self.history: list[Operation] = []
         self._cluster = cluster
         self._rng = rng
         self._think_us = 0
         self._clients: list[Client] = []
         self._open = Counter[Process]()
-        """The requests without an answer, also those whose clients have given up."""
+        """The number of unanswered requests at each process, including those that clients have abandoned."""
         self._time = 0
         self._sessions = 0
         self._active = True
         self._writes = rng.choice((0.5, 0.8, 1.0))
         self._writes_paused_until_us = 0
-        """Until then no client writes, so that a partitioned follower may still have an up-to-date log."""
+        """The time until which no client writes.  Pauses let a partitioned follower's log stay up to date."""
         self._two_slots = rng.random() < 0.4
         """Whether all keys of a group are in only two of its slots."""
         self._padding = "." * rng.choice(PADDING_BYTES)
-        """Makes values large, so that messages have single entries, and segments and caches fill up."""
+        """Filler for values.  Large values force one entry per message, and fill log segments and caches."""
         self.keys = {
             group.group_id: Keys(partial(self._owned, group.group_id))
             for group in groups or cluster.map.groups
@@ -178,7 +174,7 @@ class Clients:
             self._record_deletions(keys.expiring)
 
     def start(self, *, count: int, think_ms: int, pauses: bool = True) -> None:
-        """Let clients send requests at random; with `pauses`, there may be times without writes."""
+        """Start `count` clients that send random requests.  `pauses` allows periods without writes."""
         rng, self._think_us = self._rng, think_ms * MS
         clients = [
             Client(
@@ -215,24 +211,23 @@ class Clients:
         return [next(owned) for _ in range(count)]
 
     def _record_deletions(self, keys: list[bytes]) -> None:
-        """Record two deletions, since the checker otherwise takes "no value" for a value written once."""
+        """Record two initial deletions per key, or the checker would assume that nil is written once."""
         for key in keys * 2:
             deletion, _ = self._operation(-1, key, Kind.WRITE, None)
             deletion.outcome, deletion.end = Outcome.OK, self._now()
 
     def _now(self) -> int:
-        """Return a new time: no two events of the history have the same one."""
+        """Return the next logical timestamp, so that every event in the history has a distinct time."""
         self._time += 1
         return self._time
 
     # ---- requests ----
 
     def only_read(self) -> None:
-        """Let all clients only read, in the whole run."""
+        """Disable writes for the rest of the run."""
         self._writes = 0.0
 
     def stop(self) -> None:
-        """Stop new requests."""
         self._active = False
 
     @property
@@ -301,7 +296,7 @@ class Clients:
     def submit(
         self, client: Client, process: Process, group: int, commands: list[Command], *, write: bool
     ) -> None:
-        """Send a request to a node; the client sends the next one after the reply."""
+        """Send a client's request to a node, and schedule its timeout."""
         client.requests += 1
         client.answered = False
         self._open[process] += 1
@@ -377,7 +372,7 @@ class Clients:
                 self.submit(client, process, group, commands, write=False)
 
     def send_long_command(self, number: int, duration_ms: int, *, write: bool) -> None:
-        """Send a command that takes long to a node, with a new client."""
+        """Send a slow command to a node from a new client."""
         process = self._cluster.machines[number].process
         if process is None or not self._active:
             return
@@ -387,7 +382,6 @@ class Clients:
         self.submit(self._one_shot_client(process), process, group, [command], write=write)
 
     def _one_shot_client(self, process: Process) -> Client:
-        """Create a client that sends one request."""
         self._sessions += 1
         client = Client(ONE_SHOT_NUMBER + self._sessions, one_shot=True)
         client.process, client.session = process, self._sessions
@@ -405,7 +399,7 @@ class Clients:
             events.after(write_us, partial(self.write, group, leader, partial(self.probe, deposed)))
 
     def write(self, group: int, number: int, then: Callable[[], None] | None = None) -> None:
-        """Write to the keys that a group had at first, through a node; `then` is called after a reply."""
+        """Write through a node to the keys that a group owned initially.  Call `then` after each reply."""
         process = self._cluster.machines[number].process
         if process is None or not self._writes:
             return
@@ -482,7 +476,7 @@ def _by_group(
 
 
 def _ignore(_reply: bytes) -> None:
-    """Take a reply that is not part of the history."""
+    """Discard a reply that is not part of the checked history."""
 
 
 def _identity(key: bytes) -> bytes:

@@ -1,7 +1,7 @@
-"""Clients that change hash and JSON documents in every way, for `redraft.simulation.workloads.searches`.
+"""The writers of the search workload, which modify hash and JSON documents in many ways.
 
-Each client has its own shelf.  A write with an unknown outcome may take effect at any later time, so its
-client moves on to a new shelf.
+Each client has its own few keys, called a shelf.  A write with an unknown outcome may take effect at any
+later time, so its client then moves on to a new shelf.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ RETRY_MS = 20
 
 Commands = list[list[bytes]]
 Edit = Callable[[Shelf, State, bytes], Commands]
-"""An edit changes a state, usually at the given key, and returns the commands that do the same."""
+"""A function that modifies the model of a client's keys, and returns the commands with the same effect."""
 
 
 class Writers:
-    """Holds the shelves of a run and their clients.  Each kind of edit is a method."""
+    """The clients that modify documents.  Each kind of edit is a method."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster, self._rng = cluster, rng
@@ -48,7 +48,7 @@ class Writers:
         self.shelves: list[Shelf] = []
         self.counts = Counter[str]()
         self.pending: list[int] = []
-        """The unanswered requests were sent at these times."""
+        """The send times of all unanswered requests."""
         self.json_share = 0.4
         self.edits: list[Edit] = [self.put, self.put_all, self.recolor, self.move, self.remove, self.expire]
         self.on_begin: OnBegin = lambda _process, _groups: None
@@ -56,22 +56,21 @@ class Writers:
         self._think_us = 0
 
     def new_shelf(self, tags: Sequence[bytes] = ()) -> Shelf:
-        """Add an empty shelf, by default with random hash tags."""
+        """Add an empty set of keys for one client, under `tags` or else two random hash tags."""
         self.shelves.append(Shelf(len(self.shelves), tags or self._rng.sample(self.tags, 2)))
         return self.shelves[-1]
 
     def start(self, clients: int, *, think_ms: int, tags: Sequence[bytes] = ()) -> None:
-        """Let clients write through random nodes."""
+        """Start clients that edit documents through random nodes."""
         self._think_us = think_ms * MS + 1
         for _ in range(clients):
             self._go_on(self.new_shelf(tags))
 
     def stop(self) -> None:
-        """Stop new writes."""
         self._think_us = 0
 
     def later(self, delay_us: int, action: Callable[[Process], None]) -> None:
-        """Act after a delay at a random node that has search, unless the clients have stopped by then."""
+        """After a delay, call `action` with a random node that supports search, unless stopped by then."""
 
         def act() -> None:
             upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= RELEASE_0_4]
@@ -83,7 +82,7 @@ class Writers:
         self._cluster.events.after(delay_us + 1, act)
 
     def send(self, process: Process, commands: Commands, then: Callable[[bytes], None]) -> None:
-        """Send a pipeline in either protocol, and pass on its last reply.  A lost reply is a timeout."""
+        """Send a pipeline in RESP2 or RESP3, and call `then` with its last reply, or -TIMEOUT if lost."""
         session, sent_us = process.server.session(self._rng.choice((2, 3))), self._cluster.events.now_us
 
         def answered(replies: list[bytes] | None) -> None:
@@ -99,7 +98,10 @@ class Writers:
         self.later(self._rng.randint(0, 2 * self._think_us), partial(self.write, shelf, edit))
 
     def write(self, shelf: Shelf, edit: Edit, process: Process) -> None:
-        """Send an edit as a plain command, a transaction or a script.  Only a document can be edited."""
+        """Send an edit as a command, transaction or script.
+
+        If the key has no document, create one instead.
+        """
         state, key = dict(shelf.writes[-1].state), self._rng.choice(list(shelf.keys))
         edit = edit if state.get(key) or edit == self.put_all else self.put
         commands = edit(shelf, state, key)
@@ -124,9 +126,10 @@ class Writers:
         self.send(process, [[b"MULTI"], *commands, [b"EXEC"]] if commands[1:] else commands, then)
 
     def _await_expiry(self, shelf: Shelf, timer: bytes, process: Process) -> None:
-        """Poll a key that expires just after a document.  Reading the document itself would remove it.
+        """Poll a timer key that expires just after a document, since reading the document would remove it.
 
-        The client writes again after all older queries have ended, since these may still show the document.
+        The client resumes writing only after all older queries have ended, as they may still show the
+        document.
         """
         expiry = shelf.writes[-1]
 
@@ -143,7 +146,7 @@ class Writers:
     # ---- edits ----
 
     def put(self, _shelf: Shelf, state: State, key: bytes) -> Commands:
-        """Store a new version, perhaps in place of another type."""
+        """Store a new version of a document, possibly replacing a value of another type."""
         color = self._rng.choice(COLORS)
         new = Document(self._rng.random() < self.json_share, next(self._versions), color)
         old, state[key] = state.get(key, new), new
@@ -157,7 +160,7 @@ class Writers:
         return [words] if old and old.is_json == new.is_json else [[b"DEL", key], words]
 
     def put_all(self, shelf: Shelf, state: State, _key: bytes) -> Commands:
-        """Store new versions in both slots."""
+        """Store new versions of all of a client's documents, which span two slots."""
         return [words for key in shelf.keys for words in self.put(shelf, state, key)]
 
     def recolor(self, _shelf: Shelf, state: State, key: bytes) -> Commands:
@@ -173,13 +176,13 @@ class Writers:
         return self._rng.choice(([words], [words, [b"PEXPIRE", key, LONG_LIFE]]))
 
     def move(self, shelf: Shelf, state: State, key: bytes) -> Commands:
-        """Rename or copy a document to another key of the shelf."""
+        """Rename or copy a document to another of the client's keys."""
         target, keeps = self._rng.choice(sorted(shelf.keys.keys() - {key})), self._rng.random() < 0.3
         state[target] = state[key] if keeps else state.pop(key)
         return [[b"COPY", key, target, b"REPLACE"] if keeps else [b"RENAME", key, target]]
 
     def remove(self, shelf: Shelf, state: State, key: bytes) -> Commands:
-        """Delete documents, overwrite them with strings, or move one out of the prefix."""
+        """Delete documents, overwrite them with strings, or rename one out of the indexed prefix."""
         other = self._rng.choice(list(shelf.keys))
         lines = (b"DEL # ?", b"UNLINK #", b"SET # x", b"MSET # x ? x", b"RENAME # old#", b"PEXPIRE # 0")
         words = self._rng.choice(lines).replace(b"#", key).replace(b"?", other).split()
@@ -190,7 +193,7 @@ class Writers:
         return [words]
 
     def expire(self, _shelf: Shelf, state: State, key: bytes) -> Commands:
-        """Let a document or its color expire soon, and a timer key in its slot just after it."""
+        """Make a document or its color field expire soon, and a timer key in its slot just afterwards."""
         old, life_ms = state.pop(key), self._rng.choice(LIVES_MS)
         words = [b"PEXPIRE", key, b"%d" % life_ms]
         if old and not old.is_json and self._rng.random() < 0.5:

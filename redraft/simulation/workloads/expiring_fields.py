@@ -1,9 +1,10 @@
-"""Clients that write hashes with expiring fields, extend their lives, and read them through any node.
+"""Clients that write expiring hash fields, extend their expiry times, and read them through any node.
 
-Wall clocks may be wrong, so a client reads the group's clock instead: before and after each command it asks
-for the time to live of a key in the same slot.  `redraft.simulation.checkers.field_lifetimes` has the rules.
-Now and then a client also edits a JSON document or adds to a Bloom filter, which only has to succeed and to
-leave the replicas equal.
+Wall clocks may be wrong, so a client reads the group's clock instead: it brackets each command with PTTL on a
+key in the same slot.  The rules are in `redraft.simulation.checkers.field_lifetimes`.
+
+Occasionally a client also edits a JSON document or adds to a Bloom filter.  Those commands only have to
+succeed and leave the replicas equal.
 """
 
 from __future__ import annotations
@@ -28,19 +29,17 @@ from redraft.tools.consistency.history import Outcome
 LIVES_MS = (1, 20, 100, 400, 2000)
 CLOCK_LIFE_MS = 10**12
 VALUES = (b"v", b"v" * 100)
-"""For the two hashes of a group: one stays packed, and the other has members."""
+"""The field values of a group's two hashes.  The short value keeps its hash packed, unlike the long one."""
 _OTHER_WRITES = (
     (b'JSON.SET json# $ {"n":0,"a":[]} NX', b"JSON.NUMINCRBY json# $.n 0.?", b"JSON.ARRAPPEND json# $.a ?"),
     (b"BF.INSERT bloom# CAPACITY 4 ITEMS ?",),
 )
 
 Then = Callable[[bytes, Span], None]
-"""Takes a command's reply, and when it was executed."""
+"""A callback that receives a command's reply and the bounds on its execution time."""
 
 
 class FieldClients:
-    """The hashes of a run, and their clients."""
-
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster, self._rng = cluster, rng
         self._values = {
@@ -61,16 +60,15 @@ class FieldClients:
 
     @property
     def names(self) -> list[bytes]:
-        """The hashes, while clients use them."""
+        """The keys of the hashes, or an empty list if the workload isn't running."""
         return [each.key for each in self.hashes] if self._mean_us else []
 
     def start(self, *, mean_ms: int) -> None:
-        """Let clients come at random."""
+        """Start sending random requests, `mean_ms` apart on average."""
         self._mean_us = mean_ms * MS
         self._act()
 
     def stop(self) -> None:
-        """Stop new requests."""
         self._mean_us = 0
 
     def _act(self) -> None:
@@ -92,7 +90,7 @@ class FieldClients:
             self.read(process, of)
 
     def write(self, process: Process, of: FieldLifetimes, life_ms: int) -> None:
-        """Add a field."""
+        """Add a new hash field that expires after `life_ms`."""
         of.will_write(field := b"f%d" % len(of.lives))
 
         def then(reply: bytes, clock: Span) -> None:
@@ -105,7 +103,7 @@ class FieldClients:
         self._send(process, [b"HSETEX", of.key, *options, field, self._values[of]], then, write=True)
 
     def extend(self, process: Process, of: FieldLifetimes, life_ms: int | None) -> None:
-        """Give the newest field that was not extended yet a later deadline, or none."""
+        """Extend the TTL of the newest field not yet extended, or persist it if `life_ms` is None."""
         field = self._extendable[of].pop()
         known = {field: of.known()[field]}
         of.will_extend(field)
@@ -122,7 +120,11 @@ class FieldClients:
         self._send(process, [*words, b"FIELDS", b"1", field], then, write=True)
 
     def read(self, process: Process, of: FieldLifetimes) -> None:
-        """Read all fields.  A read may see entries later than its clock, so a write bounds its time."""
+        """Read all fields of a hash, and check the result.
+
+        A read may see entries that are later than its own clock, so a following write supplies the upper
+        bound on its time.
+        """
         known = of.known()
 
         def then(reply: bytes, clock: Span) -> None:
@@ -151,7 +153,7 @@ class FieldClients:
                     self.read(process, of)
 
     def check(self) -> None:
-        """Each reply was checked when it came."""
+        """Count the expired fields.  Nothing is left to check, because replies are checked on arrival."""
         if gone := sum(life.is_gone for of in self.hashes for life in of.lives.values()):
             self.counts["expired_field"] = gone
 
@@ -168,7 +170,7 @@ class FieldClients:
         self._submit(process, [line.split() for line in lines], then, write=True)
 
     def _send(self, process: Process, words: list[bytes], then: Then, *, write: bool) -> None:
-        """`then` is called only if the command was executed."""
+        """Send a command between two readings of the group's clock, and call `then` if it was executed."""
         clock = b"clock" + words[1]
         start = [[b"SET", clock, b"", b"NX", b"PX", b"%d" % CLOCK_LIFE_MS]] if write else []
 
@@ -201,10 +203,10 @@ class FieldClients:
 
 
 def _was_executed(reply: bytes) -> bool:
-    """A leader may learn of the upgrade later than the client's node."""
+    """Return whether a command ran.  A leader that hasn't seen the upgrade yet may reject it as unknown."""
     return not reply.startswith(b"-ERR unknown command") and outcome_of(reply) is Outcome.OK
 
 
 def _time_in(reply: bytes, unknown: float) -> float:
-    """Return the group's time since the key of its clock was written, given the reply to PTTL."""
+    """Convert the clock key's PTTL reply to the group time elapsed since that key was written."""
     return CLOCK_LIFE_MS - int(reply[1:]) if reply.startswith(b":") and reply[1:2] != b"-" else unknown

@@ -1,8 +1,11 @@
-"""Lets the controller adapt the layout during a run, and checks that it gets where it should.
+"""Has the controller adapt the slot layout during a run, and checks that the layout converges.
 
-A run is short, and its clients use all nodes.  So the controller works many times as fast as in production,
-and what the nodes report of their clients is drawn here: all are at one node, or all are cluster clients.
-Either kind saturates the nodes that it uses, but only cluster clients are a reason to spread.
+A run is short, so the controller works many times as fast as in production.  The real clients use all nodes,
+so the nodes' load reports are faked: either all clients are at one node, or all are cluster clients.  Both
+kinds saturate the nodes that they use, but only cluster clients are a reason to spread the slots.
+
+The layout must never change in a way that a running node of an older release doesn't support.  Once the
+faults end, it must come to suit the latest reports and then remain stable.
 """
 
 from __future__ import annotations
@@ -33,11 +36,14 @@ from redraft.topology.slots import slot_count
 
 REPORT_MS: Final = 40
 ADAPTED_MS: Final = 20_000
-"""After the end of all faults; a voter that has failed to take a group is offered it again after seconds."""
+"""The time allowed for the layout to suit the clients once the faults end.
+
+It is long because a failed leadership transfer is retried only after seconds.
+"""
 CALM_MS: Final = 500
-"""For so long after that the layout must not change."""
+"""The time for which the layout must remain unchanged once it has adapted."""
 CLUSTER_CLIENTS: Final = 0
-"""Instead of the node that has the clients."""
+"""A pseudo node number which means that the load comes from cluster clients at all nodes."""
 SETTINGS: Final[dict[str, Any]] = {
     "controller": True,
     "controller_layout": "adaptive",
@@ -48,7 +54,7 @@ SETTINGS: Final[dict[str, Any]] = {
 
 @contextmanager
 def quick_controller() -> Iterator[None]:
-    """Let nodes report often, and the layout hardly rest."""
+    """Speed up the controller: nodes report more often, and layout changes have shorter cooldowns."""
 
     def thresholds_of(config: Config) -> Thresholds:
         return replace(original(config), rest_ms=20.0, calm_ms=400.0)
@@ -59,7 +65,7 @@ def quick_controller() -> Iterator[None]:
 
 
 def is_adapted(topology: Topology, node: int) -> bool:
-    """Whether the layout is that for clients at one node, or for CLUSTER_CLIENTS."""
+    """Return whether the layout suits clients at `node`, which may be CLUSTER_CLIENTS."""
     state, groups = topology.gathering, topology.groups
     if topology.migrations or state.spreading:
         return False
@@ -71,20 +77,20 @@ def is_adapted(topology: Topology, node: int) -> bool:
 
 
 class Layouts:
-    """Where the clients of one run seem to be."""
+    """The source of fake load reports that tell the controller where the clients are."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.counts = Counter[str]()
         self._cluster = cluster
         self._rng = rng
         self._node: int | None = None
-        """None: there are no clients."""
+        """The node that appears to have all clients, or CLUSTER_CLIENTS, or None for no load."""
         self._is_changing = False
         self._state = Gathering()
         self._epoch = 0
 
     def start(self, *, mean_ms: int) -> None:
-        """Let the clients change again and again."""
+        """Start moving the apparent client load at random, every `mean_ms` on average."""
         self._is_changing = True
         self._cluster.on_tick.append(self._ticked)
         self._node = self._rng.choice(list(self._cluster.machines))
@@ -119,15 +125,15 @@ class Layouts:
         return Traffic(100) if number == self._node else Traffic()
 
     def stop(self) -> None:
-        """The clients stay as they are."""
+        """Stop moving the apparent client load."""
         self._is_changing = False
 
     def settle(self) -> None:
-        """Without faults: the controller adapts to the last clients, and rests.  Then these leave."""
+        """Check that the layout adapts to the final load and stays stable, and then remove the load."""
         node, cluster = self._node, self._cluster
         if node is None:
             return
-        cluster.events.run(10 * REPORT_MS * MS)  # until earlier clients are forgotten
+        cluster.events.run(10 * REPORT_MS * MS)  # Let earlier load reports age out.
 
         def is_done() -> bool:
             topology = cluster.topology()
@@ -147,7 +153,7 @@ class Layouts:
         self._node = None
 
     def _can_adapt(self, topology: Topology) -> bool:
-        """Whether the operator has left a small cluster, with the clients' node, and has upgraded it."""
+        """Return whether the cluster still qualifies for adaptive layouts after the operator's changes."""
         members = {each.node_id for each in topology.nodes}
         return (
             self._cluster.is_upgraded()

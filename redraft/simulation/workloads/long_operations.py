@@ -1,10 +1,10 @@
-"""Operations that last longer than the intervals around them, one after the other, while clients write.
+"""Snapshots and migrations that outlast several log compactions, run in sequence while clients write.
 
-The groups have enough data, and the rate limit is low enough, for a snapshot or a migration to take seconds.
-The logs are cut twice a second meanwhile.  Nothing else is wrong, so these rules hold:
+The groups have enough data, and the rate limit is low enough, for each operation to take seconds.  Meanwhile
+the logs are compacted twice a second.  There are no other faults, so these rules must hold:
 
 - Every operation ends within ENDED_MS.
-- None starts over, unless a group gets another leader.
+- No operation starts over, unless a group changes its leader.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ SETTINGS: Final[dict[str, Any]] = {
 KEYS: Final = 100
 VALUE_BYTES: Final = 1000
 WRITE_MS: Final = 40
-"""Between two writes to a group: they come at 40% of the rate limit."""
+"""The interval between writes to a group, which makes the write rate 40% of the snapshot rate limit."""
 FILL_MS: Final = 8
-"""The same until all keys are written."""
+"""The interval between writes to a group while its keys are first being created."""
 CHECKPOINT_MS: Final = 500
-"""How often engines on disk act as if their memtables were full."""
+"""The interval at which disk engines are made to checkpoint, as if their memtables were full."""
 OPERATIONS: Final = ("replace_node", "move_replica", "split_group")
 ENDED_MS: Final = 30_000
 
 
 @contextmanager
 def small_steps() -> Iterator[None]:
-    """Let snapshots and migrations take many steps for little data."""
+    """Shrink batch sizes, so that snapshots and migrations take many steps even with little data."""
     with (
         replaced(snapshot_scheduler, STEP_KEYS=2),
         replaced(snapshot_sources, STEP_KEYS=2, READ_BYTES=4 * KIB),
@@ -62,7 +62,7 @@ def small_steps() -> Iterator[None]:
 
 
 class LongOperations:
-    """The operator of such a run, and a client that overwrites large values."""
+    """An operator who runs slow operations in sequence, and a client that keeps overwriting large values."""
 
     def __init__(
         self, cluster: Cluster, administration: Administration, rng: random.Random, names: Sequence[str]
@@ -76,14 +76,13 @@ class LongOperations:
         self._running = ""
         self._began_us = 0
         self._before = (0, 0)
-        """The elections and the restarts when it began."""
+        """The counts of elections and of restarted transfers when the current operation began."""
         self.counts = Counter[str]()
         cluster.events.after(0, self._step)
         cluster.events.after(0, self._request_checkpoints)
 
     @property
     def done(self) -> bool:
-        """Whether all operations have ended."""
         return not self._waiting and not self._running
 
     def _step(self) -> None:
@@ -136,7 +135,7 @@ class LongOperations:
         counted = (process.node.context.measurements.restarts for process in self._cluster.processes)
         return len(self._cluster.invariants.leader_of), sum(sum(each.values()) for each in counted)
 
-    # ---- each returns whether it has begun ----
+    # ---- operations, which return whether they could start ----
 
     def _replace_node(self, topology: Topology) -> bool:
         number = self._rng.choice(topology.groups[0].voters)

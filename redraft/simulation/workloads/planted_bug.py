@@ -1,9 +1,9 @@
-"""A fatal bug in one command's handler, and the checker of the rules for crash loops.
+"""A fatal bug planted in one command's handler, and the checker for crash loop recovery.
 
-The checker compares what nodes have recorded with what the handler has really done:
+The checker compares what the nodes have recorded with what the handler really did:
 
-- A replica is set aside only after the bug has crashed its node often enough.  Kills don't count.
-- No request is both executed and skipped, whichever nodes do so and in whichever order.
+- A replica is set aside only after the bug has crashed its node `DEATHS_MAX` times.  Kills don't count.
+- No request is both executed and skipped, on any nodes and in any order.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from redraft.simulation.world.violations import Checker
 
 GROUP: Final = 1
 _COMMAND: Final = COMMANDS_BY_NAME[b"bitfield"]
-"""This command has no version in C, so its handler always runs."""
+"""The command that carries the bug.  BITFIELD has no C implementation, so its Python handler always runs."""
 
 
 class PlantedBug:
-    """Makes `request` crash the nodes in `crashes`.  The nodes in `kills` are killed while they run it."""
+    """A bug by which `request` crashes the nodes in `crashes`.  Nodes in `kills` are killed instead."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -39,12 +39,12 @@ class PlantedBug:
         self.crashed = Counter[int]()
         self.executed_by: set[int] = set()
         self.index = 0
-        """The entry with the request, once a node has come to it."""
+        """The log index of the crashing request, or 0 until a node has tried to apply it."""
         cluster.on_turn.append(self._check)
 
     @contextmanager
     def planted(self) -> Iterator[None]:
-        """Replace the handler for a while."""
+        """Install the buggy command handler for the duration of the context."""
         object.__setattr__(_COMMAND, "handler", self._handle)
         try:
             yield

@@ -1,8 +1,8 @@
-"""Queues in a run: clients push to lists, sorted sets or streams, and workers wait for the elements.
+"""A queue workload: clients push to lists, sorted sets or streams, and workers block on them.
 
-All go through the front end.  A worker waits for queues of one or several groups, for a while or without a
-timeout, and sometimes disconnects.  Others pop without blocking, and transactions lock the queues or other
-keys with their tag.  `redraft.simulation.checkers.queue_history` judges the replies.
+All commands go through the front end.  A worker waits on queues in one or several groups, with or without a
+timeout, and sometimes disconnects.  Other clients pop without blocking, and transactions lock the queues or
+other keys with the same hash tag.  `redraft.simulation.checkers.queue_history` checks the replies.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from redraft.tools.consistency.queues import Pop, Push
 LIST, SORTED_SET, STREAM = b"list", b"zset", b"stream"
 QUEUES_PER_GROUP = 2
 ALL = 1_000_000
-"""More elements than a queue ever has."""
+"""A pop count that is large enough to empty any queue."""
 REGISTERED_MS = 80
-"""After this time a new worker has tried once, and waits at the leader."""
+"""The time that a blocking command needs to make its first attempt and register with the leader."""
 
 _ELEMENT = re.compile(rb"<\d+>")
 _READ_GROUP = [b"XREADGROUP", b"GROUP", b"workers", b"worker", b"NOACK"]
@@ -48,7 +48,7 @@ class Queues:
         ]
         self.counts = Counter[str]()
         self.calm_since_us = math.inf
-        """Since when nothing is wrong with the nodes and groups of the queues."""
+        """The time since which no fault has affected the queues, or infinity while faults may occur."""
         self.protocols: Sequence[int] = (2,)
         self._cluster = cluster
         self._rng = rng
@@ -57,13 +57,13 @@ class Queues:
         self._pushes: dict[bytes, Push] = {}
         self._pops: list[Pop] = []
         self._blocked: dict[Session, Pop] = {}
-        """Calls without a timeout."""
+        """The outstanding blocking pops that have no timeout, by connection."""
         self._open = 0
         self._prepared: set[bytes] = set()
-        """Streams that are known to have their consumer group."""
+        """The streams whose consumer group is known to exist."""
 
     def start(self, *, workers: int, push_ms: int, disturbers: int) -> None:
-        """Let clients come at random; `disturbers` pop without blocking, and lock keys."""
+        """Start a producer, blocking `workers`, and `disturbers` that lock keys or pop without blocking."""
         self._active = True
         for _ in range(workers):
             self._later(20, self._work)
@@ -72,12 +72,11 @@ class Queues:
         self._produce(push_ms)
 
     def stop(self) -> None:
-        """Stop new pushes and pops."""
         self._active = False
 
     @property
     def unanswered(self) -> int:
-        """The number of requests that must get an answer, whatever the queues hold."""
+        """The number of outstanding requests, excluding blocking pops that may legitimately wait forever."""
         return self._open - len(self._blocked)
 
     def _later(self, within_ms: int, act: Callable[[Process], None]) -> None:
@@ -89,7 +88,7 @@ class Queues:
 
         self._cluster.events.after(self._rng.randrange(within_ms * MS), at_any_node)
 
-    # ---- clients that come at random ----
+    # ---- random clients ----
 
     def _produce(self, mean_ms: int) -> None:
         def produce(process: Process) -> None:
@@ -117,7 +116,7 @@ class Queues:
                 self._leave, session, self._pops[-1], rng.choice((session.hang_up, session.close))
             )
             self._cluster.events.after(rng.randrange(300 * MS), leave)
-        if rng.random() < 0.3:  # just when the client blocks
+        if rng.random() < 0.3:  # Race a push against the client that is about to block.
             self._later(2, partial(self.push, names=[rng.choice(names)]))
 
     def _leave(self, session: Session, pop: Pop, leave: Callable[[], None]) -> None:
@@ -165,7 +164,7 @@ class Queues:
         destination: bytes | None = None,
         then: Callable[[], None] = lambda: None,
     ) -> Session:
-        """Send a blocking command; a timeout of 0 is none."""
+        """Send a blocking pop and return its connection.  A timeout of 0 blocks indefinitely."""
         seconds = b"%.3f" % (timeout_ms / 1000)
         if destination is not None:
             words = [b"BLMOVE", *names, destination, b"LEFT", b"RIGHT", seconds]
@@ -182,7 +181,7 @@ class Queues:
     def take(
         self, process: Process, name: bytes, count: int, then: Callable[[], None] = lambda: None
     ) -> None:
-        """Pop without blocking."""
+        """Pop up to `count` elements from a queue without blocking."""
         forms = {
             LIST: [b"LPOP", name, b"%d" % count],
             SORTED_SET: [b"ZPOPMIN", name, b"%d" % count],
@@ -191,7 +190,7 @@ class Queues:
         self._pop(process, [name], forms[self._kind], then)
 
     def lock(self, process: Process, keys: Sequence[bytes], then: Callable[[], None] = lambda: None) -> None:
-        """Send a transaction that may write some keys, and changes none."""
+        """Send a transaction that takes write locks on `keys` but changes nothing."""
         commands = [[b"MULTI"], *([b"PERSIST", key] for key in keys), [b"EXEC"]]
         self._send(process, commands, lambda _reply: then())
 
@@ -231,10 +230,10 @@ class Queues:
         session.send(commands, answered)
         return session
 
-    # ---- the end ----
+    # ---- final checks ----
 
     def drain(self) -> None:
-        """Give the workers their time, empty the queues, and see that a single element wakes a worker."""
+        """Let the workers finish, empty the queues, and check that one new element wakes a worker."""
         if not self._pops:
             return
         events = self._cluster.events
@@ -248,7 +247,6 @@ class Queues:
         self._empty()
 
     def check(self) -> None:
-        """Raise ViolationError if the history breaks a rule."""
         if self._pops:
             check_queues(self._pushes, self._pops, self.calm_since_us)
 
@@ -269,7 +267,7 @@ class Queues:
         Checker.ANSWERS.require(is_answered, "a command on a queue has no answer, although nothing is wrong")
 
     def _is_served(self) -> bool:
-        """Whether no worker waits for a queue with an element that no client has got."""
+        """Return whether no worker is blocked on a queue that may still contain an element."""
         popped = {element for pop in self._pops for element in pop.elements}
         waited_for = {key for pop in self._blocked.values() for key in pop.keys}
         return not any(

@@ -1,7 +1,7 @@
-"""Scripts in a run: transactions (`redraft.simulation.workloads.transactions`) whose commands Lua executes.
+"""Wraps the commands of a transaction (`redraft.simulation.workloads.transactions`) in a Lua script.
 
-Their history is checked like any other.  A script declares only some of its keys.  Once an EVAL was answered,
-all nodes must know it by its SHA-1.
+Scripts are checked in the same history as other transactions.  A script declares only some of its keys.  Once
+an EVAL has been answered, every node must know the script by its SHA-1.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ while ARGV[at] do
 end
 return replies
 """
-"""Takes commands, each after its number of words; returns their replies as strings."""
+"""A script that runs the commands in ARGV, each prefixed by its length, and returns their RESP replies."""
 
 
 class Scripts:
-    """Those of a run."""
+    """A builder of script calls, which switches from EVAL to EVALSHA after the first success."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._is_stored = False
 
     def call(self, commands: Sequence[list[bytes]]) -> list[bytes]:
-        """Return the call of a script that executes some commands."""
+        """Return an EVAL or EVALSHA command that executes `commands`."""
         keys = [key for words in commands for key in words[1:2] if self._rng.random() < 0.5]
         arguments = [word for words in commands for word in (b"%d" % len(words), *words)]
         script = [b"EVALSHA", sha1hex(SCRIPT)] if self._is_stored else [b"EVAL", SCRIPT]
         return [*script, b"%d" % len(keys), *keys, *arguments]
 
     def replies_in(self, reply: bytes) -> list[bytes]:
-        """Return the replies to the commands of a call that has succeeded."""
+        """Split the reply of a successful script into the replies of its commands."""
         self._is_stored = True
         return split_request(reply)

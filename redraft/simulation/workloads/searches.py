@@ -38,9 +38,9 @@ from redraft.tools.consistency.history import Outcome
 
 TIMEOUT_MS = 2000
 QUERIES_MAX = 6
-"""Clients wait while this many queries are unanswered."""
+"""The most queries that may be in flight at a time."""
 ALL = 1000
-"""No run has this many documents."""
+"""A limit that exceeds the number of documents in any run."""
 FORMS = ("all", "all", "sorted", "count", "nearest", "aggregate")
 CREATED, ALTERED, DROPPED = 1, 2, 3
 _CHANGES = {
@@ -59,7 +59,7 @@ EVERYTHING: Filter = (b"*", lambda _document: True)
 
 @contextmanager
 def small_slices(rng: random.Random) -> Iterator[None]:
-    """Lower the limits of search, so that work on a few documents interleaves with entries."""
+    """Lower search's batch sizes and time slices, so that even a few documents interleave with writes."""
     with (
         replaced(pause, PAUSES_PER_SLICE=rng.choice((3, 10, 30))),
         replaced(key_watch, STALE_KEYS_MAX=rng.choice((3, ALL, ALL))),
@@ -72,7 +72,10 @@ def small_slices(rng: random.Random) -> Iterator[None]:
 
 @dataclass
 class _Index:
-    """The operator has sent the changes up to `begun`, and those up to `done` are acknowledged."""
+    """An index's progress through creation, alteration and removal.
+
+    `begun` is the last step that was sent, and `done` the last that was acknowledged.
+    """
 
     name: bytes
     is_json: bool
@@ -81,8 +84,6 @@ class _Index:
 
 
 class Searches:
-    """Holds the indexes of a run, the clients that query them, and the answers."""
-
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster, self._rng = cluster, rng
         self.writers = Writers(cluster, rng)
@@ -93,11 +94,10 @@ class Searches:
 
     @property
     def unanswered(self) -> int:
-        """The number of requests that have no answer yet."""
         return len(self.writers.pending)
 
     def start(self, *, mean_ms: int, change_ms: int = 0) -> None:
-        """Send queries for as long as the writers work, and change an index every `change_ms`."""
+        """Send queries for as long as the writers run, and change an index every `change_ms` unless 0."""
 
         def act(process: Process) -> None:
             self.writers.later(self._rng.randrange(2 * mean_ms * MS), act)
@@ -111,7 +111,7 @@ class Searches:
             self.writers.later(0, self.change_index)
 
     def settle(self) -> None:
-        """Require an answer from every node while clients write hot documents and transactions."""
+        """Check that every node answers a query while clients rewrite documents continuously."""
         if self._change_us and self._indexes:
             self.writers.edits = [self.writers.put, self.writers.put_all]
             self.writers.start(3, think_ms=0)
@@ -123,12 +123,11 @@ class Searches:
             self.stop()
 
     def check(self) -> None:
-        """Raise ViolationError if an answer is wrong."""
         for answer in self._answers:
             check_answer(answer, self.writers.shelves)
 
     def change_index(self, process: Process) -> None:
-        """Take the next step: create an index, add its text field, or drop the oldest of three."""
+        """Make the next schema change: create an index, add its text field, or drop the oldest of three."""
         indexes = self._indexes
         due = [each for each in indexes if each.done < (ALTERED if each in indexes[-2:] else DROPPED)]
         if not due:
@@ -164,7 +163,7 @@ class Searches:
     def _command(
         self, form: str, name: bytes, text: bytes
     ) -> tuple[list[bytes], int, Callable[[Document], int]]:
-        """Return a query's command, its limit and its order."""
+        """Return a query's command, its result limit, and the sort key that the hits should follow."""
         limit = {"all": ALL, "count": 0}.get(form, self._rng.choice((1, 3, 8)))
         center = self._rng.randrange(RANKS) if form == "nearest" else self._rng.choice((0, RANKS))
         by_rank = b"rank DESC" if center else b"rank ASC"
@@ -221,7 +220,7 @@ class Searches:
                 events.now_us,
                 {tag: place(tag) for tag in self.writers.tags},
             )
-            if form == "all":  # The model knows no scores.
+            if form == "all":  # The model doesn't compute scores, so ignore their order.
                 answer.hits.sort(key=answer.position)
             self._answers.append(answer)
             self.counts[f"query_{form}"] += 1
@@ -231,7 +230,7 @@ class Searches:
 
 
 def _hits_in(words: list[bytes], *, is_json: bool) -> list[Hit]:
-    """Find the hits in the words of any reply: each key is followed by its fields."""
+    """Extract the hits from a flattened search or aggregation reply, where fields follow their key."""
     rows: list[tuple[bytes, dict[bytes, bytes]]] = []
     for word, following in zip(words, [*words[1:], b""], strict=True):
         if word.startswith(PREFIX):

@@ -1,7 +1,7 @@
-"""Hashes, sorted sets and sets that transactions lock together (`redraft.replica.state.shared_locks`).
+"""Hashes, sorted sets and sets on which transactions share locks (`redraft.replica.state.shared_locks`).
 
-Each transaction adds one member to all of them, or removes it from all.  There are few members, so some
-transactions commute and others don't.  Whoever reads or writes must find the collections alike.
+Each transaction adds one member to all the collections, or removes it from all.  There are few members, so
+some transactions commute and others don't.  Every reader and writer must find the collections equal.
 """
 
 from __future__ import annotations
@@ -21,21 +21,19 @@ _FORMS = {
     b"zset": (b"ZADD {key} {value} {member}", b"ZREM {key} {member}", b"ZRANGE {key} 0 -1 WITHSCORES"),
     b"set": (b"SADD {key} {member}", b"SREM {key} {member}", b"SMEMBERS {key}"),
 }
-"""By type: how to add, to remove, and to read."""
+"""Maps each collection type to the command templates that add, remove and read members."""
 _ADD, _REMOVE, _READ = range(3)
 
 
 class SharedCollections:
-    """Makes the commands, and checks their replies."""
-
     def __init__(self, names: Sequence[bytes], rng: random.Random) -> None:
-        """There is a collection in the slot of each name."""
+        """Name one collection in the slot of each key in `names`."""
         self._types = {kind + b":" + name: kind for name, kind in zip(names, cycle(_FORMS))}
         self._rng = rng
         self._value = 0
 
     def writes(self, member: bytes = b"") -> list[list[bytes]]:
-        """Return the commands of a new transaction: one that adds this member, or any."""
+        """Return a transaction that adds `member`, or by default adds or removes a random member."""
         self._value += 1
         if member:
             return self._commands(_ADD, member)
@@ -54,13 +52,13 @@ class SharedCollections:
         ]
 
     def check_written(self, replies: Sequence[bytes]) -> None:
-        """The member was in all collections before, or in none."""
+        """Check that a write found its member in either all collections or none."""
         Checker.SERIALIZABILITY.require(
             len(set(replies)) == 1, f"a transaction has found its member in some keys only: {replies}"
         )
 
     def check_read(self, replies: Sequence[bytes]) -> None:
-        """All have the same members, with the same values."""
+        """Check that a read found the same members and values in all collections."""
         members, values = set[frozenset[bytes]](), set[frozenset[tuple[bytes, bytes]]]()
         for kind, words in zip(self._types.values(), map(words_in, replies), strict=True):
             members.add(frozenset(words if kind == b"set" else words[::2]))

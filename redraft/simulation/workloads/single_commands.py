@@ -1,4 +1,4 @@
-"""Commands on one key, for the workloads that check their own replies."""
+"""Helpers for sending single commands and choosing keys, for workloads that check their own replies."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def send(
 
 
 def read_at_leader(cluster: Cluster, args: list[bytes]) -> bytes:
-    """Execute a read on the state of its group's leader, at once."""
+    """Execute a read directly on the state of its group's leader, bypassing the read protocol."""
     group = cluster.processes[0].node.topology.group_of_slot[key_slot(args[1])]
     node = cluster.node(cluster.leader(group))
     assert node is not None
@@ -42,7 +42,7 @@ def read_at_leader(cluster: Cluster, args: list[bytes]) -> bytes:
 
 
 def tags_of_group(cluster: Cluster, group: int) -> list[bytes]:
-    """Return two tags of a group's slots, with their braces."""
+    """Return two hash tags, including their braces, that map to a group's initial slots."""
     tags = (b"{%d}" % number for number in range(1_000_000))
     return list(islice((tag for tag in tags if cluster.map.group_of_slot[key_slot(tag)] == group), 2))
 

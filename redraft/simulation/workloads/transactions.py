@@ -1,13 +1,14 @@
-"""Transactions in a run: clients append to lists in all groups, and read several lists at one instant.
+"""A transaction workload: clients append to lists in all groups, and read several lists atomically.
 
-All go through the front end, and together they must be strictly serializable.
+All commands go through the front end, and the history must be strictly serializable.
 
-MSET writes strings that nobody has written before, which the checker takes for lists of one element.  MGET
-and KEYS read them.  Transactions that share their locks have checks of their own (`shared_collections`).
+MSET writes only new keys, which the checker treats as lists of one element.  MGET and KEYS read them.
+Transactions that share locks have checks of their own (`shared_collections`).
 
-In some runs clients delete and count all keys instead, and nodes run out of memory.  Nobody else writes in
-these.  Who deletes the keys knows what the lists held, since it watches them, and begins each with its own
-number.  So for the checker every list only grows: what it held before is put in front of what is read.
+In some runs, clients instead delete and count all keys, nodes run out of memory, and no other workload
+writes.  A client that calls FLUSHALL watches the lists, so it knows what they held, and restarts each list
+with its transaction number.  Later reads are prefixed with the deleted elements, so to the checker every list
+only grows.
 """
 
 from __future__ import annotations
@@ -36,25 +37,25 @@ from redraft.tools.consistency.serializability import Append, ObservedTransactio
 
 LISTS_PER_GROUP = 2
 MORE_KEYS = 3
-"""A client that deletes all keys creates less than this many besides the lists."""
+"""The exclusive limit on the extra keys that a client creates after FLUSHALL, to vary DBSIZE."""
 THINK_MS = (0, 0, 5, 50, 300)
-"""How long a client thinks between a read and the transaction that depends on it."""
+"""The possible delays between a client's read and the transaction that depends on it."""
 BURST = 3
-"""So many transactions may begin together at one node, to share a batch."""
+"""The number of transactions that start together at one node, so that they share a batch."""
 LATEST_STRINGS = 8
 LIFE_MS = (10, 20, 40, 80, 160)
-"""Of keys that expire while a transaction has locked them, or just before."""
+"""The possible TTLs of keys that should expire just before or while a transaction locks them."""
 LONG_VALUE_BYTES = (2000, 20_000)
-"""A reply copies the shorter values, and refers to the longer ones."""
+"""The value sizes in long replies: one that is copied into the reply, and one that is only referenced."""
 LONG_REPLY_BYTES = 150_000
-"""C hands a transaction over to Python when less than half of such a reply is made."""
+"""The size of a long reply: over twice the size at which the C code hands a transaction over to Python."""
 COMBINED_READS = 4
-"""A client reads its expiring sets so many times."""
+"""The number of times that a client reads the union of its expiring sets."""
 
 Kind = Callable[[Process, Sequence[bytes]], None]
-"""Begins a transaction at a node, with some lists."""
+"""A function that starts one kind of transaction, given a node and the lists to use."""
 OnBegin = Callable[[Process, Sequence[int]], None]
-"""Told of a transaction that is about to begin: its node and its groups."""
+"""A callback that receives the coordinator and groups of a transaction that is about to start."""
 Commands = Sequence[list[bytes]]
 Reads = tuple[Read, ...]
 
@@ -70,11 +71,11 @@ class Transactions:
             for at in range(LISTS_PER_GROUP)
         ]
         self.counts = Counter[str]()
-        """How many transactions ended how."""
+        """The number of transactions by outcome, and of other notable events."""
         self.unanswered = 0
         self.on_begin: OnBegin = lambda _process, _groups: None
         self.scripts_share = 0.0
-        """The part of the transactions that are scripts."""
+        """The fraction of transactions that are sent as Lua scripts."""
         self.think_ms: Sequence[int] = THINK_MS
         self.protocols: Sequence[int] = (2,)
         self._cluster = cluster
@@ -83,14 +84,14 @@ class Transactions:
         self._scripts = Scripts(rng)
         self._time = 0
         self._held: dict[str, dict[bytes, tuple[str, ...]]] = {}
-        """By the number of a transaction that deletes all keys: what the lists held before."""
+        """Maps the number of each FLUSHALL transaction to the list contents that it deleted."""
         self._strings: dict[bytes, str] = {}
-        """The keys that MSET was sent for, and their values."""
+        """Maps each key that was sent in an MSET to that transaction's number."""
         self._ordered: list[tuple[Append, Append]] = []
         self._collections = SharedCollections(self.names[::LISTS_PER_GROUP], rng)
 
     def _now(self) -> int:
-        """Return a new time: no two events of the history have the same one."""
+        """Return the next logical timestamp, so that every event in the history has a distinct time."""
         self._time += 1
         return self._time
 
@@ -111,7 +112,6 @@ class Transactions:
         begin()
 
     def stop(self) -> None:
-        """Stop new transactions."""
         self._active = False
 
     # ---- lists ----
@@ -123,7 +123,7 @@ class Transactions:
         self._execute(process, names[:1], [[b"RPUSH", names[0], b"%d" % number]], appends, is_plain=True)
 
     def read(self, process: Process, names: Sequence[bytes]) -> None:
-        """Read lists at one instant."""
+        """Read several lists atomically."""
         self._execute(process, names, _ranges(names), (), partial(self._reads, names))
 
     def read_one(self, process: Process, names: Sequence[bytes]) -> None:
@@ -133,17 +133,17 @@ class Transactions:
         )
 
     def use_one_list(self, process: Process, names: Sequence[bytes]) -> None:
-        """Read a list or append to it; a script runs at a replica that may be stale."""
+        """Read or append to a single list.  As a script, this may run on a stale replica."""
         self._rng.choice((self.read, self.write))(process, names[:1])
 
     def write(self, process: Process, names: Sequence[bytes], also: Commands = ()) -> None:
-        """Append to some lists and read the others."""
+        """Append to a random subset of the lists and read the rest, in one transaction."""
         self.write_some(process, names, self._rng.sample(names, self._rng.randint(1, len(names))), also)
 
     def write_some(
         self, process: Process, names: Sequence[bytes], written: Sequence[bytes], also: Commands = ()
     ) -> None:
-        """Append to these lists and read the others, and execute more commands."""
+        """In one transaction, append to the `written` lists, read the other `names`, and execute `also`."""
         number = str(len(self.history))
         others = [name for name in names if name not in written]
         commands = [*_ranges(others), *([b"RPUSH", name, number.encode()] for name in written), *also]
@@ -151,11 +151,11 @@ class Transactions:
         self._execute(process, names, commands, appends, lambda got: self._reads(others, got[: len(others)]))
 
     def write_combined(self, process: Process, names: Sequence[bytes]) -> None:
-        """Like `write`, with a command that combines keys of several groups."""
+        """Append to lists in a transaction with a cross-group SUNION, which must read before it writes."""
         self.write(process, names, [[b"SUNION", *(b"set" + name for name in self.names)]])
 
     def write_burst(self, process: Process, _names: Sequence[bytes]) -> None:
-        """Let several clients append to a list of each group."""
+        """Start several transactions at once, each of which appends to one list in every group."""
         for _ in range(BURST):
             starts = range(0, len(self.names), LISTS_PER_GROUP)
             names = [self.names[at + self._rng.randrange(LISTS_PER_GROUP)] for at in starts]
@@ -175,20 +175,20 @@ class Transactions:
         *,
         is_disturbed: bool = False,
     ) -> None:
-        """Read lists, and append to some if none of them has changed since."""
+        """WATCH and read the lists in `names`, and then append to those in `written`."""
 
         def write(session: Session, found: list[bytes]) -> None:
             number = str(len(self.history))
             commands = [[b"RPUSH", name, number.encode()] for name in written]
             appends = tuple(Append(name.decode(), number) for name in written)
             self._execute(process, names, commands, appends, lambda _got: self._reads(names, found), session)
-            if is_disturbed:  # in the same request batch as the PREPARE
+            if is_disturbed:  # Put a conflicting write in the same request batch as the PREPARE.
                 self.append(process, names)
 
         self._watch(process, names, write)
 
     def watch_expiring(self, process: Process, names: Sequence[bytes], life_ms: int = 0) -> None:
-        """Watch lists that expire soon: a transaction that is executed finds them as they were."""
+        """WATCH lists that expire soon, and check that EXEC succeeds only if they are unchanged."""
         keys = [b"expiring:%d:%b" % (len(self.history), name) for name in names]
         life = b"%d" % (life_ms or self._rng.choice(LIFE_MS))
 
@@ -209,7 +209,7 @@ class Transactions:
         self._execute(process, keys, commands, (), created)
 
     def watch_untouched(self, process: Process, names: Sequence[bytes]) -> None:
-        """Watch keys that nobody writes, beside the lists: EXEC must not fail, unless slots migrate."""
+        """WATCH unwritten keys in the lists' slots, and check that EXEC succeeds unless slots migrate."""
         keys, before = [b"untouched" + name for name in names], process.node.topology.current
         is_exact = process.node.context.semantics >= RELEASE_0_3 and not before.migrations
 
@@ -229,7 +229,7 @@ class Transactions:
         self._watch(process, keys, write)
 
     def write_with_long_reply(self, process: Process, names: Sequence[bytes]) -> None:
-        """Append to one or two lists, and read strings in their slots until the reply is long."""
+        """Append to lists in a transaction that also reads large strings, and verify the long reply."""
         names, number = names[: self._rng.choice((1, 2))], str(len(self.history))
         keys = [b"long" + name for name in names]
         values = {key: self._rng.randbytes(self._rng.choice(LONG_VALUE_BYTES)) for key in keys}
@@ -252,9 +252,9 @@ class Transactions:
     # ---- clocks ----
 
     def combine_expiring(self, process: Process, names: Sequence[bytes]) -> None:
-        """Create sets that expire soon, each with its own name as member, and combine them a few times.
+        """Create sets that expire soon, each containing its own name, and read their union a few times.
 
-        However the groups' clocks differ, a set lasts as long as its own group says, and never comes back.
+        However the groups' clocks differ, a set must expire by its own group's clock, and never reappear.
         """
         rng, gone = self._rng, set[bytes]()
         keys = [b"combined:%d:%b" % (len(self.history), name) for name in names]
@@ -291,7 +291,7 @@ class Transactions:
     # ---- all keys ----
 
     def delete_all(self, process: Process, _names: Sequence[bytes]) -> None:
-        """Delete all keys if no list has changed since they were read, and begin new ones."""
+        """WATCH and read the lists, and then run FLUSHALL and recreate the lists in one transaction."""
 
         def delete(session: Session, found: list[bytes]) -> None:
             number = len(self.history)
@@ -316,7 +316,7 @@ class Transactions:
         self._watch(process, self.names, delete, thinks=False)
 
     def count_all(self, process: Process, _names: Sequence[bytes]) -> None:
-        """Count all keys, and read those that there can be."""
+        """Run DBSIZE and read all lists in one transaction, and check that the results agree."""
 
         def read(replies: list[bytes]) -> Reads:
             lists = [split_request(reply) for reply in replies[1:]]
@@ -332,7 +332,7 @@ class Transactions:
     # ---- strings ----
 
     def set_strings(self, process: Process, names: Sequence[bytes], keys: Sequence[bytes] = ()) -> None:
-        """MSET of new keys, which others read meanwhile and right after the answer."""
+        """Write new keys with MSET, and read them both concurrently and right after the reply."""
         number = str(len(self.history))
         keys = keys or [b"string:%b:%b" % (number.encode(), name) for name in names]
         self._strings |= dict.fromkeys(keys, number)
@@ -351,12 +351,12 @@ class Transactions:
             self.get_strings(self._rng.choice(alive), keys)
 
     def get_strings(self, process: Process, keys: Sequence[bytes]) -> None:
-        """MGET."""
+        """Read string keys with MGET, and record which of them exist."""
         read = partial(self._strings_read, keys, b"<%b>")
         self._execute(process, (), [[b"MGET", *keys]], (), read, is_plain=True)
 
     def list_strings(self, process: Process, _names: Sequence[bytes]) -> None:
-        """KEYS of all strings."""
+        """List the string keys with KEYS, and record which of them exist."""
 
         def read(replies: list[bytes]) -> Reads:
             return self._strings_read(list(self._strings), b"%b", replies)
@@ -369,10 +369,10 @@ class Transactions:
         )
 
     def send_pipeline(self, process: Process, names: Sequence[bytes]) -> None:
-        """Send a write to several groups between plain commands: all must take effect in this order."""
+        """Pipeline a cross-group write between plain commands, and check that all take effect in order."""
         one, other = (b"pipeline:%d:%b" % (self._now(), name) for name in names[:2])
         commands = [[b"GET", other], [b"SET", one, b"1"], [b"MSET", one, b"2", other, b"2"], [b"GET", one]]
-        if int(self._now()) % 2:  # A pipeline without reads joins a bundle.
+        if int(self._now()) % 2:  # Only a pipeline without reads is bundled with other clients'.
             commands[0][0] = commands[-1][0] = b"GETDEL"
 
         def answered(replies: list[bytes] | None) -> None:
@@ -388,7 +388,7 @@ class Transactions:
         process.server.call(commands, answered)
 
     def append_in_order(self, process: Process, names: Sequence[bytes]) -> None:
-        """Append to two lists in one pipeline: with `ordered_pipelines` nobody sees only the second."""
+        """Append to two lists in a pipeline.  With `ordered_pipelines`, no read may see only the second."""
         first, start = len(self.history), self._now()
         appends = [Append(name.decode(), str(number)) for number, name in enumerate(names[:2], first)]
         self.history += [ObservedTransaction((each,), start) for each in appends]
@@ -422,7 +422,7 @@ class Transactions:
         self._execute(process, self.names, self._collections.writes(member), (), read)
 
     def read_members(self, process: Process, _names: Sequence[bytes]) -> None:
-        """Read these collections at one instant."""
+        """Read the shared collections of all groups atomically, and check that they are equal."""
 
         def read(replies: list[bytes]) -> Reads:
             self._collections.check_read(replies)
@@ -430,7 +430,7 @@ class Transactions:
 
         self._execute(process, (), self._collections.reads(), (), read)
 
-    # ---- what they have in common ----
+    # ---- shared steps ----
 
     def _watch(
         self,
@@ -472,9 +472,10 @@ class Transactions:
         is_plain: bool = False,
         on_changed: Callable[[], None] = lambda: None,
     ) -> None:
-        """Execute commands as one transaction; `read` returns what it has read, given the replies.
+        """Execute commands as one transaction, and record it in the history.
 
-        `is_plain`: there is one command, which is sent without MULTI.
+        `read` converts the replies into the reads to record.  With `is_plain`, the single command is sent
+        without MULTI.
         """
         number, start = len(self.history), self._now()
         self.history.append(ObservedTransaction(appends, start))
@@ -518,7 +519,7 @@ class Transactions:
             self.on_begin(process, groups)
 
     def _reads(self, names: Sequence[bytes], replies: Sequence[bytes]) -> Reads:
-        """Return what LRANGEs have read, and what the lists held before all keys were deleted."""
+        """Convert LRANGE replies to reads for the checker, restoring the elements that FLUSHALL deleted."""
         reads = []
         for name, reply in zip(names, replies, strict=True):
             values = tuple(value.decode() for value in split_request(reply))
@@ -526,7 +527,7 @@ class Transactions:
             reads.append(Read(name.decode(), held + values))
         return tuple(reads)
 
-    # ---- the end ----
+    # ---- final checks ----
 
     def read_all(self) -> None:
         """Read all lists and collections from all nodes, and all strings."""

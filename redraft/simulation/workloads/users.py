@@ -22,13 +22,13 @@ from redraft.tools.consistency.history import Outcome
 
 USER = b"restricted"
 CHANGE_SHARE = 0.2
-"""This share of the actions change the password."""
+"""The fraction of actions that change the password rather than log in."""
 _CALL = b"return redis.call(unpack(ARGV))"
 _DENIALS = (b"-NOPERM", b"-ERR ACL failure in script")
 
 
 class Users:
-    """The operator and the client take turns.  Each password is the number of its change."""
+    """An operator and a client that take turns.  Passwords are consecutive numbers."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.counts = Counter[str]()
@@ -43,11 +43,10 @@ class Users:
         self._act()
 
     def stop(self) -> None:
-        """Stop new requests."""
         self._mean_us = 0
 
     def check(self) -> None:
-        """Each reply was checked when it came."""
+        """Do nothing, because each reply is checked when it arrives."""
 
     def _act(self) -> None:
         if not self._mean_us:

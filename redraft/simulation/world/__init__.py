@@ -1,1 +1,4 @@
-"""What nodes run on: virtual time, machines, disks and the network, with the invariants of each step."""
+"""The simulated environment: virtual time, machines, disks and the network, and the per-step invariants.
+
+Start with `event_queue.py`, and then read `cluster.py` and `machine.py`.
+"""

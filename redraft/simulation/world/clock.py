@@ -13,7 +13,7 @@ EPOCH_MS = 1_700_000_000_000.0
 
 
 class SimulatedClock:
-    """Implements `redraft.node.runtime.clock.Clock`; `offset_ms` is the error of the wall clock."""
+    """A simulated `redraft.node.runtime.clock.Clock`, whose wall clock is wrong by `offset_ms`."""
 
     __slots__ = ("_base_ms", "_events", "_rate", "_since_us", "ahead_us", "offset_ms", "worked_ms")
 
@@ -26,14 +26,13 @@ class SimulatedClock:
         """How long the current turn has taken so far (`redraft.simulation.world.main_thread`)."""
         self.offset_ms = offset_ms
         self.worked_ms = 0.0
-        """A workload adds to this to let the node seem saturated."""
+        """The busy time that the node reports.  Workloads increase it to make the node appear saturated."""
 
     def now_ms(self) -> float:
         """Return the monotonic time since the machine started."""
         return self._base_ms + (self._events.now_us + self.ahead_us - self._since_us) / MS * self._rate
 
     def wall_ms(self) -> float:
-        """Return the wall clock's milliseconds since 1970."""
         return EPOCH_MS + (self._events.now_us + self.ahead_us) / MS + self.offset_ms
 
     def cpu_ms(self) -> float:
@@ -41,7 +40,6 @@ class SimulatedClock:
         return 0.0
 
     def busy_ms(self) -> float:
-        """Return the time for which the node seems to have worked."""
         return self.worked_ms
 
     def drift(self, rate: float) -> None:

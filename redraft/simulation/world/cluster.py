@@ -1,9 +1,9 @@
 """A simulated cluster: machines, the network between them, and the processes that run on them.
 
-A `Machine` is what one node has of its computer.  Nodes that have joined as further processes of another
-(`redraft server --processes`) share a power supply with it.
+Each node has its own `Machine`, with its own disk and clocks.  Nodes that join as additional processes on
+another node's computer (`redraft server --processes`) share only its power supply.
 
-`faults` decides what fails and when, `clients` what clients do.
+The cluster only provides mechanisms.  `faults` decides what fails and when, and `workloads` what clients do.
 """
 
 from __future__ import annotations
@@ -32,23 +32,24 @@ from redraft.topology.slots import owner_table
 from redraft.topology.state import initial_topology
 
 SLOTS = 64
-"""Slots of each group."""
+"""The number of slots that each group owns, unless a run needs all slots to be served."""
 RESET_US = (0, 2 * MS)
-"""How soon a node notices that the process of a peer ended, if the peer's machine resets the connection."""
+"""The range of delays before a node notices a peer's death, if the peer's kernel resets the connection."""
 SILENCE_US = (0, 800 * MS)
-"""How soon if it does not."""
+"""The range of delays before a node notices the death of a peer that simply goes silent."""
 
 OTHER_FORMAT_SHARE = 0.2
-"""The part of the engines on disk that can't open the files of the others."""
+"""The fraction of disk engines that use a different file format, and can't exchange files with the rest."""
 UPGRADE_PROBABILITY = 0.5
-"""The part of restarts that install the newest release."""
+"""The probability that a restart installs the newest release."""
 
 
 class Cluster:
-    """Nodes 1 to n.  `settings` go into each Config; the controller is off unless they turn it on.
+    """A simulated cluster whose nodes are numbered from 1.
 
-    `all_slots`: the groups own all slots, which commands like FLUSHALL need, not only some.
-    `disk_engines`: the part of the machines that have an engine on disk.
+    `settings` apply to every node, and the controller is off unless they turn it on.  With `all_slots`, every
+    slot has an owner, as commands like FLUSHALL require.  `disk_engines` is the fraction of machines that use
+    a disk engine.
     """
 
     def __init__(
@@ -64,24 +65,24 @@ class Cluster:
     ) -> None:
         self.events = EventQueue()
         self.rng = random.Random(seed)
-        self._releases = random.Random(seed * 3 + 1)  # of its own, so that it does not change other runs
+        self._releases = random.Random(seed * 3 + 1)  # Upgrades must not perturb the other draws.
         self.invariants = Invariants()
         self.trace = Trace(self.events, trace) if trace is not None else None
         self.network = Network(self.events, random.Random(self.rng.getrandbits(64)), self._message_sent)
         self.on_start: list[Callable[[Process], None]] = []
-        """Each is told of a process before that has a node."""
+        """Callbacks that receive each new process before its `Node` is created."""
         self.on_death: list[Callable[[Process], None]] = []
         self.on_tick: list[Callable[[Process], None]] = []
         self.on_turn: list[Callable[[Process], None]] = []
         self.on_message: list[Callable[[int, int, int, Any], None]] = []
-        """Each is told the sender, the receiver, the group and the message, before that is on its link."""
+        """Callbacks that receive (sender, receiver, group, message) before a message is queued."""
         self.on_long_entry: Callable[[Process, int, int], None] = lambda _process, _group, _index: None
         self.has_front_ends = False
-        """Whether processes serve connections (`redraft.simulation.world.server`), or only take requests."""
+        """Whether processes serve RESP connections, rather than only accepting `Request` objects."""
         self.commands_take_time = True
         """Whether long commands keep nodes busy (`redraft.simulation.world.timed_applier`)."""
         self.reads_all = False
-        """Whether nodes read all that waits before they tick, as the reactor does unless it is very much."""
+        """Whether nodes handle all pending input before a tick, as the real reactor normally does."""
         self.busy_max_s = BUSY_MAX_S
         """How long a node may be busy before its keepalives end; less than in production in some runs."""
         self._disk_engines = disk_engines
@@ -104,7 +105,7 @@ class Cluster:
 
     @cached_property
     def founding(self) -> Topology:
-        """The topology before the first entry."""
+        """The cluster's initial topology, before the topology group has applied any entry."""
         return initial_topology(self.map, self.config.replication_factor)
 
     def _machine(self, number: int, member: Member) -> Machine:
@@ -140,7 +141,7 @@ class Cluster:
         return process.node if process is not None else None
 
     def add(self, number: int, member: Member, topology: Topology, beside: int = 0) -> None:
-        """Start a node that has joined under this number; as another process of node `beside`, unless 0."""
+        """Start a newly joined node.  Unless `beside` is 0, it shares a computer with that node."""
         if beside:
             self.invariants.first_process[number] = self.invariants.first_process.get(beside, beside)
         machine = self.machines[number] = self._machine(number, member)
@@ -148,12 +149,12 @@ class Cluster:
         self.start(number)
 
     def sharing_power(self, number: int) -> list[int]:
-        """Return all nodes that are processes of the same machine as this one."""
+        """Return all nodes that run on the same computer as node `number`, including that node."""
         first = self.invariants.first_process
         return [each for each in self.machines if first.get(each, each) == first.get(number, number)]
 
     def lose_machine(self, number: int) -> None:
-        """Lose a machine for good."""
+        """Cut a machine's power, and never start it again."""
         machine = self.machines[number]
         machine.retired = True
         self.trace_event(number, "is lost for good")
@@ -162,7 +163,7 @@ class Cluster:
 
     @property
     def usable_machines(self) -> list[Machine]:
-        """The machines that are not lost for good."""
+        """The machines that haven't been permanently lost or removed."""
         return [machine for machine in self.machines.values() if not machine.retired]
 
     def start(self, number: int, *, effects_until_crash: int = 0, power: bool = False) -> bool:
@@ -214,7 +215,7 @@ class Cluster:
                 self.kill(other, power=True)
 
     def close(self) -> None:
-        """Close all descriptors."""
+        """Close the real file descriptors and sockets that the simulated processes use."""
         for machine in self.machines.values():
             machine.files.close_event_fds()
             if machine.process is not None:
@@ -223,7 +224,7 @@ class Cluster:
     # ---- links ----
 
     def schedule_dial(self, one: int, other: int) -> None:
-        """Let a pair of nodes without a link connect after a while."""
+        """Schedule a connection attempt between two nodes after a random delay."""
         pair = (min(one, other), max(one, other))
         if pair not in self._dialing:
             self._dialing.add(pair)
@@ -244,10 +245,7 @@ class Cluster:
             self.network.connect(one, other)
 
     def _handshake(self, one: Process, other: Process) -> bool:
-        """Let both nodes check each other's identity, as the real handshake does.
-
-        Return whether they connect.
-        """
+        """Have two nodes check each other's identity as in a real handshake.  Return whether they connect."""
         for judge, shown in ((one, other), (other, one)):
             refusal = judge.node.topology.known_members.check_peer(shown.descriptor, Purpose.LINK)
             if refusal is not None:
@@ -260,12 +258,12 @@ class Cluster:
         return other.number in one.wanted_links() and one.number in other.wanted_links()
 
     def ticked(self, process: Process) -> None:
-        """A process had a tick and has not sent anything yet."""
+        """Notify observers that a process has ticked, before it sends the resulting messages."""
         for observe in self.on_tick:
             observe(process)
 
     def turned(self, process: Process) -> None:
-        """A process has ended a turn."""
+        """Notify observers that a process has finished an event loop turn."""
         for observe in self.on_turn:
             observe(process)
 
@@ -286,7 +284,7 @@ class Cluster:
                 self.break_link(process.number, other)
 
     def removed(self, process: Process) -> None:
-        """End a node that has learned that it was removed."""
+        """Permanently stop a node that has learned of its removal from the cluster."""
         process.machine.retired = True
         if process.alive:
             self.process_died(process, "stops because it was removed from the cluster")
@@ -308,7 +306,7 @@ class Cluster:
         return max(led)[1] if led else 0
 
     def is_upgraded(self) -> bool:
-        """Whether all running nodes are ready, and use the newest semantics version."""
+        """Return whether all running nodes are ready and use the newest semantics version."""
         return all(
             each.node.ready and each.node.context.semantics == semantics.NEWEST for each in self.processes
         )
@@ -332,7 +330,7 @@ def member_at(number: int) -> Member:
 
 
 def _few_slots(whole: ClusterMap) -> ClusterMap:
-    """Leave most slots without a group: a run creates hundreds of states, and slots cost time."""
+    """Leave most slots unowned, for speed: a run creates hundreds of keyspaces, at a cost per slot."""
     groups = tuple(
         replace(group, slots=((group.slots[0][0], group.slots[0][0] + SLOTS - 1),)) for group in whole.groups
     )

@@ -1,7 +1,7 @@
-"""A process whose engines on disk keep missing: its caches are emptied, and its threads read slowly.
+"""Forces cache misses in disk engines, by emptying their caches and simulating slow prefetch threads.
 
-A job reads the store at one time and is reported at a later one, so entries, checkpoints and snapshots fall
-between the two.
+A prefetch job reads the store at one time and reports its result later, so entries, checkpoints and snapshots
+can happen in between.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from redraft.storage.snapshot.worker import Done, Job
 
 COLD_SHARE: Final = 0.5
-"""Of the processes with an engine on disk."""
+"""The fraction of processes with a disk engine whose caches are repeatedly emptied."""
 DELAYS_US: Final = (50, 200, 1 * MS, 1 * MS, 5 * MS, 30 * MS)
-"""Before a read, and again before its report: the upper limit is one of these."""
+"""The possible upper limits of the random delay before a prefetch runs, and again before it completes."""
 EVICTION_MS_MAX: Final = 100
 CHECKPOINT_PROBABILITY: Final = 0.2
-"""With each eviction: only what a checkpoint has written can be missed."""
+"""The probability of a checkpoint whenever the caches are emptied.  Only checkpointed data can miss."""
 
 
 def empty_caches(node: Node) -> None:
-    """Let a node's next reads of its stores go to threads."""
+    """Empty the caches of a node's disk engines, so that the next reads go through prefetch threads."""
     for replica in node.replicas.values():
         if isinstance(engine := replica.applier.keyspace.engine, DiskEngine):
             for kind in Cached:
@@ -38,7 +38,7 @@ def empty_caches(node: Node) -> None:
 
 
 class ColdReads:
-    """Implements `redraft.node.requests.prefetcher.Threads`."""
+    """A simulation of `redraft.node.requests.prefetcher.Threads` with random delays."""
 
     __slots__ = ("_events", "_in_turn", "_rng", "held")
 
@@ -48,10 +48,10 @@ class ColdReads:
         self._rng = rng
         self._in_turn = in_turn
         self.held: list[Job] | None = None
-        """A list takes the reports of reads, instead of the node."""
+        """A list that, if set, collects the completions of prefetches so that a scenario can delay them."""
 
     def submit(self, job: Job, done: Done) -> None:
-        """Read later, and report that still later."""
+        """Run a prefetch job after a random delay, and call `done` after another."""
 
         def read() -> None:
             job()
@@ -66,7 +66,7 @@ class ColdReads:
         self._events.after(self._rng.randrange(self._rng.choice(DELAYS_US)), partial(self._in_turn, action))
 
     def keep_cold(self, node: Node) -> None:
-        """From now on, empty a node's caches again and again."""
+        """Empty a node's caches now, and then at random intervals."""
         empty_caches(node)
         for group, replica in node.replicas.items():
             if replica.applier.keyspace.engine.on_disk and self._rng.random() < CHECKPOINT_PROBABILITY:

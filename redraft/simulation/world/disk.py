@@ -33,14 +33,14 @@ CALLS = (
     "make_directory", "names", "create", "open", "reserve", "size", "read", "write", "sync", "sync_directory",
     "rename", "remove", "truncate", "free_bytes", "start_writer", "pwrite", "save_metadata",
 )  # fmt: skip
-"""The calls that can fail.  Closing a file can't: its data is durable by then, or of no use."""
+"""The file system calls that can fail.  `close` can't, since the data is by then durable or unneeded."""
 
 
 class FailingCalls(NamedTuple):
-    """System calls that fail for lack of something, or because the disk or the kernel refuses them."""
+    """A fault that makes the named system calls fail with errno `error`, with some probability."""
 
     names: frozenset[str]
-    """Methods of the file system (`CALLS`)."""
+    """The names of the file system methods that fail, from `CALLS`."""
     error: int
     probability: float
 
@@ -53,11 +53,11 @@ class _File:
     def __init__(self) -> None:
         self.cache = bytearray()
         self.size = 0
-        """The length on disk."""
+        """The file's durable length, as of its last sync."""
         self.versions: dict[int, list[bytes]] = {}
-        """By sector: its data before each write since the last sync.  The first version is on disk."""
+        """Maps each dirty sector to its contents before each unsynced write.  The first is on disk."""
         self.unsynced: dict[int, bytes] = {}
-        """By sector: the data on disk of a page that a failed sync marked as clean."""
+        """Maps each sector that a failed sync wrongly marked as clean to its real contents on disk."""
 
     def write(self, data: bytes, offset: int) -> None:
         cache, versions = self.cache, self.versions
@@ -112,22 +112,22 @@ _Change = Callable[[_Names], object]
 
 
 class SimulatedFileSystem:
-    """Implements `redraft.storage.wal.file_system.FileSystem`: all directories of one machine."""
+    """One machine's simulated `redraft.storage.wal.file_system.FileSystem`."""
 
     def __init__(self, rng: random.Random) -> None:
         self.capacity = BOUNDLESS
         self.sync_fails_in = 0
-        """The n-th sync from now on fails with EIO; 0: none fails."""
+        """A countdown of syncs.  The sync that brings it to 0 fails with EIO, so 0 or less disables it."""
         self.failing: FailingCalls | None = None
-        """Calls that fail at present."""
+        """The system calls that currently fail, if any."""
         self.effect: Callable[[], None] = lambda: None
         self.on_work: Callable[[], None] = lambda: None
-        """Called when the log's writer gets work."""
+        """The callback that schedules a disk step when a simulated I/O thread gets work."""
         self.hand_over: Callable[[Callable[[], None]], None] = lambda job: job()
-        """Called with each job for another thread of the process."""
+        """The hook that passes a job to a simulated I/O thread, at the right time within a long turn."""
         self.writer: Writer | None = None
         self.event_fds: list[int] = []
-        """Real descriptors, which have to be closed after a crash."""
+        """The real eventfd descriptors of the process, which must be closed after a simulated crash."""
         self._rng = rng
         self._names: _Names = {}
         self._durable: _Names = {}
@@ -158,7 +158,7 @@ class SimulatedFileSystem:
         return sum(file.lose(choose) for _name, file in sorted(self._names.items()))
 
     def begin(self, call: str) -> None:
-        """Called first in each system call: it fails if it is one of the failing ones."""
+        """Raise OSError if a fault applies to `call`.  Every fallible system call begins with this."""
         failing = self.failing
         if (
             failing is not None
@@ -172,18 +172,17 @@ class SimulatedFileSystem:
         return sorted(self._names)
 
     def size_of(self, path: str) -> int:
-        """Return a file's length."""
         return len(self._names[path].cache)
 
     def flip_bit(self, path: str, offset: int, bit: int) -> None:
-        """Corrupt a bit of a file."""
+        """Flip one bit of a file's synced data."""
         file = self._names[path]
         file.cache[offset] ^= 1 << bit
         for old in (file.versions.get(offset // SECTOR), file.unsynced.get(offset // SECTOR)):
             assert not old, "only synced data can be corrupted on disk"
 
     def is_synced(self, path: str, offset: int) -> bool:
-        """Whether the byte at an offset is on disk as it is read."""
+        """Return whether the byte at `offset` is durable, so that cache and disk agree."""
         file = self._names[path]
         sector = offset // SECTOR
         return offset < file.size and sector not in file.versions and sector not in file.unsynced
@@ -198,20 +197,17 @@ class SimulatedFileSystem:
     def _free_bytes(self) -> int:
         return self.capacity - self.used if self.capacity < BOUNDLESS else BOUNDLESS
 
-    # ---- Files ----
+    # ---- the FileSystem interface ----
 
     def make_directory(self, directory: Path) -> None:  # noqa: ARG002 - directories need not be made
-        """Make a directory."""
         self.begin("make_directory")
 
     def names(self, directory: Path) -> list[str]:
-        """Return the names in `directory`, sorted."""
         self.begin("names")
         prefix = f"{directory}/"
         return sorted(name[len(prefix) :] for name in self._names if name.startswith(prefix))
 
     def create(self, path: Path) -> int:
-        """Create a file in the place of whatever has that name."""
         self.begin("create")
         self.effect()
         file, name = _File(), str(path)
@@ -219,7 +215,6 @@ class SimulatedFileSystem:
         return self._descriptor(file)
 
     def open(self, path: Path) -> int:
-        """Open for reading."""
         self.begin("open")
         file = self._names.get(str(path))
         if file is None:
@@ -227,11 +222,9 @@ class SimulatedFileSystem:
         return self._descriptor(file)
 
     def close(self, fd: int) -> None:
-        """Close."""
         self._open.pop(fd, None)
 
     def reserve(self, fd: int, size: int) -> None:
-        """Allocate `size` bytes; ENOSPC now rather than later."""
         self.begin("reserve")
         self.effect()
         file = self._open[fd]
@@ -239,26 +232,22 @@ class SimulatedFileSystem:
         file.cache.extend(bytes(size - len(file.cache)))
 
     def size(self, fd: int) -> int:
-        """Return the file's size."""
         self.begin("size")
         return len(self._open[fd].cache)
 
     def read(self, fd: int, length: int, offset: int) -> bytes:
-        """Return `length` bytes, fewer only at the end of the file."""
         self.begin("read")
         return bytes(self._open[fd].cache[offset : offset + length])
 
     def prefetch(self, fd: int, length: int, offset: int) -> bool:  # noqa: ARG002
-        """Reads take no time."""
+        """Report the data as cached, because simulated reads take no time."""
         return True
 
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
-        """Write all of `data`."""
         self.begin("write")
         self._write(fd, bytes(data), offset)
 
     def sync(self, fd: int) -> None:
-        """Make the file's data durable."""
         self.begin("sync")
         self.effect()
         self.sync_fails_in -= 1
@@ -268,14 +257,13 @@ class SimulatedFileSystem:
         self._open[fd].sync()
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the directory's names durable."""
         self.begin("sync_directory")
         self.effect()
         for change in self._journal.pop(str(directory), []):
             change(self._durable)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename, replacing; within one directory."""
+        """Rename a file within its directory, replacing any file with the new name."""
         self.begin("rename")
         self.effect()
         assert old.parent == new.parent
@@ -289,14 +277,13 @@ class SimulatedFileSystem:
         self._change(new.parent, change)
 
     def remove(self, path: Path) -> None:
-        """Remove."""
         self.begin("remove")
         self.effect()
         name = str(path)
         self._change(path.parent, lambda names: names.pop(name, None))
 
     def truncate(self, path: Path, size: int) -> None:
-        """Cut a file to `size`, durably."""
+        """Truncate a file to `size`, and sync it."""
         self.begin("truncate")
         self.effect()
         file = self._names[str(path)]
@@ -306,16 +293,14 @@ class SimulatedFileSystem:
         file.sync()
 
     def free_bytes(self, directory: Path) -> int:  # noqa: ARG002 - a machine has one disk
-        """Return the free space."""
         self.begin("free_bytes")
         return self._free_bytes
 
     def random_bytes(self, count: int) -> bytes:
-        """Return random bytes from the seed."""
         return self._rng.randbytes(count)
 
     def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
-        """Return a writer that works in steps."""
+        """Return a log writer that the simulator steps, instead of one with a thread."""
         self.event_fds.append(event_fd)
         self.begin("start_writer")
         assert not threaded
@@ -323,7 +308,6 @@ class SimulatedFileSystem:
         return self.writer
 
     def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
-        """Write all of it."""
         self.begin("pwrite")
         self._write(fd, bytes(data), offset)
         return len(data)
@@ -349,14 +333,13 @@ class SimulatedFileSystem:
 
 
 class _Writer(PythonWriter):
-    """The log's writer in Python, which reports new work instead of doing it in a thread."""
+    """The Python log writer, which notifies the simulator of new work instead of waking a thread."""
 
     def __init__(self, files: SimulatedFileSystem, event_fd: int, durable: int, chain: int) -> None:
         super().__init__(event_fd, durable, chain, threaded=False, pwrite=files.pwrite, fdatasync=files.sync)
         self._files = files
 
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
-        """Queue one batch."""
         self._files.hand_over(partial(self._take, fd, offset, batch, seed, restart))
 
     def _take(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:

@@ -1,7 +1,7 @@
-"""Directories on the simulated disk, for the engines: they can be renamed, and files can have several names.
+"""Adds nested directories, directory renames and hard links to the simulated disk, for disk engines.
 
-A directory is an entry in its parent, which a power cut may undo like any other, with all that is below it.
-Its own entries are kept under a key that a rename does not change.
+A directory is an entry in its parent.  A power cut may undo that entry like any other, which loses the whole
+subtree.  A directory's own entries are stored under a key that, like an inode number, survives a rename.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from redraft.simulation.world.disk import SimulatedFileSystem, _File, _Names
 
 ENGINES = Path("/node/engine")
-"""Paths below it are in real directories; the others are just names."""
+"""The root below which directories are modeled.  Elsewhere, a path is just a file's name."""
 _KEYS = "/directories/"
 
 
@@ -27,14 +27,14 @@ class _Directory(_File):
 
 
 class SimulatedFileTree(SimulatedFileSystem):
-    """Implements `redraft.storage.snapshot.file_tree.FileTree`."""
+    """One machine's simulated `redraft.storage.snapshot.file_tree.FileTree`."""
 
     def __init__(self, rng: random.Random) -> None:
         super().__init__(rng)
         self._made = 0
 
     def _key(self, directory: Path) -> Path:
-        """Return the key of a directory; raises FileNotFoundError."""
+        """Return the stable key under which a directory's entries are stored, or raise FileNotFoundError."""
         if directory == ENGINES or not directory.is_relative_to(ENGINES):
             return directory
         found = self._names.get(str(self._entry(directory)))
@@ -52,7 +52,7 @@ class SimulatedFileTree(SimulatedFileSystem):
         )
 
     def walk(self, directory: Path = ENGINES) -> dict[Path, str | None]:
-        """Return all below a directory: for a file the name that faults use, for a directory None."""
+        """Map each path in a subtree to the file's internal name, or to None for a directory."""
         key, found = self._key(directory), dict[Path, str | None]()
         for name, file in self._entries(key):
             if isinstance(file, _Directory):
@@ -62,7 +62,7 @@ class SimulatedFileTree(SimulatedFileSystem):
         return found
 
     def crash(self, *, power: bool) -> int:
-        """See `SimulatedFileSystem.crash`; what was in a lost directory is gone."""
+        """Simulate a crash, and discard the contents of any directory that a power cut has undone."""
         reverted = super().crash(power=power)
         if power:
             reachable = {str(self._entry(path)) for path in self.walk()}
@@ -70,39 +70,32 @@ class SimulatedFileTree(SimulatedFileSystem):
                 del self._names[name], self._durable[name]
         return reverted
 
-    # ---- what every file system has ----
+    # ---- files ----
 
     def create(self, path: Path) -> int:
-        """Create a file."""
         return super().create(self._entry(path))
 
     def open(self, path: Path) -> int:
-        """Open for reading."""
         return super().open(self._entry(path))
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the directory's names durable."""
         super().sync_directory(self._key(directory))
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename a file within one directory."""
         super().rename(self._entry(old), self._entry(new))
 
     def remove(self, path: Path) -> None:
-        """Remove a file."""
         super().remove(self._entry(path))
 
     # ---- directories ----
 
     def children(self, directory: Path) -> list[str]:
-        """See `FileTree.children`."""
         try:
             return self.names(self._key(directory))
         except FileNotFoundError:
             return []
 
     def make_tree(self, directory: Path) -> None:
-        """See `FileTree.make_tree`."""
         if directory == ENGINES:
             return
         self.make_tree(directory.parent)
@@ -111,7 +104,7 @@ class SimulatedFileTree(SimulatedFileSystem):
             self._add("make_directory", self._entry(directory), _Directory(Path(f"{_KEYS}{self._made}")))
 
     def link(self, old: Path, new: Path) -> None:
-        """Give a file another name."""
+        """Create a hard link."""
         self._add("create", self._entry(new), self._names[str(self._entry(old))])
 
     def _add(self, call: str, entry: Path, file: _File) -> None:
@@ -120,14 +113,13 @@ class SimulatedFileTree(SimulatedFileSystem):
         self._change(entry.parent, lambda names: names.__setitem__(str(entry), file))
 
     def move_tree(self, old: Path, new: Path) -> None:
-        """See `FileTree.move_tree`."""
         self.begin("rename")
         self._key(old)
         self.effect()
         before, after = self._entry(old), self._entry(new)
         directory = self._names[str(before)]
         assert str(after) not in self._names, f"{new} exists"
-        if before.parent != after.parent:  # a journal keeps it after the changes that came before
+        if before.parent != after.parent:  # A journal commits the source's earlier changes first.
             for earlier in self._journal.pop(str(before.parent), []):
                 earlier(self._durable)
 
@@ -139,7 +131,6 @@ class SimulatedFileTree(SimulatedFileSystem):
         self._change(after.parent, change)
 
     def remove_tree(self, directory: Path) -> None:
-        """See `FileTree.remove_tree`."""
         try:
             below = self.walk(directory)
         except FileNotFoundError:
@@ -148,7 +139,6 @@ class SimulatedFileTree(SimulatedFileSystem):
             self.remove(path)
 
     def read_uncached(self, path: Path, length: int, offset: int) -> bytes:
-        """See `FileTree.read_uncached`."""
         fd = self.open(path)
         try:
             return self.read(fd, length, offset)
@@ -156,4 +146,4 @@ class SimulatedFileTree(SimulatedFileSystem):
             self.close(fd)
 
     def uncache(self, fd: int) -> None:
-        """The simulated cache has no limit."""
+        """Do nothing, because the simulated page cache is unlimited."""

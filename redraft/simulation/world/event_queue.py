@@ -10,28 +10,27 @@ import heapq
 from collections.abc import Callable
 
 MS = 1000
-"""One millisecond."""
+"""The number of microseconds in a millisecond."""
 
 
 class EventQueue:
-    """A heap of events; `now_us` is the time of the current one."""
+    """The simulator's event heap and clock.  `now_us` is the time of the current event."""
 
     __slots__ = ("_events", "_number", "now_us", "processed")
 
     def __init__(self) -> None:
         self.now_us = 0
         self.processed = 0
-        """The number of events so far."""
+        """The number of events that have been processed."""
         self._events: list[tuple[int, int, Callable[[], None]]] = []
         self._number = 0
 
     def after(self, delay_us: int, callback: Callable[[], None]) -> None:
-        """Call `callback` after a delay."""
         self._number += 1
         heapq.heappush(self._events, (self.now_us + delay_us, self._number, callback))
 
     def at(self, when_us: int, callback: Callable[[], None]) -> None:
-        """Call `callback` at a time, or now if that is past."""
+        """Schedule `callback` at an absolute time, or at the current time if that has passed."""
         self._number += 1
         heapq.heappush(self._events, (max(when_us, self.now_us), self._number, callback))
 
@@ -42,9 +41,9 @@ class EventQueue:
         callback()
 
     def run(self, duration_us: int, until: Callable[[], object] | None = None, every_us: int = 0) -> bool:
-        """Process the events of some time, or until something holds; return whether it does.
+        """Process events for `duration_us`, stopping early if `until` becomes true.  Return whether it did.
 
-        That is asked after each event, or at some interval.
+        `until` is evaluated after each event, but at most once per `every_us`.
         """
         end_us, ask_us = self.now_us + duration_us, self.now_us
         while True:

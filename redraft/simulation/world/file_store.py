@@ -1,7 +1,7 @@
-"""A store for the engine on disk that lives on the simulated disk, like a small log-structured merge tree.
+"""A small log-structured merge tree on the simulated disk, which stands in for a disk engine's store.
 
-Each batch is an immutable table, and a manifest names the tables with their checksums.  All is read and
-verified when the store is opened; then reads are served from memory.
+Each batch becomes an immutable table, and a manifest lists the tables with their checksums.  Opening the
+store reads and verifies everything, and later reads are served from memory.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, StoreCorruptionErr
 
 MANIFEST = "MANIFEST"
 TABLES_MAX = 6
-"""One more is merged with all others."""
+"""The number of tables at which the next write merges all tables into one."""
 
 _Tables = dict[str, int]
-"""The checksum of each table, the oldest first."""
+"""Maps each table's file name to its checksum, oldest table first."""
 
 
 class FileStore(MemoryStore):
-    """Implements `redraft.storage.stores.disk_store.DiskStore`."""
+    """A `redraft.storage.stores.disk_store.DiskStore` whose files are on the simulated disk."""
 
     __slots__ = ("_files", "_number", "_open", "_path", "_tables", "file_format")
 
     def __init__(
         self, files: SimulatedFileTree, path: Path, file_format: str, open_store: Callable[[Path], object]
     ) -> None:
-        """`open_store` opens a copy.  Raises StoreCorruptionError and OSError."""
+        """Open the store, or raise StoreCorruptionError or OSError.  `open_store` verifies its copies."""
         super().__init__()
         self._files, self._path, self.file_format = files, path, file_format
         self._open = open_store
@@ -58,17 +58,14 @@ class FileStore(MemoryStore):
             raise StoreCorruptionError(f"{self._path / name} is damaged.")
 
     def write(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.write`."""
         writes = list(batch)
         self._store(writes, merges=len(self._tables) >= TABLES_MAX)
         super().write(writes)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.bulk_load`."""
         super().write(batch)
 
     def finish_bulk_load(self) -> None:
-        """See `DiskStore.finish_bulk_load`."""
         self._store([], merges=True)
 
     def _store(self, writes: list[Write], *, merges: bool) -> None:
@@ -89,7 +86,7 @@ class FileStore(MemoryStore):
                 if other != MANIFEST and other not in tables:
                     files.remove(path / other)
         except OSError:
-            return  # the next write removes them
+            return  # The next write removes the obsolete files.
 
     def _write_manifest(self, directory: Path, tables: _Tables) -> None:
         data, unfinished = msgspec.msgpack.encode(tables), directory / f"{MANIFEST}.tmp"
@@ -106,18 +103,16 @@ class FileStore(MemoryStore):
             self._files.close(fd)
 
     def pause_compactions(self) -> None:
-        """See `SentStore.pause_compactions`: this store goes on, as any may."""
+        """Do nothing.  A store is allowed to keep compacting while its files are being sent."""
 
     def resume_compactions(self) -> None:
-        """See `SentStore.resume_compactions`."""
+        """Do nothing, because this store never pauses its compactions."""
 
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
-        """See `SentStore.verify_copy`."""
         self._open(self._path if is_own else path)
         yield 0
 
     def copy_to(self, path: Path) -> None:
-        """See `DiskStore.copy_to`."""
         files, partial = self._files, path.with_name(path.name + PARTIAL_SUFFIX)
         files.remove_tree(partial)
         files.make_tree(partial)

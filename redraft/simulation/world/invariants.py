@@ -1,18 +1,21 @@
-"""The invariants of a run, checked after every step (Raft figure 3, and the persistent state of figure 2).
+"""The invariants that are checked after every step (Raft figure 3, and the persistent state of figure 2).
 
-They observe the cluster from outside and across crashes: each log as its node wrote it, which part the log
-reported as durable, all committed entries, and the messages sent.  They do not trust the nodes: what was
-reported as durable is compared with what recovery finds after each crash.
+The checker observes the cluster from outside and across crashes: each node's log, the part of it that was
+reported as durable, all committed entries, and all messages.  It doesn't trust the nodes, and compares what
+they reported as durable with what recovery finds after each crash.
 
-- Election safety: one leader per term.  Leader completeness: a leader has all committed entries.
+- Election safety: terms never decrease, a node votes once per term, and a term has at most one leader.
+- Leader completeness: a leader has all entries that were committed in earlier terms.
 - Log matching: entries with the same index and term are equal, and so are the entries before them.
-- State machine safety: there is one committed entry at an index.  A node applies committed entries only.
-- One membership change at a time, and voters change by way of a joint configuration (Raft §6).
-- No two voters of a group are processes of one machine; a joint configuration has two such sets.
-- Committed entries are durable on a quorum.  Terms, votes and acknowledged entries are durable before they
-  are sent.
-- The log: recovery finds the state of one flush, for all groups, not older than the one that was reported as
-  durable.
+- State machine safety: a committed entry never changes, and a node applies only committed entries.  Its
+  commit index and applied index never decrease.
+- An entry is committed only when it is durable on a quorum, and together with an entry of the leader's term.
+- Terms, votes and acknowledged entries are durable before a message reveals them.
+- Membership changes one step at a time, and voters change only through a joint configuration (Raft §6).
+- No two voters of a group run on one machine.  Each half of a joint configuration is checked separately.
+- No two groups serve the same slot.
+- A node supports the semantics version of every entry that it applies.
+- Recovery finds all groups' logs as of a single flush, no older than the last one reported as durable.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ class LogState(NamedTuple):
         return 0
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the log has the entry, or has compacted it."""
+        """Return whether the log contains the entry or has compacted it."""
         return index < self.first_index or self.term(index) == term
 
 
@@ -77,40 +80,37 @@ class _NodeHistory:
     def __init__(self) -> None:
         self.logs: dict[int, LogState] = {}
         self.log_ends: dict[int, tuple[int, int, int, HardState]] = {}
-        """What tells quickly whether a log differs from that in `logs`."""
+        """A cheap fingerprint of each group's log, which avoids reexamining unchanged logs."""
         self.durable: dict[int, LogState] = {}
         self.flushed: deque[tuple[int, dict[int, LogState]]] = deque()
-        """(sequence, logs of all groups) of each flush that is not durable yet."""
+        """The flushes that aren't durable yet, each as (sequence number, logs of all groups)."""
         self.replicas: dict[int, _ReplicaState] = {}
         self.rafts: dict[int, Raft] = {}
-        """The Raft objects of the observed states: a replica may be dropped and created again."""
+        """The Raft instance last seen for each group, which reveals a replica that was recreated."""
         self.votes: dict[tuple[int, int], int] = {}
-        """By (group, term): the node it voted for."""
+        """Maps (group, term) to the candidate that the node voted for."""
 
 
 class Invariants:
-    """The observations of one run."""
-
     def __init__(self) -> None:
         self.committed: dict[int, list[int]] = {}
-        """By group: the terms of its committed entries, from index 1 on."""
+        """Maps each group to the terms of its committed entries, starting at index 1."""
         self._committed_in: dict[int, list[int]] = {}
-        """By group: the terms in which they were committed; the entries may be older."""
+        """Maps each group to the term in which each entry was committed, which may exceed the entry's."""
         self.first_indexes: dict[int, int] = {}
-        """By group that a split has made: the entry after which its log begins."""
+        """Maps each group that was created by a split to the index after which its log begins."""
         self._splits: dict[int, dict[int, int]] = {}
-        """By parent and child: the index of the BEGIN of a split that has not ended."""
+        """The log index of the BEGIN entry of each unfinished split, keyed by parent and then child."""
         self.first_process: dict[int, int] = {}
-        """By node that has joined a machine: process 0 of that machine."""
+        """Maps each node that joined as an additional process to the first node on its machine."""
         self.leader_of: dict[tuple[int, int], int] = {}
         self.on_elected: list[Callable[[int, int], None]] = []
         self._entries: dict[int, dict[tuple[int, int], tuple[int, Entry]]] = {}
         self._nodes: dict[int, _NodeHistory] = {}
         self._served: dict[int, tuple[int, SlotSet | None, frozenset[int]]] = {}
-        """By group: the newest applied index at which its served slots changed, the unserved slots then, and
-        the served ones."""
+        """Maps each group to (applied index, unserved slots, served slots) as of their latest change."""
         self._server_of: dict[int, int] = {}
-        """By slot: the group that serves it."""
+        """Maps each slot to the group that serves it."""
 
     def _node(self, number: int) -> _NodeHistory:
         node = self._nodes.get(number)
@@ -128,7 +128,7 @@ class Invariants:
     # ---- the log ----
 
     def flushed(self, number: int, sequence: int, views: Iterable[tuple[int, LogView]]) -> None:
-        """Observe that a node flushed its logs; `durable` will report the sequence."""
+        """Record a node's logs as of flush number `sequence`, which isn't durable yet."""
         node = self._node(number)
         changed, log_ends = False, node.log_ends
         for group, view in views:
@@ -145,7 +145,7 @@ class Invariants:
             node.flushed.append((sequence, dict(node.logs)))
 
     def durable(self, number: int, sequence: int) -> None:
-        """Observe that a log reports a flush as durable."""
+        """Record that a node's log has reported all flushes up to `sequence` as durable."""
         node = self._node(number)
         flushed = node.flushed
         while flushed and flushed[0][0] <= sequence:
@@ -225,7 +225,7 @@ class Invariants:
         )
         if isinstance(message, AppendReply):
             if message.success and message.term == term:
-                # (An older acknowledgement may be for entries that a newer leader has removed since.)
+                # An acknowledgement from an older term may cover entries that have since been truncated.
                 Checker.DURABILITY.require(
                     message.match_index <= durable.last_index,
                     f"{who} acknowledged entry {message.match_index}, but {durable.last_index} is durable",
@@ -254,7 +254,7 @@ class Invariants:
                     f"node {number} does not know the semantics of an entry of group {group}",
                 )
             if raft.is_uninitialized:
-                continue  # it applies nothing; its commit_index is the end of the log that it has lost
+                continue  # The replica applies nothing, and its commit_index refers to a lost log.
             seen = (
                 raft.term,
                 raft.role,
@@ -263,7 +263,7 @@ class Invariants:
                 raft.configurations[-1][0],
             )
             before = node.replicas.get(group)
-            if seen == before and node.rafts[group] is raft:  # most turns change nothing
+            if seen == before and node.rafts[group] is raft:  # Most turns change nothing.
                 continue
             now = _ReplicaState(*seen)
             if before is not None and node.rafts[group] is not raft:
@@ -313,7 +313,7 @@ class Invariants:
             )
 
     def _begin_split_off(self, group: int, raft: Raft) -> None:
-        """A split has made a group: its log begins after an entry that its parent has committed."""
+        """Start tracking a group created by a split, whose log must begin after a committed entry."""
         index = self.first_indexes[group] = raft.log.first_index - 1
         term = raft.log.term(index)
         Checker.COMMITS.require(
@@ -386,11 +386,12 @@ class Invariants:
                 f"{who} committed entry {index} of term {log.term(index)}, not of {committed[index - 1]}",
             )
         if commit_index > len(committed):
-            # The configuration may have changed in the same turn, so any that may have applied is accepted.
+            # The configuration may have changed during this turn, so accept a quorum of any candidate.
             counts = [each for index, each in replica.raft.configurations if index > commit_index]
             counts.append(replica.raft.configuration_at(commit_index))
             self._check_durable(who, group, commit_index, log, counts)
-            for index, each in replica.raft.configurations:  # but the next one comes only after its commit
+            # A configuration entry must be committed by a quorum of that same configuration.
+            for index, each in replica.raft.configurations:
                 if max(len(committed), log.first_index - 1) < index <= commit_index:
                     self._check_durable(who, group, index, log, [each])
             committed_in = self._committed_in.setdefault(group, [])
@@ -414,7 +415,7 @@ class Invariants:
 
 
 def _check_reconfiguration(who: str, raft: Raft, known_index: int) -> None:
-    """Check that a leader's configurations since known_index follow Raft §6, each after a committed one."""
+    """Check that each new configuration of a leader validly succeeds a committed one (Raft §6)."""
     for (index, old), (later, new) in pairwise(raft.configurations):
         if later <= known_index:
             continue
@@ -430,7 +431,7 @@ def _check_reconfiguration(who: str, raft: Raft, known_index: int) -> None:
 
 
 def _is_quorum(configuration: Configuration, nodes: Sequence[int]) -> bool:
-    """Whether the nodes are a majority of the voters, and of the outgoing ones of a joint configuration."""
+    """Return whether `nodes` are a majority of the voters, and of any outgoing voters too."""
     return all(
         2 * sum(voter in nodes for voter in voters) > len(voters)
         for voters in (configuration.voters, configuration.outgoing or configuration.voters)

@@ -13,17 +13,12 @@ LOGGER = "redraft"
 
 
 class _Handler(logging.Handler):
-    """Handles the log records of all nodes."""
-
     def __init__(self, trace: Trace | None) -> None:
         super().__init__()
         self._trace = trace
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Trace a record.
-
-        Raise ViolationError if it has a traceback, since that is a bug that code caught.
-        """
+        """Trace a log record.  Raise ViolationError if it has a traceback, which means a swallowed bug."""
         message = record.getMessage()
         if record.exc_info and record.exc_info[1] is not None:
             raise ViolationError(Checker.ASSERTIONS, message) from record.exc_info[1]
@@ -33,7 +28,7 @@ class _Handler(logging.Handler):
 
 @contextmanager
 def capture_logs(trace: Trace | None) -> Iterator[None]:
-    """Handle all log records if there is a trace, else errors only."""
+    """Capture the nodes' log records within the context: all if there is a trace, or else only errors."""
     logger = logging.getLogger(LOGGER)
     before = logger.level, logger.propagate
     handler = _Handler(trace)

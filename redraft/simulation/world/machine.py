@@ -1,11 +1,14 @@
-"""A simulated machine, and the process on it: the production node and log, which can be started and killed.
+"""A simulated machine, and the process that runs the production node and log on it.
 
-A `Machine` outlives its processes: it has the disk, the clocks and the number of starts.  A `Process` runs
-one incarnation of a node.  It handles its inputs in turns, as the reactor does: first all inputs, then one
-`flush`.
+A `Machine` outlives its processes, and holds the disk, the clocks and the number of starts.  A `Process` runs
+one incarnation of a node.  Like the reactor, it works in turns: it handles inputs, and then calls `flush`
+once.
 
-An effect is what others can see of a process: a change of a file, bytes sent on a link, a reply.  A crash may
-happen just before any effect (`effects_until_crash`).
+An *effect* is an externally visible action of a process: changing a file, sending bytes on a link, or
+replying to a client.  A crash may happen just before any effect (`effects_until_crash`), even during startup.
+
+Only a `RedraftError` may make a node exit.  A node may report corruption only where the simulator caused it,
+and must never discard intact state.
 """
 
 from __future__ import annotations
@@ -79,25 +82,28 @@ LOG_OPTIONS = WalOptions(
     threads=False,
 )
 CLIENTS, DISK, TIMER, KEEPALIVES = 0, -1, -2, 1_000_000
-"""Sources of inputs besides the peers, which have their numbers, also added to KEEPALIVES.
+"""The ids of a process's input sources.  Inputs from one source stay in order.
 
-The inputs of one source stay in order.
+A peer's link uses the peer's number, and its keepalive connection uses KEEPALIVES plus that number.
 """
 METADATA_BYTES = 2 << 10
-"""With less free space the metadata beside the log can't be replaced."""
+"""The free disk space that saving a node's metadata requires."""
 BATCH_DELAY_US = 300
-"""How soon a node that collects a request batch has another turn."""
+"""The delay before the next turn of a node that is still filling a request batch."""
 ALWAYS_CHECKED_MAX = 32
-"""Of a node with more replicas, only those that had work are checked after each turn."""
+"""The most replicas for which a node is fully checked after each turn.
+
+With more, only the replicas that had work are checked.
+"""
 CHECK_ALL_US = 250 * MS
-"""How often the others are."""
+"""The interval at which the invariants are checked on all replicas of a node, including idle ones."""
 
 FULL_BUFFERS_PROBABILITY = 0.7
-"""The probability that the peers of a busy node send more than its kernel buffers."""
+"""The probability that a busy node's peers fill its socket receive buffers."""
 
 
 class _Worker(Worker):
-    """Reports new jobs instead of running them in a thread."""
+    """A background worker that notifies the simulator of new jobs instead of running them in a thread."""
 
     __slots__ = ("_files",)
 
@@ -107,7 +113,6 @@ class _Worker(Worker):
         files.event_fds.append(self.fileno())
 
     def submit(self, job: Job, done: Done, lane: Lane = Lane.MAIN) -> None:
-        """Queue a job."""
         self._files.hand_over(partial(self._take, job, done, lane))
 
     def _take(self, job: Job, done: Done, lane: Lane) -> None:
@@ -116,27 +121,26 @@ class _Worker(Worker):
 
 
 class _Clients(Redirects):
-    """In place of a front end: the part of it that follows redirects.  There are no subscribers."""
+    """A stand-in for the front end, which only follows redirects and has no subscribers."""
 
     __slots__ = ()
     over_memory = False
     held_bytes = 0
 
     def published(self, _message: Published) -> int:
-        """See `redraft.node.runtime.context.Clients`."""
         return 0
 
 
 class KilledError(BaseException):
-    """The process was killed.  A BaseException, so that no handler in the node catches it."""
+    """Raised to kill a simulated process.  It is a BaseException so that no handler in the node stops it."""
 
 
 class PlantedError(MemoryError):
-    """A scenario has planted a fatal bug in a handler."""
+    """Raised by a fatal bug that a scenario has planted in a command handler."""
 
 
 class ClusterHooks(Protocol):
-    """What machines and processes use of `redraft.simulation.world.cluster.Cluster`."""
+    """The part of `redraft.simulation.world.cluster.Cluster` that machines and processes use."""
 
     events: EventQueue
     network: Network
@@ -162,7 +166,7 @@ class ClusterHooks(Protocol):
 
 
 class Machine:
-    """The parts that outlive processes: disk, clocks, identity."""
+    """The state of a node that survives its processes: its disk, clocks and identity."""
 
     __slots__ = (
         "chunk_keys",
@@ -196,21 +200,20 @@ class Machine:
         self.turn_duration_us = rng.choice((30, 100, 300))
         """The duration of a turn; all inputs that arrive meanwhile are handled in the next one."""
         self.sync_latency_us = (50, 1000)
-        """Shortest and longest duration of a write with its sync."""
+        """The shortest and longest duration of a disk write, including its sync."""
         self.chunk_keys = rng.choice((0, 1, 2))
-        """Keys in a chunk of a snapshot; 0: as in production."""
+        """The most keys per snapshot chunk, or 0 for the production limit."""
         self.has_disk_engine = False
-        """Whether its engine writes checkpoints."""
         self.file_format = "tables"
-        """Of the stores that it opens; machines with the same send each other their files."""
+        """The format of the machine's stores.  Only machines with equal formats exchange store files."""
         self.metadata = SimulatedMetadata()
         self.witness = Witness()
         self.corrupted = False
-        """Whether its disk may have other data than was written."""
+        """Whether the simulator may have corrupted the machine's disk."""
         self.load_fails = False
         """Whether the next process runs out of open files when it loads its snapshots."""
         self.retired = False
-        """Whether no process may be started any more."""
+        """Whether the machine is permanently out of service."""
         self.incarnation = 0
         self.semantics = semantics.NEWEST
         """The newest semantics version of the installed release."""
@@ -218,7 +221,7 @@ class Machine:
 
 
 class Process:
-    """One incarnation of a node."""
+    """One run of a node, from its start until it exits or is killed."""
 
     __slots__ = (
         "_check_all_us",
@@ -257,24 +260,26 @@ class Process:
     _tick_clients: Callable[[], object]
 
     def __init__(self, cluster: ClusterHooks, machine: Machine) -> None:
-        """Create a process, which `start` starts."""
         self.machine = machine
         self.number = machine.number
         self.semantics = machine.semantics
         self.alive = True
         self.paused = False
         self.found_corruption = False
-        """Whether it ended because it found its disk corrupt."""
+        """Whether the process exited because it detected disk corruption."""
         self.effects_until_crash = 0
-        """It dies before the n-th effect from now on; 0: it does not."""
+        """A countdown of file changes, sends and replies.
+
+        The process dies just before the operation that brings it to 0.  A value of 0 disables it.
+        """
         self.loses_power = False
-        """Whether it dies by a power cut, which loses unsynced data."""
+        """Whether the process's death is a power cut, which loses unsynced data."""
         self._cluster = cluster
         self._server: Server | None = None
         self._events = cluster.events
         self._inbox: deque[tuple[int, Callable[[], object]]] = deque()
         self._heard_busy: dict[int, int] = {}
-        """By peer: the last unread message of its keepalive thread."""
+        """Maps each peer to the claims version in its latest unread keepalive."""
         self._members: tuple[NodeRecord, ...] = ()
         self._tick_waits = self._tick_delayed = False
         self.main_thread = MainThread(
@@ -289,7 +294,7 @@ class Process:
         self._check_all_us = 0
         self._disk_scheduled = False
         self._slow_turns = 0
-        """The number of turns in which it handles only a few of the inputs that arrived during a pause."""
+        """The remaining turns in which the process handles only part of its backlog after a pause."""
 
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""
@@ -342,7 +347,8 @@ class Process:
             self._server = Server(self, self._events, cluster.trace)
             self._tick_clients = self._server.front.tick
             recovery, timeout_ms = self._server.front.coordinator.recovery, cluster.config.request_timeout_ms
-            recovery.abandoned_ms = recovery.slow_ms = timeout_ms / 5  # shorter than in production too
+            # Shorten transaction recovery to match the run's other timeouts.
+            recovery.abandoned_ms = recovery.slow_ms = timeout_ms / 5
             recovery.kept_ms = timeout_ms * 2
         else:
             clients = self.node.api.clients = _Clients(Coordinator(self.node.api))
@@ -363,7 +369,7 @@ class Process:
     def _open_store(self, path: Path) -> FileStore:
         try:
             return FileStore(self.machine.files, path, self.machine.file_format, self._open_store)
-        except StoreCorruptionError as error:  # its files may have come from any machine
+        except StoreCorruptionError as error:  # The files may have come from any machine's disk.
             is_expected = any(machine.corrupted for machine in self._cluster.machines.values())
             Checker.RECOVERY.require(is_expected, f"no disk was corrupted, but at node {self.number} {error}")
             raise
@@ -371,7 +377,7 @@ class Process:
     def _open_snapshots(self) -> SnapshotStore:
         try:
             return SnapshotStore(SNAPSHOTS, self.machine.files, self.worker)
-        except OSError as error:  # as `redraft.cli.serve.wiring` does
+        except OSError as error:  # This mirrors `redraft.cli.serve.wiring`.
             raise DirectoryError(f"The snapshots can't be opened: {error.strerror}.") from error
 
     def _startup_state(self) -> StartupState:
@@ -408,19 +414,19 @@ class Process:
 
     @property
     def server(self) -> Server:
-        """Its front end, in a cluster that has them."""
+        """The process's front end, which exists only if the cluster has front ends."""
         assert self._server is not None
         return self._server
 
     def close_connections(self) -> None:
-        """Close the sockets of its clients and drop its tasks, as it has ended."""
+        """Close the client sockets and drop the tasks of a process that has ended."""
         if self._server is not None:
             self._server.close()
-        if hasattr(self, "node"):  # It may have died while it started.
+        if hasattr(self, "node"):  # The process may have died during startup.
             self.node.context.scheduler.close()
 
     def execute_for(self, group: int, index: int, duration_ms: int) -> None:
-        """Be busy with a command, on this machine shorter or longer than on others."""
+        """Spend a random multiple of `duration_ms` on a slow command.  `index` is 0 for a read."""
         if self._cluster.commands_take_time:
             if index:
                 self._cluster.on_long_entry(self, group, index)
@@ -428,11 +434,11 @@ class Process:
 
     @property
     def is_away(self) -> bool:
-        """Whether it handles no inputs at present."""
+        """Whether the process is paused or busy, and so isn't handling inputs."""
         return self.paused or self.main_thread.is_busy
 
     def wanted_links(self) -> set[int]:
-        """Return the nodes to which this one wants a link."""
+        """Return the members that the node knows, and so wants links to."""
         return {member.node_id for member in self.node.topology.known_members.members()}
 
     def _topology_changed(self) -> None:
@@ -446,14 +452,14 @@ class Process:
     # ---- effects and crashes ----
 
     def effect(self) -> None:
-        """Called before each effect; raises KilledError if the process is to die here."""
+        """Count an externally visible action, and raise KilledError if the process must crash before it."""
         if self.effects_until_crash:
             self.effects_until_crash -= 1
             if not self.effects_until_crash:
                 raise KilledError
 
     def at_own_time(self, effect: Callable[[], None]) -> None:
-        """Let others see an effect when the current turn, which may take long, has come to it."""
+        """Defer a visible action to the virtual time at which a long turn would really perform it."""
         self.main_thread.at_own_time(effect)
 
     def _change_metadata(self) -> None:
@@ -464,7 +470,7 @@ class Process:
         self.effect()
 
     def _run_guarded(self, action: Callable[[], None]) -> bool:
-        """Run code of this process; return False if the process died."""
+        """Run `action` as this process, turning fatal errors into its death.  Return whether it survived."""
         try:
             action()
         except KilledError:
@@ -491,7 +497,7 @@ class Process:
         self._put(sender, partial(self._take_stray, sender, message))
 
     def receive_keepalive(self, link: Link, claims_version: int) -> None:
-        """Handle a message of a busy peer's keepalive thread.  Of several that wait the last one counts."""
+        """Queue a busy peer's keepalive.  Only the latest of several unread keepalives is delivered."""
         sender = link.here.number
         if sender not in self._heard_busy:
             self._put(KEEPALIVES + sender, partial(self._take_keepalive, link))
@@ -502,11 +508,9 @@ class Process:
         self._put(link.there.number, partial(self._take_up, link))
 
     def link_down(self, link: Link) -> None:
-        """Handle a broken link."""
         self._put(link.there.number, partial(self._take_down, link))
 
     def submit(self, request: Request) -> None:
-        """Handle a client's request."""
         self._put(CLIENTS, partial(self.node.requests.submit, request))
 
     def run_in_turn(self, action: Callable[[], object]) -> None:
@@ -514,7 +518,6 @@ class Process:
         self._put(CLIENTS, action)
 
     def resume(self) -> None:
-        """Continue after a pause."""
         self.paused = False
         self.main_thread.resume()
         self._slow_turns = self.machine.rng.choice((1, 2, 4))
@@ -536,7 +539,7 @@ class Process:
     def _turn(self) -> None:
         self._scheduled = False
         if self.main_thread.is_busy:
-            self._schedule(0)  # after a pause there may be two events
+            self._schedule(0)  # After a pause, a second turn may be scheduled while the first is busy.
         elif self.alive and not self.paused:
             self._run_guarded(self._take_turn)
 
@@ -575,13 +578,13 @@ class Process:
         return groups + [gateway.group_id for gateway in (*work.to_pump, *work.to_apply)]
 
     def _on_timer(self) -> None:
-        """Take a turn for a timer of the node."""
+        """Schedule a turn because one of the node's timers is due."""
         self._timer_ms = math.inf
         if not self._scheduled:
             self._schedule(0)
 
     def _watch_links(self, busy_us: int) -> None:
-        """Let kernels break the links to this busy process in time, if its peers send more than fits."""
+        """Schedule the TCP user timeouts that fire if peers fill this busy process's socket buffers."""
         for timeout_ms in (transport_link.USER_TIMEOUT_MS, transport_link.BUSY_TIMEOUT_MS):
             if busy_us > timeout_ms * MS and self.machine.rng.random() < FULL_BUFFERS_PROBABILITY:
                 since_us = self.main_thread.busy_since_us
@@ -592,7 +595,7 @@ class Process:
             self._cluster.network.time_out(self, timeout_ms)
 
     def _take_inputs(self) -> list[tuple[int, Callable[[], object]]]:
-        """Return the inputs of this turn: sources come in any order, and sometimes only a part is handled."""
+        """Return this turn's inputs, at times shuffling their sources or leaving some for the next turn."""
         taken, rng = list(self._inbox), self.machine.rng
         self._inbox.clear()
         if len(taken) < 2:
@@ -666,13 +669,13 @@ class Process:
 
     def _tick_node(self) -> None:
         if self.machine.clock.ahead_us > LONG_CYCLE_S * 1000 * MS and not self._tick_delayed:
-            self._tick_delayed = True  # until the next turn, as in `redraft.node.transport.reactor`
+            self._tick_delayed = True  # Defer the tick by a turn, as `redraft.node.transport.reactor` does.
             self._put(TIMER, self._tick_node)
             return
         self._tick_waits = self._tick_delayed = False
         self.node.tick()
-        self.node.doze_if_possible()  # but it ticks as often as an idle node
-        if self.log.awaits_segment:  # a tick may have given the log's thread more to do for it
+        self.node.doze_if_possible()  # Here, a dozing node still ticks as often as an idle one.
+        if self.log.awaits_segment:  # The tick may have asked the log's thread for a new segment.
             self._schedule_disk()
         self._cluster.ticked(self)
         self._tick_clients()
@@ -701,7 +704,7 @@ class Process:
 
 
 class _WatchedLog:
-    """The node's log, as the node sees it; reports to the invariants what is flushed and durable."""
+    """A wrapper around a node's log that reports flushes and their durability to the invariant checker."""
 
     __slots__ = (
         "_invariants",
@@ -729,7 +732,6 @@ class _WatchedLog:
         self.uncache = process.log.uncache
 
     def flush(self) -> int:
-        """Flush pending writes."""
         views = self._views_to_check()
         self._sequence = self._log.flush()
         self._invariants.flushed(self._process.number, self._sequence, views)
@@ -744,14 +746,16 @@ class _WatchedLog:
             self._invariants.flushed(self._process.number, self._sequence, views)
 
     def _views_to_check(self) -> Iterable[tuple[int, LogView]]:
-        """Of many logs those with pending records, unless some were written without a call from here."""
+        """Return the group logs that the next flush may change.
+
+        Return all if there are few, or if a flush has bypassed this wrapper.
+        """
         log = self._log
         if len(log._groups) <= ALWAYS_CHECKED_MAX or log.sequence != self._sequence:
             return self._process._views()
         return [(group, log.group(group)) for group in log._batch.groups()]
 
     def take_durable(self) -> int:
-        """Return the last durable sequence."""
         sequence = self._log.take_durable()
         self._invariants.durable(self._process.number, sequence)
         return sequence

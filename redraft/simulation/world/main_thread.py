@@ -1,9 +1,9 @@
-"""The main thread of a simulated process, which may be busy for seconds, and the keepalive thread beside it.
+"""The main thread of a simulated process, which may be busy for seconds, and its keepalive thread.
 
-A long command is executed in the middle of a turn.  The simulator runs the whole turn at its beginning, but
-lets its clock advance (`work`), and holds back everything that others can see until that time
-(`at_own_time`).  Nobody can tell the difference, for a busy process takes no inputs.  If it dies meanwhile,
-what it was about to do never happens.
+A long command executes in the middle of a turn.  The simulator runs the whole turn at once, but advances the
+process's clock (`work`), and defers every externally visible action to the time on that clock
+(`at_own_time`).  The difference is unobservable, because a busy process handles no inputs.  If the process
+dies meanwhile, its deferred actions never happen.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
 
 FOR_GOOD_US = 3_600_000 * MS
-"""How long a thread hangs if nobody ends the process."""
+"""How long a hung thread stays hung unless its process is killed, which is effectively forever."""
 INTERVAL_US = int(keepalive.INTERVAL_S * 1000) * MS
 
 
 class MainThread:
-    """One process's; `say_busy` sends a message of the keepalive thread to all peers."""
+    """The simulated main thread of one process.  `say_busy` sends a keepalive to all peers."""
 
     __slots__ = (
         "_claims_version",
@@ -60,43 +60,43 @@ class MainThread:
         self._vouches = False
         self._ended = False
         self._held: list[Callable[[], None]] = []
-        """Effects that are due since the process was stopped."""
+        """The deferred actions that became due while the process was stopped."""
         self.stopped = False
         """Whether all threads of the process are stopped (SIGSTOP)."""
         self.busy_since_us = 0
         self.busy_until_us = 0
         self.hangs_from_us = FOR_GOOD_US * 2
-        """From then on it hangs in a system call, and uses no processor."""
+        """The time from which the thread hangs in a system call, using no CPU."""
         self.busy_max_s = busy_max_s
 
     @property
     def now_us(self) -> int:
-        """The time in the current turn."""
+        """The current time as the thread sees it, including the work done so far in this turn."""
         return self._events.now_us + self._clock.ahead_us
 
     @property
     def is_busy(self) -> bool:
-        """Whether it handles no inputs at present."""
+        """Whether the thread is still occupied with a long turn, and so isn't handling inputs."""
         return self._events.now_us < self.busy_until_us
 
     @property
     def hangs(self) -> bool:
-        """Whether it is in a system call that never returns."""
+        """Whether the thread is stuck in a system call that never returns."""
         return self._events.now_us >= self.hangs_from_us
 
     # ---- in a turn ----
 
     def work(self, duration_us: int) -> None:
-        """Be busy for a while."""
+        """Make the current turn take `duration_us` longer."""
         self._clock.ahead_us += duration_us
 
     def hang(self) -> None:
-        """Never return from a system call."""
+        """Block the thread in a system call that never returns."""
         self.hangs_from_us = self.now_us
         self.work(FOR_GOOD_US)
 
     def at_own_time(self, effect: Callable[[], None]) -> None:
-        """Let others see an effect when this turn has come to it."""
+        """Defer a visible action to the virtual time at which a long turn would really perform it."""
         if self._clock.ahead_us:
             self._events.after(self._clock.ahead_us, partial(self._release, effect))
         else:
@@ -109,7 +109,7 @@ class MainThread:
             effect()
 
     def end_turn(self) -> int:
-        """Return for how long the thread is busy with the turn that ends now."""
+        """Finish a turn, and return the microseconds for which its work keeps the thread busy."""
         ahead_us, self._clock.ahead_us = self._clock.ahead_us, 0
         if ahead_us:
             now_us = self._events.now_us
@@ -122,21 +122,21 @@ class MainThread:
     # ---- the process ----
 
     def resume(self) -> None:
-        """All threads continue."""
+        """Continue a stopped process (SIGCONT), and perform the actions that became due meanwhile."""
         self.stopped = False
         held, self._held = self._held, []
         for effect in held:
             self._release(effect)
 
     def end(self) -> None:
-        """The process has ended."""
+        """Mark the process as dead, which cancels its deferred actions."""
         self._ended = True
         self._clock.ahead_us = 0
 
     # ---- the keepalive thread ----
 
     def tick(self, claims_version: int) -> None:
-        """The node has ticked; `claims_version` is what peers hear while it is busy."""
+        """Record a tick, and the version of the leadership claims that later keepalives will carry."""
         self.at_own_time(partial(self._ticked, claims_version))
 
     def _ticked(self, claims_version: int) -> None:

@@ -14,7 +14,7 @@ from redraft.topology.role import ClusterRole
 
 
 class SimulatedMetadata:
-    """Implements `redraft.node.startup.startup_state.NodeMetadata`; outlives the processes of a machine."""
+    """A simulated `redraft.node.startup.startup_state.NodeMetadata`, which survives restarts."""
 
     __slots__ = ("dropped", "effect", "role", "semantics", "topology", "wall_offset_ms")
 
@@ -27,30 +27,24 @@ class SimulatedMetadata:
         self.effect: Callable[[], None] = lambda: None
 
     def mark_dropped(self, group: int) -> None:
-        """See `NodeMetadata.mark_dropped`."""
         self.effect()
         self.dropped.add(group)
 
     def clear_dropped(self, group: int) -> None:
-        """See `NodeMetadata.clear_dropped`."""
         if group in self.dropped:
             self.effect()
             self.dropped.discard(group)
 
     def save_topology(self, topology: Topology) -> None:
-        """See `NodeMetadata.save_topology`."""
         self.effect()
         self.topology = topology
 
     def save_role(self, role: ClusterRole) -> None:
-        """Save the cluster's role."""
         self.effect()
         self.role = role
 
     def save_wall_offset(self, offset_ms: float) -> None:
-        """See `NodeMetadata.save_wall_offset`."""
         self.wall_offset_ms = offset_ms
 
     def save_semantics(self, version: int) -> None:
-        """See `NodeMetadata.save_semantics`."""
         self.semantics = version

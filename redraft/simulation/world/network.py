@@ -1,16 +1,16 @@
 """The simulated network: links that are slow, stall and break, and messages that get lost or reordered.
 
-A link behaves as TCP does: it is first in, first out until it breaks.  Then messages in flight are lost from
-some point on, and each end notices the break at its own time.  While two machines are partitioned their link
-holds back messages, and delivers them late.
+A link behaves like TCP: it is first in, first out until it breaks.  Messages in flight are then lost from
+some point on, and each end notices the break at a different time.  While two machines are partitioned, their
+link buffers messages and delivers them late.
 
-Raft needs less, so Raft messages may also be lost, duplicated or overtaken, even by a later link
-(`NetworkConditions`).  Liveness messages and request batches rely on the order of a link
-(docs/internals/peer-protocol.md), so only breaks affect them.  Urgent messages overtake the others of their
-flush.
+Raft tolerates weaker delivery, so its messages may also be lost, duplicated or reordered, even across
+reconnections (`NetworkConditions`).  Liveness messages and request batches rely on a link's order
+(docs/internals/peer-protocol.md), so only breaks affect them.  Urgent messages overtake the others in the
+same flush.
 
-A real link loses nothing while it is up, but a node sends nothing to a leader that it has lost sight of.  So
-messages about soft state may be lost on their own, too.
+A real link loses nothing while it is up, but a node doesn't send to a leader that it has lost track of.  To
+model that, messages about soft state, such as blocked clients, may be lost even on a healthy link.
 """
 
 from __future__ import annotations
@@ -50,26 +50,26 @@ UNORDERED_MESSAGES = frozenset(
         VoteReply,
     )
 )
-"""Messages that may be lost, duplicated and reordered."""
+"""The Raft messages, which the network may lose, duplicate and reorder."""
 SOFT_STATE_MESSAGES = frozenset((Wait, Wake, Reserved, CancelWait, Waiting, Hold, WaitedSlots))
-"""Messages that may be lost on a link that stays up: what they say is said again, or expires."""
+"""The messages that may be lost even on a healthy link, because their state is resent or expires."""
 Message = tuple[int, Any]
-"""(group, message)."""
+"""A peer message with its group, as (group id, message)."""
 
 
 @dataclass
 class NetworkConditions:
-    """How the network behaves without faults."""
+    """The network's background latency and loss, apart from partitions and broken links."""
 
     latency_us: tuple[int, int] = (100, 1000)
     slow_probability: float = 0.02
-    """The part of the flushes that take ten times as long."""
+    """The probability that a batch of messages has ten times the normal latency."""
     loss_probability: float = 0.0
     duplicate_probability: float = 0.0
     reorder_probability: float = 0.0
-    """The parts of the Raft messages that are lost, duplicated and reordered."""
+    """The probability that a Raft message is reordered.  Loss and duplication also affect only Raft."""
     soft_loss_probability: float = 0.0
-    """The part of the messages about soft state that are lost."""
+    """The probability that a message about soft state, such as a blocked client, is lost."""
 
     @property
     def is_lossy(self) -> bool:
@@ -94,8 +94,7 @@ class Endpoint(Protocol):
 
 
 class Link:
-    """One end of a link, with which its process sends (implements
-    `redraft.node.peers.peer_links.PeerLink`)."""
+    """The sending end of a simulated link, which implements `redraft.node.peers.peer_links.PeerLink`."""
 
     __slots__ = (
         "_network",
@@ -115,7 +114,6 @@ class Link:
 
     @property
     def semantics(self) -> int:
-        """See `redraft.node.peers.peer_links.PeerLink`."""
         return self.there.semantics
 
     def __init__(self, network: Network, here: Endpoint, there: Endpoint, session: int) -> None:
@@ -125,37 +123,35 @@ class Link:
         self.link_id = session
         self.queue: list[Message] = []
         self.held: list[list[Message]] = []
-        """Messages that a partition holds back."""
+        """The batches of messages that are buffered until a partition ends."""
         self.arrival_us = 0
         """The earliest time at which the next message may arrive."""
         self.is_up = False
-        """Whether its process uses it.  Once both do they have a keepalive connection, too."""
+        """Whether this end's process has started using the link.  Keepalives need both ends to be up."""
         self.held_keepalive = -1
-        """The last message of that connection that a partition holds back; -1: none."""
+        """The claims version of the latest keepalive that a partition is delaying, or -1 if there is none."""
         self.peer_is_busy = False
         """Whether the peer was busy when it was last heard (`node.transport.link.Link.peer_is_busy`)."""
         self.closed = False
         self.cut_us = -1
-        """After this time nothing arrives any more, once the link is closed."""
+        """The time after which a closed link delivers no more of its messages in flight."""
 
     def send(self, group: int, message: Any) -> None:
-        """Queue a message."""
         if not self.closed:
             self._network.on_send(self.here, self.there.number, group, message)
             self.queue.append((group, message))
 
     def flush(self) -> None:
-        """Send the queued messages."""
         if self.queue:
             self.here.effect()
             messages, self.queue = self.queue, []
-            if len(messages) > 1:  # as in `redraft.node.transport.send_queue`
+            if len(messages) > 1:  # Urgent messages go first, as in `redraft.node.transport.send_queue`.
                 messages.sort(key=lambda each: type(each[1]) not in URGENT)
             self.here.at_own_time(partial(self._network.transmit, self, messages))
 
 
 class Network:
-    """All links.  `blocked` has the directions (from, to) in which no message gets through."""
+    """The links between all nodes.  `blocked` contains the partitioned (sender, receiver) pairs."""
 
     def __init__(
         self, events: EventQueue, rng: random.Random, on_send: Callable[[Endpoint, int, int, Any], None]
@@ -164,12 +160,12 @@ class Network:
         self.on_send = on_send
         self.blocked: set[tuple[int, int]] = set()
         self.half_blocked: set[tuple[int, int]] = set()
-        """Those of them in which the keepalive connection works."""
+        """The partitioned (sender, receiver) pairs whose keepalives still get through."""
         self.late_keepalive_us: dict[int, int] = {}
-        """By node: when a keepalive for it was last let through that a partition had held back."""
+        """Maps each node to the last time that it was sent a keepalive which a partition had delayed."""
         self.links: dict[tuple[int, int], Link] = {}
         self.intercept: Callable[[Link, Message], bool] | None = None
-        """Returns whether to take a message off its link; `deliver_late` may pass it on."""
+        """A hook that returns True to take a message off its link.  `deliver_late` can still deliver it."""
         self._events = events
         self._rng = rng
         self._sessions = 0
@@ -177,7 +173,7 @@ class Network:
     # ---- links ----
 
     def connect(self, one: Endpoint, other: Endpoint) -> None:
-        """Create a link, in the place of an older one; each end learns of it at its own time."""
+        """Create a link, replacing any older one.  Each end learns of it after its own random delay."""
         self._sessions += 1
         session = self._sessions
         for here, there in ((one, other), (other, one)):
@@ -221,22 +217,21 @@ class Network:
             link.here.link_down(link)
 
     def is_linked(self, one: int, other: int) -> bool:
-        """Whether there is an unbroken link."""
         link = self.links.get((one, other))
         return link is not None and not link.closed
 
     def can_connect(self, one: int, other: int) -> bool:
-        """Whether a handshake can succeed."""
+        """Return whether traffic can flow both ways between two nodes, as a handshake requires."""
         return (one, other) not in self.blocked and (other, one) not in self.blocked
 
     # ---- partitions ----
 
     def block(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Hold back all messages in these directions."""
+        """Partition the (sender, receiver) `pairs`, buffering their messages."""
         self.blocked.update(pairs)
 
     def unblock(self, pairs: Iterable[tuple[int, int]]) -> None:
-        """Stop blocking these directions, and send the messages that were held back."""
+        """End the partition of the (sender, receiver) `pairs`, and send their buffered messages."""
         for pair in pairs:
             self.blocked.discard(pair)
             link = self.links.get(pair)
@@ -252,7 +247,7 @@ class Network:
     # ---- messages ----
 
     def transmit(self, link: Link, messages: list[Message]) -> None:
-        """Deliver messages in order, except for Raft messages that are disturbed."""
+        """Schedule the in-order delivery of messages, subject to partitions and the network's conditions."""
         if link.closed:
             return
         if (link.here.number, link.there.number) in self.blocked:
@@ -278,7 +273,7 @@ class Network:
             events.at(link.arrival_us, partial(self._arrive, link, messages))
 
     def send_keepalives(self, here: Endpoint, claims_version: int) -> None:
-        """Send a message of a busy process's keepalive thread on all its keepalive connections."""
+        """Send a keepalive from a busy process to every connected peer that supports keepalives."""
         for link in self.links.values():
             both_up = link.here is here and link.is_up and self.links[link.there.number, here.number].is_up
             if both_up and min(here.semantics, link.there.semantics) >= SEMANTICS_MIN:
@@ -298,7 +293,7 @@ class Network:
             link.there.receive_keepalive(link, claims_version)
 
     def time_out(self, process: Endpoint, timeout_ms: int) -> None:
-        """Break the links on which a process has not read for that long (TCP_USER_TIMEOUT)."""
+        """Break the links whose TCP_USER_TIMEOUT expires after `process` reads nothing for `timeout_ms`."""
         for (one, other), link in sorted(self.links.items()):
             if link.there is not process or link.closed:
                 continue
@@ -339,7 +334,7 @@ class Network:
             self.deliver_late(link, message)
 
     def deliver_late(self, link: Link, message: Message) -> None:
-        """Deliver to the current process of the node: Raft messages do not depend on the incarnation."""
+        """Deliver a message out of order, even if its receiver has restarted, which Raft must tolerate."""
         there = self.links[link.here.number, link.there.number].there
         if there.alive:
             there.receive_outside_link(link.here.number, message)

@@ -1,4 +1,4 @@
-"""Replaces parts of the production code for a while: limits in runs, and functions in mutations."""
+"""Temporarily patches production code, to lower limits in runs and to replace functions in mutations."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 @contextmanager
 def replaced(owner: Any, **functions: Any) -> Iterator[None]:
-    """Replace attributes of a module or class for a while; raises KeyError if one does not exist."""
+    """Replace attributes of `owner` within the context.  Raise KeyError if an attribute doesn't exist."""
     originals = {name: owner.__dict__[name] for name in functions}
     for name, function in functions.items():
         setattr(owner, name, function)

@@ -28,15 +28,15 @@ REPLY_US = 200
 """How long a reply takes to reach its client."""
 TRACED_BYTES = 200
 _NEVER_IN = {2: (b"_", b"~", b"%", b","), 3: (b"$-1", b"*-1")}
-"""Replies of a protocol never begin with these bytes."""
+"""Maps each RESP version to the reply prefixes that belong only to the other version."""
 
 Words = Sequence[bytes]
 OnReplies = Callable[[list[bytes] | None], None]
-"""Takes the replies to a pipeline, or None if the connection has ended before all had come."""
+"""A callback that receives a pipeline's replies, or None if the connection closed before all arrived."""
 
 
 class Host(Protocol):
-    """What a server uses of `redraft.simulation.world.machine.Process`."""
+    """The part of `redraft.simulation.world.machine.Process` that a front end uses."""
 
     number: int
     node: Node
@@ -47,7 +47,7 @@ class Host(Protocol):
 
 
 class _Reactor(Reactor):
-    """Has one cycle in each turn of its process, and never sleeps."""
+    """A reactor that runs one cycle per turn of its simulated process, and never sleeps."""
 
     __slots__ = ()
 
@@ -64,19 +64,19 @@ class Server:
         self.events = events
         self.trace = trace
         self.sessions: dict[int, Session] = {}
-        """The open ones, by the descriptor of the client's end."""
+        """The open client connections, keyed by the file descriptor of the client's end."""
         self.idle: list[Session] = []
         self._sockets: list[socket.socket] = []
         self._replies = select.epoll()
         self._reactor = _Reactor()
-        self._reactor.add_flush(self._flush_node)  # before the front end's, as in production
+        self._reactor.add_flush(self._flush_node)  # The node flushes before the front end, as in production.
         self._following = NextFlush.NOW
         self.front = FrontEnd(host.node.api, self._reactor)
 
     def session(self, proto: int = 2, *, is_cluster_client: bool = False) -> Session:
-        """Return a connection that nobody uses; like a client's pool, it prefers an old one.
+        """Return a free client connection, reusing an idle one if possible, like a connection pool.
 
-        That of a cluster client is new, and must be closed instead of released.
+        A cluster client always gets a new connection, which it must close rather than release.
         """
         if not is_cluster_client and (alike := [each for each in self.idle if each.proto == proto]):
             self.idle.remove(alike[-1])
@@ -91,7 +91,7 @@ class Server:
         return session
 
     def call(self, commands: Sequence[Words], then: OnReplies) -> None:
-        """Send a pipeline that leaves no state in its connection."""
+        """Send a pipeline on a pooled connection.  The commands must not leave any connection state."""
         session = self.session()
 
         def answered(replies: list[bytes] | None) -> None:
@@ -101,7 +101,7 @@ class Server:
         session.send(commands, answered)
 
     def cycle(self) -> NextFlush:
-        """Let the front end read, the node flush, and the clients get their replies."""
+        """Run one reactor cycle and deliver the replies.  Return when the next turn is needed."""
         self._reactor.wake()
         self._reactor.cycle()
         while ready := self._replies.poll(0):
@@ -113,7 +113,7 @@ class Server:
         self._following = self.host.node.flush()
 
     def close(self) -> None:
-        """The process has ended: the kernel closes its sockets, and none of its code runs."""
+        """Close a dead process's sockets as the kernel would, without a graceful shutdown."""
         for session in list(self.sessions.values()):
             session.end()
         for each in self._sockets:
@@ -150,7 +150,7 @@ class Session:
         self._in_turn(partial(self._socket.sendall, b"".join(map(encode_request, commands))))
 
     def release(self) -> None:
-        """Let the next client use the connection."""
+        """Return the connection to the pool."""
         if self.is_open and self._may_send:
             self._server.idle.append(self)
 
@@ -160,7 +160,6 @@ class Session:
         self._in_turn(partial(self._socket.shutdown, socket.SHUT_WR))
 
     def close(self) -> None:
-        """Close the connection."""
         self._may_send = False
         self._in_turn(self.end)
 
@@ -192,7 +191,7 @@ class Session:
             self._server.host.main_thread.at_own_time(partial(self._answer, replies))
 
     def end(self) -> None:
-        """The connection is gone."""
+        """Close the socket immediately, and answer any pending pipeline with None."""
         self.is_open = False
         del self._server.sessions[self._socket.fileno()]
         if self in self._server.idle:
@@ -220,7 +219,7 @@ def items_of(array: bytes) -> list[bytes]:
 
 
 def words_in(reply: bytes) -> list[bytes]:
-    """Return the strings and numbers in a reply, however they are nested, which differs between protocols."""
+    """Flatten a reply into its strings and numbers, which hides how RESP2 and RESP3 nest differently."""
     if reply[:1] in ITEMS_PER_ELEMENT:
         return [word for item in items_of(reply) for word in words_in(item)]
     return [reply.partition(b"\n")[2][:-2] if reply.startswith(b"$") else reply[1:-2]]

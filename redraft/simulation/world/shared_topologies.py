@@ -29,7 +29,7 @@ Result = TypeVar("Result")
 
 
 class _Applied:
-    """The latest results of `apply`, each with the topology before it."""
+    """A cache of recent topology transitions, each stored with the topology that it started from."""
 
     def __init__(self) -> None:
         self._applied: OrderedDict[object, tuple[Topology, Topology, Answer]] = OrderedDict()
@@ -48,11 +48,11 @@ class _Applied:
 
 
 def _by_identity(function: Callable[..., Result], kept: int) -> Callable[..., Result]:
-    """Keep the latest results of a function by the identity of its arguments, which are large."""
+    """Memoize a function's last `kept` results by argument identity, since the arguments are large."""
     results: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], Result]] = OrderedDict()
 
     def call(*arguments: object) -> Result:
-        key = tuple(map(id, arguments))  # no other objects get these ids while they are kept here
+        key = tuple(map(id, arguments))  # The cache keeps the arguments alive, so ids aren't reused.
         known = results.get(key)
         if known is None:
             known = results[key] = (arguments, function(*arguments))
@@ -65,7 +65,7 @@ def _by_identity(function: Callable[..., Result], kept: int) -> Callable[..., Re
 
 @contextmanager
 def shared_topologies() -> Iterator[None]:
-    """Share results for a while."""
+    """Memoize the topology computations across all simulated nodes within the context."""
     changes, edits = _by_identity(change_of, RESULTS_KEPT), _by_identity(edit_of, RESULTS_KEPT)
     with (
         replaced(

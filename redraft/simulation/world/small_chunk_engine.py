@@ -1,4 +1,4 @@
-"""The engine in memory with small limits, so that a few keys make a snapshot of many chunks."""
+"""The in-memory engine with a tiny chunk size, so that a few keys make a snapshot of many chunks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.storage.engine.interface import Chunk, ReadView
 
 
 class SmallChunkEngine(HashEngine):
-    """Its read views return up to `chunk_keys` keys at once."""
+    """A hash engine whose read views return at most `chunk_keys` keys at a time."""
 
     __slots__ = ("_chunk_keys",)
 
@@ -18,7 +18,6 @@ class SmallChunkEngine(HashEngine):
         self._chunk_keys = chunk_keys
 
     def open_read_view(self) -> ReadView:
-        """See `Engine.open_read_view`."""
         return _SmallChunkView(super().open_read_view(), self._chunk_keys)
 
 
@@ -29,6 +28,6 @@ class _SmallChunkView:
     reads: int = 0
 
     def read(self, keys_max: int) -> list[Chunk]:
-        """See `ReadView.read`.  The third read has a chunk without keys, as other engines may return."""
+        """Return the next chunks.  The third call returns an empty chunk, as other engines may."""
         self.reads += 1
         return [Chunk(0, [], [])] if self.reads == 3 else self.view.read(min(keys_max, self.chunk_keys))

@@ -1,6 +1,6 @@
-"""Long commands: the state of a group, in which commands on some keys take virtual time.
+"""Simulates slow commands, with a state machine in which commands on special keys take virtual time.
 
-The key says how long: `work500{tag}` is 500 ms, more or less on each machine.
+The key's name sets the duration: `work500{tag}` takes 500 ms, scaled by a random factor on each replica.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _DURATION = re.compile(rb"\bwork(\d+)")
 
 
 def long_command(duration_ms: int, neighbour: bytes, *, write: bool) -> list[bytes]:
-    """Return a command that takes long, on a key in the slot of another one."""
+    """Return a command that takes about `duration_ms`, on a key in the same slot as `neighbour`."""
     tag = neighbour.partition(b"{")[2].partition(b"}")[0] or neighbour
     key = b"work%d{%s}" % (duration_ms, tag)
     return [b"SUNIONSTORE", key, key] if write else [b"SMEMBERS", key]
@@ -43,7 +43,6 @@ class TimedApplier(Applier):
         reply_bytes_max: int = REPLIES_BYTES_MAX,
         in_pieces: bool = False,
     ) -> list[bytes]:
-        """See `Applier.read`."""
         replies = super().read(data, marks, clock_ms, reply_bytes_max=reply_bytes_max, in_pieces=in_pieces)
         self._take_time(data, 0)
         return replies

@@ -16,7 +16,7 @@ BYTES_SHOWN = 40
 
 
 class Trace:
-    """Writes trace lines.  A run without a trace has no such object and formats nothing."""
+    """The writer of trace lines.  An untraced run has no instance, and so skips all formatting."""
 
     __slots__ = ("_events", "_write")
 

@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class Checker(Enum):
-    """Who has found that a run is wrong.  A mutation names the one that must find it."""
+    """The check that has failed a run.  Each mutation names the check that must catch it."""
 
     # ---- after each step ----
     ELECTIONS = "elections"
@@ -20,7 +20,7 @@ class Checker(Enum):
     LOCK_RULES = "lock rules"
     CRASH_LOOPS = "crash loops"
     ASSERTIONS = "assertions"
-    """The node's own, and any other exception."""
+    """An assertion in a node failed, or any other unexpected exception occurred."""
 
     # ---- what clients see ----
     LINEARIZABILITY = "linearizability"
@@ -45,16 +45,15 @@ class Checker(Enum):
     LAYOUT = "layout"
 
     SCENARIO = "scenario"
-    """A step of a directed scenario has not happened; this never counts as finding a mutation."""
+    """An event that a scenario waited for didn't happen.  This never counts as catching a mutation."""
 
     def require(self, condition: bool, message: str) -> None:
-        """Raise ViolationError with a message, unless a condition holds."""
         if not condition:
             raise ViolationError(self, message)
 
 
 class ViolationError(Exception):
-    """A checker has found a broken rule."""
+    """Raised when a checker finds that a run has broken a rule."""
 
     def __init__(self, checker: Checker, message: str) -> None:
         super().__init__(message)
