@@ -40,34 +40,34 @@ class Configuration(NamedTuple):
 
     @property
     def nodes(self) -> tuple[int, ...]:
-        """All nodes that receive the log, in order of id."""
+        """The ids of all voters and learners, in ascending order."""
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners}))
 
     @property
     def sole_voter(self) -> int:
-        """The only voter, or 0 if there are several."""
+        """The id of the only voter, or 0 unless there is exactly one."""
         return self.voters[0] if len(self.voters) == 1 and not self.outgoing else 0
 
     def is_voter(self, node_id: int) -> bool:
-        """Whether the node counts for elections and commitment."""
+        """Return whether the node counts in elections and for commitment, as outgoing voters still do."""
         return node_id in self.voters or node_id in self.outgoing
 
     def is_quorum(self, nodes: set[int]) -> bool:
-        """Whether these nodes are a majority of the voters; if joint, of both lists."""
+        """Return whether `nodes` include a majority of the voters, and of any outgoing voters."""
         voters, outgoing, _learners = self
         return 2 * len(nodes.intersection(voters)) > len(voters) and (
             not outgoing or 2 * len(nodes.intersection(outgoing)) > len(outgoing)
         )
 
     def quorum_value(self, value_of: Callable[[int], Number]) -> Number:
-        """The highest value that a majority of the voters has reached; if joint, of both lists."""
+        """Return the highest value reached by a majority of the voters, and of any outgoing voters."""
         value = quorum_value(map(value_of, self.voters))
         if self.outgoing:
             value = min(value, quorum_value(map(value_of, self.outgoing)))
         return value
 
     def count_votes(self, votes: Mapping[int, bool]) -> VoteResult:
-        """The state of an election.  Votes of nodes that are no voters are ignored."""
+        """Return whether an election is won, lost or pending, ignoring the votes of non-voters."""
         result = count_votes(votes, self.voters)
         if self.outgoing and result is not VoteResult.LOST:
             old = count_votes(votes, self.outgoing)
@@ -75,14 +75,13 @@ class Configuration(NamedTuple):
         return result
 
     def encode(self) -> bytes:
-        """Encode in the format described above."""
         ids = (*self.voters, *self.outgoing, *self.learners)
         head = _HEAD.pack(_VERSION, len(self.voters), len(self.outgoing), len(self.learners))
         return head + struct.pack(f"<{len(ids)}Q", *ids)
 
     @classmethod
     def decode(cls, data: bytes) -> Configuration:
-        """Decode the bytes of `encode`.  Raises CorruptionError if they are no valid configuration."""
+        """Decode a configuration, or raise CorruptionError if it is invalid."""
         try:
             version, voters, outgoing, learners = _HEAD.unpack_from(data)
             ids = struct.unpack(f"<{voters + outgoing + learners}Q", data[_HEAD.size :])
@@ -95,7 +94,7 @@ class Configuration(NamedTuple):
 
     @property
     def is_valid(self) -> bool:
-        """Whether ids are above 0 and each node has one role in the configuration to come."""
+        """Whether all node ids are positive, and each node has a single role in the new configuration."""
         ids = (*self.voters, *self.learners)
         return (
             0 not in (*ids, *self.outgoing)

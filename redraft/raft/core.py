@@ -1,7 +1,7 @@
 """The interface of the consensus core to its driver: one Raft group's replica on one node.
 
-The core does no I/O.  The driver passes messages, time and disk events in by calls, and gets work from
-`take_output`.  After any call it must, in this order:
+The core does no I/O.  The driver reports messages, time and disk events through method calls, and gets work
+from `take_output`.  After any call it must, in this order:
 
     output = raft.take_output()
     send output.messages; start to sync the log if output.wrote
@@ -11,7 +11,7 @@ It must also:
 - apply entries up to `commit_index` when that advances;
 - call `tick` when `next_deadline_ms()` has passed;
 - with shared heartbeats (`liveness`): pass `leader_contact_ms`, call `quorum_contact` on each heartbeat, and
-  tell the liveness of a new (leader, term) before it sends anything else.
+  report a new (leader, term) to `Liveness` before sending anything else.
 
 The rules are in `follower`, `election`, `replication`, `membership` and `leader_transfer`, the invariants in
 `state`.
@@ -57,13 +57,13 @@ class Raft(State):
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry in this log, durable or not."""
+        """The index of the last entry in the log, whether or not it is durable."""
         return self.log.last_index
 
     def campaign_early(self, now_ms: float) -> None:
-        """Campaign without waiting for the election timeout, if no leader can depend on this node's waiting.
+        """Campaign without waiting for the election timeout, if no leader can be relying on that wait.
 
-        That is so for a sole voter, and for a replica that has never known a term.
+        This applies to a sole voter, and to a replica that is still in term 0.
         """
         self.now_ms = now_ms
         election.campaign_early(self, now_ms)
@@ -76,34 +76,35 @@ class Raft(State):
         return self.append_entry(kind, data)
 
     def defer(self, spare: Collection[int]) -> None:
-        """After `propose`: let these followers, which the quorum does not need, get new entries later.
+        """Delay sending new entries to the `spare` followers, which the quorum does not need.
 
-        Until `spare` is empty again the log must keep the entries from `deferred_index` on.
+        Call this after `propose`.  The log must retain the entries from `deferred_index` onward until
+        `self.spare` is empty again.
         """
         replication.defer(self, spare)
 
     def send_deferred(self) -> None:
-        """Send spare followers their entries now instead of with the next tick."""
+        """Send deferred entries to their followers now instead of on the next tick."""
         if self.spare:
             replication.send_deferred(self)
 
     @property
     def may_change(self) -> bool:
-        """Whether this node leads and may start a membership change: no other one is in progress."""
+        """Whether this node is the leader and is free to start a membership change."""
         return membership.may_change(self)
 
     def change(self, voters: Sequence[int], learners: Sequence[int] = ()) -> int:
-        """Start to change the group to these voters and learners.  Returns the index of the first entry.
+        """Start a membership change, and return the index of its first entry.
 
-        New voters must be learners for which `may_promote` holds.  The change is complete when `is_settled`
-        at or above that index; until then another leader may undo it.  A change of learners takes one entry,
-        one of voters takes two, by way of a joint configuration (Raft §6).
+        New voters must be learners that pass `may_promote`.  The change is complete once `is_settled` is true
+        for a configuration at or after that index; until then, another leader may undo it.  Changing learners
+        takes one entry.  Changing voters takes two, because it goes through a joint configuration (Raft §6).
         """
         assert self.may_change
         return membership.change(self, tuple(voters), tuple(learners))
 
     def may_promote(self, node_id: int) -> bool:
-        """Leader: whether a learner is initialized and may become a voter.  Its log may still lag."""
+        """Return whether a learner is initialized, so the leader may promote it even if its log lags."""
         return membership.may_promote(self, node_id)
 
     @property
@@ -112,7 +113,7 @@ class Raft(State):
         return membership.is_removed(self)
 
     def may_retire(self, index: int = 0, term: int = 0) -> bool:
-        """Whether `retire` would return True."""
+        """Return whether `retire` would succeed, without changing anything."""
         return install_snapshot.may_retire(self, index, term)
 
     def retire(self, index: int = 0, term: int = 0) -> bool:
@@ -125,10 +126,11 @@ class Raft(State):
         return install_snapshot.retire(self, index, term)
 
     def step(self, sender: int, message: RaftMessage, now_ms: float) -> None:
-        """Handle one message.  Late ones are harmless (figure 2, "All Servers").
+        """Handle a Raft message.  Stale messages are harmless (figure 2, "All Servers").
 
-        Requests from non-members are handled too, for this replica may not yet have the configuration that
-        added them (thesis §4.2.2).  Replies from non-members are ignored, so a removed node disturbs nobody.
+        Requests from non-members are handled too, because this replica may not yet have the configuration
+        that added them (thesis §4.2.2).  Replies from non-members are ignored, so that a removed node cannot
+        disrupt the group.
         """
         self.now_ms = now_ms
         if type(message) is AppendReply:
@@ -150,7 +152,7 @@ class Raft(State):
             election.on_timeout_now(self, message, now_ms)
 
     def on_install_snapshot(self, sender: int, message: InstallSnapshot, now_ms: float) -> bool:
-        """Whether the driver should store this chunk and reply to it.  If not, the core has replied.
+        """Return True if the driver should store and answer a snapshot chunk, False if the core replied.
 
         Once the snapshot is complete and durable, call `restore`, then send InstallSnapshotReply with `done`.
         """
@@ -158,9 +160,9 @@ class Raft(State):
         return install_snapshot.on_install_snapshot(self, sender, message, now_ms)
 
     def on_install_snapshot_reply(self, sender: int, message: InstallSnapshotReply, now_ms: float) -> bool:
-        """Whether the driver should continue to send the snapshot to this follower.
+        """Return whether the driver should keep sending its snapshot to the follower that replied.
 
-        If the reply says `done`, it calls `snapshot_finished`.
+        If the reply says `done`, the driver must call `snapshot_finished`.
         """
         self.now_ms = now_ms
         progress = self.progress.get(sender)
@@ -168,29 +170,29 @@ class Raft(State):
         return needs_snapshot and message.term == self.term
 
     def may_restore(self, index: int, configuration: Configuration) -> bool:
-        """Whether `restore` would return True."""
+        """Return whether `restore` would accept a snapshot, without changing anything."""
         return install_snapshot.may_restore(self, index, configuration)
 
     def restore(self, index: int, term: int, configuration: Configuration) -> bool:
-        """Replace the log up to (index, term) by a received snapshot, which is durable here.
+        """Replace the log up to (index, term) with a received snapshot that is already durable.
 
-        If this returns True, the driver loads the snapshot before it applies further entries.  False means
-        that the log has caught up meanwhile; then log and state stay as they are.
+        If this returns True, the driver must load the snapshot before it applies further entries.  False
+        means that the log has caught up in the meantime, and nothing was changed.
         """
         return install_snapshot.restore(self, index, term, configuration)
 
     def stall(self, index: int, *, wants_snapshot: bool) -> None:
-        """The driver can't apply a committed entry; index 0 says that it can again.
+        """Record that the driver cannot apply the committed entry at `index`, or clear the stall with 0.
 
-        With `wants_snapshot` a follower asks its leader, which must have applied the entry, for a snapshot.
-        It keeps its log and its vote meanwhile.
+        With `wants_snapshot`, a follower requests a snapshot from its leader, which must have applied the
+        entry.  The follower keeps its log and its vote in the meantime.
         """
         self.stalled_index, self.wants_snapshot = index, wants_snapshot and self.role is FOLLOWER
         if self.wants_snapshot:
             follower.reject_uninitialized(self, self.leader_id)
 
     def tick(self, now_ms: float) -> None:
-        """Do what is due by time.  Calling it early or late is harmless."""
+        """Run the timers that have expired.  An early or late call is harmless."""
         self.now_ms = now_ms
         if self.role is LEADER:
             replication.tick_leader(self, now_ms)
@@ -198,15 +200,15 @@ class Raft(State):
             election.tick_election(self, now_ms)
 
     def next_deadline_ms(self) -> float:
-        """When `tick` next has something to do.  Valid until the next call that changes the state."""
+        """Return when `tick` next has work to do.  Any change of state invalidates the result."""
         if self.role is not LEADER:
             return self.deadline_ms
         return replication.leader_deadline_ms(self)
 
     def durable(self, index: int, term: int, saved_term: int) -> bool:
-        """Log and vote are durable up to this `Output.stable`: a leader or candidate now counts itself.
+        """Report that an `Output.stable` is durable, so that a leader or candidate can count itself.
 
-        Returns False if nothing follows from that for the driver.
+        Returns False if this creates no new work for the driver.
         """
         if self.role is LEADER:
             commit_index = self.commit_index
@@ -218,58 +220,59 @@ class Raft(State):
         return False
 
     def leader_heard(self, heard_ms: float) -> None:
-        """A heartbeat of this group's leader arrived at heard_ms."""
+        """Record that a heartbeat from this group's leader arrived at `heard_ms`."""
         if self.role is FOLLOWER and self.leader_id:
             self.hear_leader(heard_ms)
 
     def leader_claimed(self, peer: int, term: int, now_ms: float) -> None:
-        """A connected peer claims to lead `term`: follow it if there is no leader yet.  `peer` 0 is ignored.
+        """Follow a connected peer that claims to lead in `term`, unless a leader is already known.
 
-        This has the effect of an empty append, for a term has only one leader.  Without it a replica that may
-        not campaign would not find an idle leader again.
+        A term has only one leader, so the claim is as good as an empty append.  Without this, a replica that
+        may not campaign would never rediscover an idle leader.  A `peer` of 0 is ignored.
         """
         if peer and term == self.term and self.role is FOLLOWER and not self.leader_id:
             self.now_ms = now_ms
             follower.follow(self, peer, term, now_ms)
 
     def campaign_now(self, now_ms: float) -> None:
-        """Let a follower without a leader campaign with the next tick, as in a new group."""
+        """Make a leaderless follower campaign on the next tick, for example in a new group."""
         if self.role is FOLLOWER and not self.leader_id:
             self.deadline_ms = now_ms
 
     def log_was_written(self) -> None:
-        """The driver has written to the log before it made the core: the next output waits for the sync."""
+        """Make the next output request a sync of what the driver logged before it created the core."""
         self.wrote = True
 
     def learn_commit(self, index: int) -> None:
-        """The driver knows that the entry which this log has at an index is committed."""
+        """Advance the commit index to a local entry that the driver knows to be committed."""
         assert index <= self.log.last_index
         self.commit_index = max(self.commit_index, index)
 
     def leader_lost(self, now_ms: float) -> None:
-        """The link to the leader's node broke."""
+        """Handle the loss of the connection to the leader's node."""
         self.now_ms = now_ms
         election.on_leader_lost(self, now_ms)
 
     def quorum_contact(self, contact_ms: float, now_ms: float) -> None:
-        """Leader: a quorum of supporters replied to a heartbeat sent at contact_ms (CheckQuorum)."""
+        """Run CheckQuorum, given that a quorum answered the heartbeat sent at `contact_ms`."""
         self.now_ms = now_ms
         election.check_quorum(self, contact_ms, now_ms)
 
     def peer_reset(self, peer: int) -> None:
-        """A new link to the peer is up."""
+        """Restart replication to a peer that has reconnected."""
         if self.role is LEADER and peer in self.progress:
             replication.on_peer_reset(self, peer)
 
     def peer_lost(self, peer: int) -> None:
-        """The link to the peer broke: send nothing until there is a new one."""
+        """Pause replication to a disconnected peer until it reconnects."""
         if self.role is LEADER and peer in self.progress:
             replication.on_peer_lost(self, peer)
 
     def snapshot_finished(self, peer: int, index: int) -> None:
-        """The result for `Output.needs_snapshot`: the peer has a snapshot up to index; 0 if that failed.
+        """Report that a peer installed a snapshot up to `index`, or with 0 that the transfer failed.
 
-        After a failure the same peer may be listed again at once, so wait a while before reporting it.
+        Wait a while before reporting a failure, because the peer may reappear in `Output.needs_snapshot`
+        immediately.
         """
         if self.role is LEADER and peer in self.progress:
             replication.on_snapshot_finished(self, peer, index)
@@ -287,7 +290,7 @@ class Raft(State):
             replication.send_commit_index(self, peer)
 
     def take_output(self) -> Output | None:
-        """Return what the driver has to do since the last call, or None."""
+        """Return the work that has accumulated for the driver since the last call, or None."""
         if self.replicate_due:
             replication.replicate(self)
         if not (self.wrote or self.messages or self.messages_after_sync or self.needs_snapshot):

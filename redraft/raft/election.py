@@ -1,7 +1,7 @@
 """Elections: votes, pre-votes and CheckQuorum (Raft §5.2, §5.4.1; thesis §4.2.3, §6.2, §9.6).
 
-A campaign has two rounds.  The pre-vote changes no state.  Only a node that could win goes on to increment
-its term, so a node that was partitioned does not disturb the others when it returns.
+A campaign has two rounds.  The pre-vote changes no state.  Only a node that could win increments its term, so
+a node that was partitioned does not disturb the others when it returns.
 
 Invariant: a node votes once per term, and a vote is durable before it is sent or counted.  This includes a
 candidate's vote for itself.
@@ -37,9 +37,9 @@ def tick_election(state: State, now_ms: float) -> None:
 
 
 def on_leader_lost(state: State, now_ms: float) -> None:
-    """The link to the leader broke: campaign soon.  The pre-vote finds out whether others lost it too.
+    """Campaign soon after losing the link to the leader.  The pre-vote shows whether others lost theirs.
 
-    With leases this is not allowed, for they rely on nobody campaigning early.
+    This does nothing if leases are enabled, because they rely on no node campaigning early.
     """
     if state.options.lease or state.role is not Role.FOLLOWER:
         return
@@ -49,11 +49,11 @@ def on_leader_lost(state: State, now_ms: float) -> None:
 
 
 def campaign_early(state: State, now_ms: float) -> None:
-    """Let the election timer expire now, where it protects no leader and no lease.
+    """Expire the election timer now, unless it protects a leader or a lease.
 
-    A sole voter has no other leader to wait for, and a replica in term 0 has never supported one.  The wait
-    after a restart (`may_vote_from_ms`) still applies.  So does that for a leader that is removing itself:
-    it leads until the sole voter's configuration is committed.
+    A sole voter has no other leader to wait for, and a replica in term 0 has never supported a leader.  The
+    node still waits after a restart (`may_vote_from_ms`).  It also waits for a leader that is removing
+    itself, which leads until the sole voter's configuration is committed.
     """
     if state.role not in (Role.FOLLOWER, Role.PRE_CANDIDATE) or state.is_sticky(now_ms):
         return
@@ -72,7 +72,7 @@ def campaign(state: State, now_ms: float) -> None:
 
 
 def start_election(state: State, now_ms: float, *, transfer: bool) -> None:
-    """Increment the term, vote for itself and request votes (§5.2)."""
+    """Increment the term, vote for this node and request the other votes (§5.2)."""
     assert state.role is not Role.LEADER
     state.leave_role()
     state.role = Role.CANDIDATE
@@ -97,9 +97,9 @@ def _request_votes(state: State, now_ms: float, term: int, *, pre_vote: bool, tr
 
 
 def on_durable(state: State, saved_term: int) -> None:
-    """The candidate's vote for itself in saved_term is durable, so it counts now if that is this election.
+    """Count a candidate's vote for itself, now that the vote in `saved_term` is durable.
 
-    If it counted earlier, a sole voter could lead in a term that it starts a second time after a crash.
+    If the vote counted earlier, a sole voter could lead a term, crash, and lead the same term again.
     """
     if saved_term == state.term and state.node_id not in state.votes:
         _record_vote(state, state.node_id, True, state.now_ms)
@@ -114,13 +114,13 @@ def _record_vote(state: State, voter: int, granted: bool, now_ms: float) -> None
         else:
             begin_term(state, now_ms)
     elif result is VoteResult.LOST:
-        # The retry time stays as it is: another candidate may win before.
+        # Leave the retry timer running, since another candidate may win before it expires.
         state.leave_role()
         state.role = Role.FOLLOWER
 
 
 def on_request_vote(state: State, sender: int, message: RequestVote, now_ms: float) -> None:
-    """A candidate requests a vote or a pre-vote."""
+    """Grant or deny a candidate's request for a vote or a pre-vote."""
     term, pre_vote, last_log_index, last_log_term, transfer = astuple(message)
     if term < state.term:
         # The candidate must learn the newer term, or it would ask forever (figure 2, RequestVote 1).
@@ -137,7 +137,7 @@ def on_request_vote(state: State, sender: int, message: RequestVote, now_ms: flo
         _reply(state, sender, VoteReply(state.term, pre_vote, False))
         return
     if pre_vote:
-        # Give it time to win: two nodes that lost the leader at the same moment would split the vote.
+        # Give the candidate time to win, or two nodes that lost the leader together would split the vote.
         not_before_ms = now_ms + state.options.leader_lost_delay_ms
         state.deadline_ms = max(state.deadline_ms, not_before_ms)
     else:
@@ -155,11 +155,11 @@ def _reply(state: State, sender: int, reply: VoteReply) -> None:
 
 
 def _reject_disruptive(state: State, sender: int, pre_vote: bool) -> None:
-    """This node is in contact with a leader or a quorum: neither vote nor adopt the term (thesis §4.2.3).
+    """Deny a vote without adopting its term, while in contact with a leader or a quorum (thesis §4.2.3).
 
-    A leader replies with an empty append instead, so that the candidate follows it again.  If the candidate's
-    term is higher, it rejects that append, and its term starts an election: without one it could never
-    rejoin.  A candidate that is no member was removed and gets no append.
+    A leader replies with an empty append, so that the candidate follows it again.  A candidate with a higher
+    term rejects that append and thereby forces an election, without which it could never rejoin.  A candidate
+    that was removed from the group gets no append.
     """
     if state.role is Role.LEADER and sender in state.configuration.nodes:
         prev_index = state.log.last_index
@@ -170,7 +170,7 @@ def _reject_disruptive(state: State, sender: int, pre_vote: bool) -> None:
 
 
 def on_vote_reply(state: State, sender: int, message: VoteReply, now_ms: float) -> None:
-    """A voter's reply.  Replies to earlier requests are ignored."""
+    """Count a vote or a pre-vote, unless it belongs to an earlier campaign."""
     term, pre_vote, granted = astuple(message)
     if term > state.term and not (pre_vote and granted):
         state.learn_term(sender, term, now_ms)
@@ -182,16 +182,16 @@ def on_vote_reply(state: State, sender: int, message: VoteReply, now_ms: float) 
 
 
 def on_timeout_now(state: State, message: TimeoutNow, now_ms: float) -> None:
-    """The leader transfers leadership here: campaign without pre-vote (thesis §3.10)."""
+    """Accept a leadership transfer by starting an election without a pre-vote (thesis §3.10)."""
     if message.term == state.term and state.role is Role.FOLLOWER and may_campaign(state):
         start_election(state, now_ms, transfer=True)
 
 
 def check_quorum(state: State, contact_ms: float, now_ms: float) -> None:
-    """A leader without contact with a quorum for an election timeout steps down (thesis §6.2)."""
+    """Step down as leader after an election timeout without contact with a quorum (thesis §6.2)."""
     if state.role is not Role.LEADER:
         return
-    # contact_ms is infinite for a sole voter, which may not stay the only one.
+    # A sole voter's contact time is infinite.  Cap it, because more voters may be added later.
     state.quorum_contact_ms = max(state.quorum_contact_ms, min(contact_ms, now_ms))
     if now_ms - state.quorum_contact_ms >= state.options.election_timeout_ms:
         state.become_follower(state.term, 0, now_ms)

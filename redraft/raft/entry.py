@@ -24,7 +24,7 @@ class EntryKind(IntEnum):
     EVICT = 6
     SPLIT = 7
     AMENDED = 8
-    """Only backups and archives have this kind (`redraft.replica.crash_guard`)."""
+    """An entry that `redraft.replica.crash_guard` has amended, found only in backups and archives."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

@@ -13,7 +13,7 @@ from redraft.raft.state import FOLLOWER, LEADER, State
 
 
 def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms: float) -> None:
-    """AppendEntries of the current term or a newer one: its sender is the leader."""
+    """Handle an AppendEntries from the leader of the current term or of a newer term."""
     if message.term > state.term or state.role is not FOLLOWER or state.leader_id != sender:
         follow(state, sender, message.term, now_ms)
     elif now_ms > state.heard_ms:
@@ -27,8 +27,7 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
     log = state.log
     last_index = log.last_index
     if prev_index < state.commit_index:
-        # The leader has all entries that are committed here (Raft §5.4.3).  They may be compacted in this
-        # log.
+        # Skip committed entries: they match the leader's (Raft §5.4.3), and may be compacted here.
         known = min(state.commit_index - prev_index, len(entries))
         entries = entries[known:]
         prev_index = state.commit_index
@@ -49,16 +48,16 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
             if found or state.configurations[-1][0] >= entries[0].index:
                 update_configurations(state, entries[0].index, found)
             state.wrote = True
-    # "min(leaderCommit, index of last new entry)": beyond it this log may have entries that the leader lacks.
+    # Commit "min(leaderCommit, index of last new entry)", since later entries may not be the leader's.
     commit_index = message.commit_index if message.commit_index < match_index else match_index
     state.commit_index = max(state.commit_index, commit_index)
     acknowledge(state, sender, match_index)
 
 
 def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-    """The entries from the first one on that this log lacks or that conflicts with it.
+    """Return `entries` without the prefix that the log already contains.
 
-    A late append may end before this log does.  Only a conflict truncates the log (§5.3).
+    A delayed append may end before the log does, so only a conflict may truncate the log (§5.3).
     """
     log = state.log
     last_index = log.last_index
@@ -72,7 +71,7 @@ def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
 
 
 def acknowledge(state: State, sender: int, match_index: int) -> None:
-    """Queue an acknowledgement, or raise the last one if it is still queued for the same leader."""
+    """Queue an acknowledgement, merging it with the previous one if that has not been sent yet."""
     gated = state.messages_after_sync
     if gated:
         to, last = gated[-1]
@@ -84,22 +83,22 @@ def acknowledge(state: State, sender: int, match_index: int) -> None:
 
 
 def reject_stale_term(state: State, sender: int, index: int) -> None:
-    """Tell a leader of an older term the current one, so that it steps down (figures 2 and 13, rule 1)."""
+    """Send the current term to a stale leader, so that it steps down (figures 2 and 13, rule 1)."""
     state.send_after_sync(sender, AppendReply(state.term, False, index, 0, 0))
 
 
 def reject_uninitialized(state: State, sender: int) -> None:
-    """Request a snapshot: this replica has no state to append to, or one that is stalled.
+    """Ask the leader for a snapshot, because this replica is uninitialized or stalled.
 
-    It rejects index 0, which every initialized log has.  The hint is the entry that the snapshot must cover:
-    the one at which it is stalled, or the end of the log that it lost.
+    The request is a rejection of index 0, which every initialized log matches.  Its hint is the entry that
+    the snapshot must cover: the stalled entry, or the end of the log that the replica lost.
     """
     index = state.stalled_index or state.commit_index
     state.send_after_sync(sender, AppendReply(state.term, False, 0, index, state.log.term(index)))
 
 
 def follow(state: State, leader_id: int, term: int, now_ms: float) -> None:
-    """Follow the leader of `term`, which is not below the current one."""
+    """Follow the leader of `term`, which must be at least the current term."""
     if term > state.term or state.role is not FOLLOWER or state.leader_id != leader_id:
         two_leaders = term == state.term and (state.role is LEADER or state.leader_id)
         assert not two_leaders, f"two leaders in term {term}: {state.leader_id} and {leader_id}"

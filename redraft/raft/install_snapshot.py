@@ -18,7 +18,7 @@ from redraft.raft.state import Role, State
 
 
 def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now_ms: float) -> bool:
-    """A chunk of a snapshot.  Returns whether the driver should store it; if not, a reply is queued."""
+    """Return True if the driver should store a snapshot chunk, or else queue a reply and return False."""
     if message.term < state.term:
         reject_stale_term(state, sender, message.index)
         return False
@@ -34,21 +34,21 @@ def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now
     if index > state.commit_index:
         if not matches_term(state.log, index, message.snapshot_term):
             return True
-        # The log has all that the snapshot covers, and entries in a snapshot are committed.
+        # The log already contains the snapshot's entries, and the snapshot proves them committed.
         state.commit_index = index
     acknowledge(state, sender, state.commit_index)
     return False
 
 
 def may_restore(state: State, index: int, configuration: Configuration) -> bool:
-    """Whether `restore` would use a snapshot: an outdated one could lose entries that were acknowledged."""
+    """Return whether a snapshot is new enough to restore without losing acknowledged entries."""
     if state.is_uninitialized:
         return index >= state.commit_index and state.node_id in configuration.nodes
     return state.role is not Role.LEADER and (index > state.commit_index or 0 < state.stalled_index <= index)
 
 
 def restore(state: State, index: int, term: int, configuration: Configuration) -> bool:
-    """Replace the log up to (index, term) by a durable snapshot.  Returns False if that is outdated."""
+    """Replace the log up to (index, term) with a durable snapshot, or return False if it is stale."""
     if not may_restore(state, index, configuration):
         return False
     assert configuration.voters
@@ -70,16 +70,16 @@ def restore(state: State, index: int, term: int, configuration: Configuration) -
 
 
 def may_retire(state: State, index: int, term: int) -> bool:
-    """Whether `retire` would empty the log: the node is no member as of a committed entry."""
+    """Return whether this node's removal from the group is committed, so that its log may be emptied."""
     return state.role is not Role.LEADER and (is_removed(state) or _joined_before(state, index, term))
 
 
 def retire(state: State, index: int, term: int) -> bool:
     """Empty the log of a removed replica.  Only term, vote and the position of its commit_index remain.
 
-    (index, term) is a committed entry as of which the node is no member, as told by the group's leader; 0 if
-    the replica's own log shows it.  Returns False if the node may be a member (again).  If the node is added
-    later, its replica continues from this state (`State.is_uninitialized`).
+    (index, term) is a committed entry as of which the node is not a member, according to the group's leader.
+    Both are 0 if the replica's own log shows the removal.  Returns False if the node may be a member (again).
+    If the node is added later, its replica continues from this state (`State.is_uninitialized`).
     """
     if not may_retire(state, index, term):
         return False
@@ -94,9 +94,9 @@ def retire(state: State, index: int, term: int) -> bool:
 
 
 def _joined_before(state: State, index: int, term: int) -> bool:
-    """Whether all configurations known here are at or before the committed entry (index, term).
+    """Return whether every locally known configuration is at or before the committed entry (index, term).
 
-    One with a higher index but an earlier term was never committed (Leader Completeness).
+    A configuration with a higher index but an earlier term was never committed (Leader Completeness).
     """
     known = state.configuration_index
     known_term = state.log.term(max(known, state.log.first_index - 1))

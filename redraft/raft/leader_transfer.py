@@ -1,8 +1,8 @@
 """Leadership transfer (thesis §3.10): wait until the target has the whole log, then tell it to campaign.
 
-During a transfer the leader takes no proposals.  After an election timeout it gives up and resumes.  A
-transfer ends the lease for the rest of the term, for the target's election ignores the contact with the
-leader that the lease relies on.
+During a transfer the leader accepts no proposals.  After an election timeout it gives up and resumes.  A
+transfer ends the lease for the rest of the term, because voters support the target even if they have just
+heard from the leader.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from redraft.raft.state import State
 
 
 def begin_transfer(state: State, target: int, now_ms: float) -> None:
-    """Leader: transfer leadership to `target`, another node that stays a voter."""
+    """Start to transfer leadership to `target`, which must be a voter in the newest configuration."""
     assert target in state.progress
     assert target in state.configuration.voters
     state.transferring_to = target
@@ -22,7 +22,7 @@ def begin_transfer(state: State, target: int, now_ms: float) -> None:
 
 
 def try_transfer(state: State) -> None:
-    """Tell the target to campaign if it has the whole log."""
+    """Tell the target of the leadership transfer to campaign, if its log is up to date."""
     progress = state.progress[state.transferring_to]
     if progress.match_index == state.log.last_index:
         state.send(state.transferring_to, TimeoutNow(state.term))
@@ -32,14 +32,14 @@ def try_transfer(state: State) -> None:
 
 
 def abort_transfer(state: State) -> None:
-    """Leader: the target did not take over.  Resume, or step down if this node is no voter any more."""
+    """Abandon a leadership transfer, and step down if this node is no longer a voter."""
     state.transferring_to = 0
     if state.is_settled and not state.configuration.is_voter(state.node_id):
         state.become_follower(state.term, 0, state.now_ms)
 
 
 def transfer_to_best_voter(state: State) -> None:
-    """Leader, no voter any more: transfer to the reachable voter with the longest log, or step down."""
+    """Hand leadership to the reachable voter with the longest log, or step down if none is reachable."""
     if state.transferring_to:
         return
     candidates = [voter for voter in state.configuration.voters if state.progress[voter].reachable]

@@ -1,13 +1,13 @@
 """Shared heartbeats: one small message per follower and round covers all groups that this node leads.
 
-A leader claims each (group, term) towards each peer once (LeaderClaims).  A peer that follows it there sends
-Support once, and WithdrawSupport when it stops following.  From then on a Ping is a heartbeat for every
-claimed group, and a Pong is the reply of every group that supports the claim.  ReadIndex, leases and
-CheckQuorum count only supporters.
+A leader announces each (group, term) that it leads once to each peer (LeaderClaims).  A peer that follows it
+in that term sends Support once, and WithdrawSupport when it stops following.  From then on a Ping is a
+heartbeat for every claimed group, and a Pong is the reply of every group that supports the claim.  ReadIndex,
+leases and CheckQuorum count only supporters.
 
-Why a Pong may count for support that arrived after it: a peer's term in a group never decreases, so a peer
-that follows this leader in a term now was not beyond that term when it sent the Pong.  And its promise to
-vote for nobody else starts at the last Ping that it received, whenever it began to support
+A Pong may count even if the Support arrived after it.  A peer's term in a group never decreases, so a peer
+that follows this leader in a term now was not beyond that term when it sent the Pong.  Its promise not to
+vote for another node starts at the last Ping that it received, no matter when its support began
 (`leader_contact_ms`).  A Pong sent after WithdrawSupport does not count, because links keep the order of
 messages.
 
@@ -37,18 +37,20 @@ __all__ = [
 ]
 
 BUSY_MS = 300.0
-"""How long a Busy stands for its sender; a busy node sends one every 100 ms."""
+"""How long a peer counts as busy after its Busy message.  A busy node sends one every 100 ms."""
 CLOCK_STEP_MS = 1000.0
-"""If the offset of a peer's wall clock changes by more at once, one of the two clocks has stepped."""
+"""A sudden change in a peer's clock offset beyond this threshold means that one of the clocks has jumped."""
 ROUNDS_KEPT = 1024
-"""Rounds whose start time is kept.  A reply to an older one confirms it but does not renew contact."""
+"""The number of heartbeat rounds whose start time is remembered.
+
+A reply to an older round confirms that round, but does not update the peer's contact time.
+"""
 INCARNATION_SHIFT = 32
-"""The upper half of a round number is the node's incarnation, so replies to an earlier process never
-count."""
+"""Round numbers start with the node's incarnation, so that replies from before a restart never count."""
 
 
 class Liveness:
-    """Heartbeats and support between this node and all its peers, for all groups."""
+    """Tracks heartbeats, leadership claims and their support between this node and its peers."""
 
     __slots__ = (
         "_busy",
@@ -72,44 +74,46 @@ class Liveness:
     def __init__(
         self, node_id: int, supports: Callable[[int, int, int], bool], *, incarnation: int = 0
     ) -> None:
-        """`supports(peer, group, term)`: whether this node follows the peer as leader of (group, term)."""
+        """`supports(peer, group, term)` must return whether this node follows that peer in that term."""
         self.node_id = node_id
         self._supports = supports
         self.peers: dict[int, PeerLiveness] = {}
         self._claimants: dict[int, tuple[int, ...]] = {}
-        """Group -> peers that claim to lead it.  Saves a search through all peers."""
+        """Maps each group to the peers that claim to lead it, to avoid searching all peers."""
         self._led: dict[int, int] = {}
         self.claims_version = 0
         self._round = incarnation << INCARNATION_SHIFT
         self._ping = (self._round, 0, 0)
-        """The last round, with the wall clock and the flags at its start."""
+        """The number of the latest round, and this node's wall clock and flags when it started."""
         self._ping_ms = NEVER_MS
         self._busy: set[int] = set()
-        """Peers that may be busy."""
+        """The peers that have sent a Busy message, which may since have expired."""
         self._clock_stepped = False
-        # Ring buffer of (round, start time, wall clock at start), indexed by round modulo its length.
+        # This ring buffer holds (round, start time, wall clock at start), indexed by round number.
         self._opened: list[tuple[int, float, int]] = [(-1, NEVER_MS, 0)] * ROUNDS_KEPT
         self.due: set[int] = set()
-        """Peers for which there are messages to take."""
+        """The peers for which messages are waiting to be sent."""
         self.changed_groups: set[int] = set()
-        """Groups whose leader may be another one; who follows the leaders empties it."""
+        """The groups whose leader may have changed.  The consumer clears the set."""
         self.change_count = 0
-        """Counts the changes of this node's claims, of their support, and of the claims that it supports.
-        While it stays the same, earlier results remain valid but for `claimed_leader`."""
+        """Counts changes to this node's leadership claims, to their support, and to the claims it supports.
+
+        Callers may cache results while the count is unchanged, except that of `claimed_leader`.
+        """
         self.claims_heard = 0
-        """Counts the messages with claims of peers; in a large cluster most concern no replica here."""
+        """The number of LeaderClaims received.  In a large cluster, most concern no local replica."""
 
     # ---- links ----
 
     def link_up(self, peer: int, now_ms: float) -> None:  # noqa: ARG002 - all inputs have a time
-        """There is a new link to the peer.  The end of the old one may have gone unnoticed."""
+        """Reset a peer's state for a new link, even if the loss of the old link went unnoticed."""
         state = self.peer(peer)
         self._reset(peer, state)
         self.change_count += 1
         self._send_all_claims(peer, state)
 
     def link_down(self, peer: int, now_ms: float) -> None:  # noqa: ARG002 - all inputs have a time
-        """The link is down, which ends all support in both directions."""
+        """Forget a disconnected peer's claims, and end all support in both directions."""
         state = self.peer(peer)
         self._reset(peer, state)
         state.linked = False
@@ -122,7 +126,7 @@ class Liveness:
         state.reset(self._round + 1)
 
     def _unclaim(self, peer: int, group: int) -> None:
-        """Remove the peer's claim to the group, if any."""
+        """Remove the peer's claim to lead the group, if any."""
         self.changed_groups.add(group)
         others = tuple(each for each in self._claimants.get(group, ()) if each != peer)
         if others:
@@ -139,17 +143,17 @@ class Liveness:
 
     @property
     def led_count(self) -> int:
-        """How many there are."""
+        """The number of groups that this node leads."""
         return len(self._led)
 
     def lead(self, group: int, term: int) -> None:
-        """This node leads (group, term).  Peers are told before the next Ping."""
+        """Claim leadership of (group, term).  Peers receive the claim before the next Ping."""
         if self._led.get(group) != term:
             self._led[group] = term
             self._claim_changed(group, term)
 
     def stop_leading(self, group: int) -> None:
-        """This node no longer leads the group."""
+        """Withdraw this node's claim to lead the group."""
         if self._led.pop(group, 0):
             self._claim_changed(group, 0)
 
@@ -166,7 +170,7 @@ class Liveness:
     def open_round(
         self, now_ms: float, wall_ms: float, flags: int, peers: Iterable[int] | None = None
     ) -> int:
-        """Start a round: ping these peers, or all.  Returns its number, which is higher than all before."""
+        """Start a heartbeat round with `peers`, or with all if None, and return its increasing number."""
         self._round = number = self._round + 1
         wall = int(wall_ms)
         self._opened[number % ROUNDS_KEPT] = (number, now_ms, wall)
@@ -175,7 +179,7 @@ class Liveness:
         return number
 
     def ping(self, peers: Iterable[int]) -> None:
-        """Send the last round to those of these peers that are linked."""
+        """Send the latest round's Ping to each of `peers` that is connected."""
         for peer in peers:
             state = self.peers.get(peer)
             if state is not None and state.linked:
@@ -186,12 +190,13 @@ class Liveness:
                 self.due.add(peer)
 
     def confirmed_round(self, group: int, configuration: Configuration) -> int:
-        """The latest round to which a quorum replied that supports this node's term; 0 if none."""
+        """Return the latest heartbeat round in which a quorum confirmed this node as leader, or 0."""
         term = self._led.get(group)
         if term is None:
             return 0
 
-        def acked_round(voter: int) -> int:  # as the method, without a second call for each voter and read
+        # This inlines `self.acked_round`, to save a call per voter on every read.
+        def acked_round(voter: int) -> int:
             if voter == self.node_id:
                 return self._round
             state = self.peers.get(voter)
@@ -200,12 +205,12 @@ class Liveness:
         return configuration.quorum_value(acked_round)
 
     def acked_round(self, peer: int, group: int, term: int) -> int:
-        """The latest round to which a peer replied, if it supports this node in (group, term); else 0."""
+        """Return the latest round that a peer answered, or 0 unless it follows this node in (group, term)."""
         state = self.peers.get(peer)
         return state.acked_round if state is not None and state.supporters.get(group) == term else 0
 
     def quorum_contact_ms(self, group: int, configuration: Configuration) -> float:
-        """Start time of the latest round to which a quorum of supporters replied; NEVER_MS if none.
+        """Return the start time of the latest round that a quorum of followers answered, or NEVER_MS.
 
         Leases and CheckQuorum are measured from it.  It is infinite for the only voter of a group.
         """
@@ -217,7 +222,7 @@ class Liveness:
         )
 
     def oldest_contact_ms(self) -> float:
-        """Start time of the latest round to which every supporter replied; infinite without supporters.
+        """Return the start time of the latest round that all supporters answered, or infinity if none exist.
 
         It is a lower bound of `quorum_contact_ms` for each group whose supporters were a quorum and have not
         changed since.
@@ -231,13 +236,13 @@ class Liveness:
     # ---- groups led by peers ----
 
     def update_support(self, group: int) -> None:
-        """This node's (leader, term) of the group changed: support that leader and nobody else."""
+        """Support only the group's current leader, after the local replica's leader or term has changed."""
         for peer in self._claimants.get(group, ()):
             state = self.peers[peer]
             self._update_peer_support(peer, state, group, state.claims[group])
 
     def withdraw(self, group: int) -> None:
-        """Support nobody in this group until the next `update_support`."""
+        """Stop supporting any leader of the group until the next `update_support`."""
         for peer in self._claimants.get(group, ()):
             state = self.peers[peer]
             if group in state.supporting:
@@ -255,7 +260,7 @@ class Liveness:
             self.due.add(peer)
 
     def on_busy(self, peer: int, message: Busy, now_ms: float) -> None:
-        """A peer is busy with one long operation, and alive."""
+        """Record that a peer is alive but occupied with a long operation."""
         state = self.peers.get(peer)
         if state is not None and state.linked:
             state.busy_ms = now_ms
@@ -264,16 +269,16 @@ class Liveness:
                 state.heard_ms = now_ms
 
     def busy_peers(self, now_ms: float) -> set[int]:
-        """The peers that have just said that they are busy."""
+        """Return the peers that have recently reported being busy."""
         if self._busy:
             self._busy = {peer for peer in self._busy if now_ms - self.peers[peer].busy_ms < BUSY_MS}
         return self._busy
 
     def quorum_alive_ms(self, group: int, configuration: Configuration) -> float:
-        """When a quorum of supporters was last known to be alive: like `quorum_contact_ms`, or busy since.
+        """Return when a quorum of followers last answered a heartbeat or reported being busy.
 
-        For CheckQuorum only, for a busy supporter has answered nothing.  A voter may have got busy before
-        it could support a new leader, so it counts unless it has withdrawn.
+        Only CheckQuorum may use this, because a busy follower has confirmed nothing.  A voter may have become
+        busy before it could support a new leader, so it counts unless it has withdrawn its support.
         """
         term = self._led.get(group)
         if term is None:
@@ -292,14 +297,14 @@ class Liveness:
         return configuration.quorum_value(alive_ms)
 
     def leader_contact_ms(self, leader: int, group: int, term: int) -> float:
-        """When the last heartbeat of a leader arrived; NEVER_MS if it is not supported in that term."""
+        """Return when a leader's last heartbeat arrived, or NEVER_MS if it is not followed in `term`."""
         state = self.peers.get(leader)
         if state is None or state.supporting.get(group) != term:
             return NEVER_MS
         return state.heard_ms
 
     def claimed_leader(self, group: int, since_ms: float = NEVER_MS) -> tuple[int, int]:
-        """(leader, term) of the newest claim of a linked peer that was heard since then, or (0, 0)."""
+        """Return the newest (leader, term) claimed by a peer heard from since `since_ms`, or (0, 0)."""
         best = (0, 0)
         for peer in self._claimants.get(group, ()):
             state = self.peers[peer]
@@ -310,20 +315,20 @@ class Liveness:
     # ---- messages ----
 
     def heard_ms(self, peer: int) -> float:
-        """When the last Ping of the peer arrived; NEVER_MS without a link."""
+        """Return when the peer's last heartbeat arrived, or NEVER_MS if it is not connected."""
         return self.peer(peer).heard_ms
 
     def peer(self, peer: int) -> PeerLiveness:
-        """State of a peer, such as flags, rtt_ms and wall_offset_ms (its clock minus this node's)."""
+        """Return a peer's state, in which `wall_offset_ms` is the peer's clock minus this node's."""
         state = self.peers.get(peer)
         if state is None:
             state = self.peers[peer] = PeerLiveness()
         return state
 
     def step(self, peer: int, message: LivenessMessage, now_ms: float, wall_ms: float, flags: int) -> None:
-        """Handle one message.  `wall_ms` and `flags` are this node's, for the reply.
+        """Handle a liveness message, using this node's `wall_ms` and `flags` in any reply.
 
-        Messages from a peer without a link are late and ignored.
+        A message from a disconnected peer is stale, and is ignored.
         """
         state = self.peers.get(peer)
         if state is None or not state.linked:
@@ -333,7 +338,7 @@ class Liveness:
         elif type(message) is Ping:
             state.flags = message.flags
             if message.set_version == state.known_version:
-                # Otherwise claims of the peer were lost.  The version in the reply tells it.
+                # A different version means that claims were lost, which the peer learns from the Pong.
                 state.heard_ms = now_ms
             state.pong_due = (message.round, int(wall_ms), flags)
             self.due.add(peer)
@@ -355,9 +360,10 @@ class Liveness:
     def _on_pong(self, peer: int, state: PeerLiveness, message: Pong, now_ms: float) -> None:
         number = message.round
         if not state.first_round <= number <= self._round or number <= state.acked_round:
-            return  # a reply to an earlier process or link, or a late one
+            return  # The reply is stale, or was meant for an earlier process or link.
         state.flags = message.flags
-        if message.set_version != state.sent_version and number > state.claims_round:  # it has missed claims
+        # Resend all leadership claims if the peer has missed any.
+        if message.set_version != state.sent_version and number > state.claims_round:
             state.supporters.clear()
             self.change_count += 1
             self._send_all_claims(peer, state)
@@ -371,7 +377,7 @@ class Liveness:
                 self._clock_stepped = True
 
     def take_clock_step(self) -> bool:
-        """Whether replies since the last call have shown that a wall clock has stepped, here or there."""
+        """Return whether this node's or a peer's wall clock was seen to jump since the last call."""
         stepped, self._clock_stepped = self._clock_stepped, False
         return stepped
 
@@ -393,12 +399,12 @@ class Liveness:
                 state.claims[group] = term
                 self.changed_groups.add(group)
                 if message.full:
-                    state.supporting.pop(group, None)  # the peer lost our support: send it again
+                    state.supporting.pop(group, None)  # The peer forgot our support, so send it again.
                 self._update_peer_support(peer, state, group, term)
         self.due.add(peer)
 
     def take_messages(self) -> list[tuple[int, LivenessMessage]]:
-        """Return (peer, message) pairs to send, in this order per link."""
+        """Remove and return the pending (peer, message) pairs, which each link must send in order."""
         messages: list[tuple[int, LivenessMessage]] = []
         for peer in sorted(self.due) if len(self.due) > 1 else self.due:
             self.peers[peer].take_messages(peer, self.claims_version, self._round, messages)

@@ -14,7 +14,7 @@ from redraft.raft.entry import Entry, HardState
 
 
 class CompactedError(Exception):
-    """The index was compacted: only a snapshot covers it."""
+    """The requested entry has been compacted out of the log, and only a snapshot covers it."""
 
 
 class LogView(Protocol):
@@ -22,24 +22,25 @@ class LogView(Protocol):
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry present; entries below it are compacted.  1 in a new log."""
+        """The index of the first entry that has not been compacted, which is 1 in a new log."""
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry; 0 in a new log."""
+        """The index of the last entry, which is 0 in a new log."""
 
     @property
     def hard_state(self) -> HardState:
-        """Term and vote as last saved."""
+        """The most recently saved term and vote."""
 
     def term(self, index: int) -> int:
-        """Term of the entry at `index`; 0 for index 0 and above last_index.
+        """Return the term of the entry at `index`, or 0 for index 0 and beyond the end of the log.
 
-        Also known for first_index - 1, the snapshot's last entry.  Raises CompactedError below that.
+        The term of the snapshot's last entry, first_index - 1, is known too.  Earlier indexes raise
+        CompactedError.
         """
 
     def slice(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """Entries of [low, high): at least one, then as many as fit into bytes_max of data.
+        """Return as many entries of [low, high) as fit in `bytes_max` of data, but at least one.
 
         Raises CompactedError when low < first_index.
         """
@@ -48,51 +49,52 @@ class LogView(Protocol):
         """Append entries, first truncating the log from entries[0].index on."""
 
     def save(self, hard_state: HardState) -> None:
-        """Replace term and vote.  Becomes durable in order with the appends."""
+        """Replace the term and vote.  The change becomes durable in order with the appends."""
 
     def configurations(self) -> list[int]:
-        """Indexes of the EntryKind.CONFIGURATION entries present, ascending."""
+        """Return the indexes of the log's configuration entries, in ascending order."""
 
     @property
     def bytes(self) -> int:
-        """Size of the data of all entries present."""
+        """The total size of the data of the log's entries."""
 
     def tail_index(self, bytes_min: int) -> int:
-        """The last index that is followed by at least `bytes_min` bytes of data; else first_index - 1."""
+        """Return the last index that is followed by at least `bytes_min` of data, or else first_index - 1."""
 
     def compact(self, index: int) -> None:
         """Discard the entries up to `index`, which a durable snapshot covers.
 
-        `index` is at least first_index - 1.  first_index becomes index + 1, and term(index) stays known.
-        Becomes durable in order with the appends.
+        `index` is at least first_index - 1.  first_index becomes index + 1, and term(index) stays known.  The
+        change becomes durable in order with the appends.
         """
 
     def restore(self, index: int, term: int) -> None:
-        """Replace the whole log by a snapshot that ends at (index, term).
+        """Replace the whole log with a snapshot that ends at (index, term).
 
         first_index becomes index + 1, last_index becomes index, term(index) is `term`; the hard state stays.
         A removed replica discards its entries this way.  It keeps the position of its commit_index
-        (`Raft.retire`) and, for good, its term and vote.  Becomes durable in order with the appends.
+        (`Raft.retire`) and, permanently, its term and vote.  The change becomes durable in order with the
+        appends.
         """
 
 
 def is_up_to_date(log: LogView, last_index: int, last_term: int) -> bool:
-    """Whether a log that ends in (last_index, last_term) is at least as up-to-date as `log` (Raft §5.4.1)."""
+    """Return whether a log ending at (last_index, last_term) is at least as up to date as `log` (§5.4.1)."""
     own_index = log.last_index
     own_term = log.term(own_index)
     return last_term > own_term or (last_term == own_term and last_index >= own_index)
 
 
 def matches_term(log: LogView, index: int, term: int) -> bool:
-    """Whether the log has the entry (index, term), and so matches a snapshot that ends there.
+    """Return whether the log contains the entry (index, term), and so matches a snapshot that ends there.
 
-    `index` is at least first_index - 1.  If the log does not match, it must be replaced: `restore`.
+    `index` is at least first_index - 1.  If the log does not match, it must be replaced with `restore`.
     """
     return index <= log.last_index and log.term(index) == term
 
 
 def find_conflict_by_term(log: LogView, index: int, term: int, floor: int) -> tuple[int, int]:
-    """The last (index, term) of the log at or below `index` whose term is not above `term`.
+    """Return the last (index, term) of the log at or below `index` whose term is not above `term`.
 
     The search ends at `floor`, and at first_index - 1 where the log is compacted, whatever the term there.
 

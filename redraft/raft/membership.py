@@ -3,26 +3,25 @@
     C_old  --change-->  C_old,new  --committed-->  C_new  --committed-->  removed nodes stop
 
 A configuration is in force from the moment it is appended, committed or not, until its entry is truncated
-(§6).  A change of voters goes through a joint configuration, which the leader leaves by itself.  A change of
-learners only takes one step, because the majorities stay the same.
+(§6).  A change of voters goes through a joint configuration, which the leader leaves by itself.  A change
+that affects only learners takes a single step, because the majorities stay the same.
 
 Rules:
 - A node is a learner before it becomes a voter (thesis §4.2.1).  It gets its first snapshot and catches up
   while no quorum depends on it.  Otherwise a group that loses its leader could need the votes of
   uninitialized replicas.
-- The next change waits until the last one is committed, and an entry of the leader's own term too.  The
-second
-  condition fixes a bug of single-server changes (Ongaro 2015).  Joint consensus does not need it.
+- The next change waits until both the previous change and an entry of the leader's own term are committed.
+  The second condition fixes a bug of single-server changes (Ongaro 2015).  Joint consensus does not need it.
 - A node that its latest configuration removes still campaigns while that configuration may be undone: it may
   be the only one that can win and commit it (thesis §4.2.2, figure 4.6).  Its own vote does not count then.
-- Any replica grants votes to any candidate, also as a learner and if the candidate is unknown to it.  A node
+- Any replica grants votes to any candidate, even if it is a learner or does not know the candidate.  A node
   may not yet know that it is a voter, and a quorum that needs its vote would wait forever.  This is safe: the
   candidate's configuration decides which votes count, a vote is durable and given once per term, and the
   voter compares the logs (§5.4.1).
 - A replica that lost its log must not vote.  Entries that it acknowledged before may be committed, and an old
   candidate may still count it as a voter.  So an uninitialized replica grants no votes.  It starts with a
-  snapshot that contains its new membership, which is newer than anything it ever acknowledged.  Only one
-  that has never acknowledged anything may vote before that (`State.votes_uninitialized`).
+  snapshot that contains its new membership, which is newer than anything it ever acknowledged.  Only a
+  replica that has never acknowledged anything may vote before that (`State.votes_uninitialized`).
 - Removed nodes are sent the configuration that removes them, as long as they respond.
 """
 
@@ -42,12 +41,12 @@ _KIND = int(EntryKind.CONFIGURATION)
 
 
 def configurations_in(entries: Sequence[Entry]) -> list[tuple[int, Configuration]]:
-    """The configurations among entries, with their indexes.  Raises CorruptionError if one is invalid."""
+    """Return (index, configuration) for each configuration entry, or raise CorruptionError."""
     return [(entry.index, Configuration.decode(entry.data)) for entry in entries if entry.kind == _KIND]
 
 
 def update_configurations(state: State, first: int, found: list[tuple[int, Configuration]]) -> None:
-    """The log was replaced from index `first` on; `found` are the configurations in the new entries."""
+    """Replace the configurations from index `first` onward with those `found` in newly appended entries."""
     known = state.configurations
     while known[-1][0] >= first:
         del known[-1]
@@ -60,14 +59,14 @@ def _add_configuration(state: State, index: int, configuration: Configuration) -
     known = state.configurations
     base = state.log.first_index - 1
     while len(known) > 1 and known[1][0] <= base:
-        del known[0]  # no further snapshot will need it
+        del known[0]  # No future snapshot will need this configuration.
     known.append((index, configuration))
     state.configuration = configuration
-    state.spare = ()  # the quorum may be another now
+    state.spare = ()  # The new quorum may need followers whose entries were being deferred.
 
 
 def may_campaign(state: State) -> bool:
-    """Whether this node is a voter in a configuration that is, or may turn out to be, in force."""
+    """Return whether this node is a voter in a configuration that is, or may turn out to be, in force."""
     for index, configuration in reversed(state.configurations):
         if configuration.is_voter(state.node_id):
             return True
@@ -77,7 +76,7 @@ def may_campaign(state: State) -> bool:
 
 
 def is_removed(state: State) -> bool:
-    """Whether a committed configuration excludes this node."""
+    """Return whether a committed configuration excludes this node."""
     return state.is_settled and not state.is_uninitialized and state.node_id not in state.configuration.nodes
 
 
@@ -85,7 +84,7 @@ def is_removed(state: State) -> bool:
 
 
 def may_change(state: State) -> bool:
-    """Leader: whether a change may start."""
+    """Return whether this node is the leader and is free to start a membership change."""
     return (
         state.role is Role.LEADER
         and state.committed_in_term
@@ -95,13 +94,13 @@ def may_change(state: State) -> bool:
 
 
 def may_promote(state: State, node_id: int) -> bool:
-    """Leader: whether a learner is initialized, so that it can grant votes."""
+    """Return whether the leader knows a learner to be initialized, and thus able to vote."""
     progress = state.progress.get(node_id)
     return progress is not None and not progress.removed_index and state.durable_index(node_id) > 0
 
 
 def change(state: State, voters: tuple[int, ...], learners: tuple[int, ...]) -> int:
-    """Leader: start a change to these voters and learners.  Returns the index of the first entry."""
+    """Start a membership change as the leader, and return the index of its first entry."""
     current = state.configuration
     for node_id in set(voters) - set(current.voters):
         assert may_promote(state, node_id), f"node {node_id} must be an initialized learner first"
@@ -129,7 +128,7 @@ def _propose_configuration(state: State, configuration: Configuration) -> int:
 
 
 def joined_index(state: State, node_id: int) -> int:
-    """Index of the configuration since which a node has been a member without a break, as far as known."""
+    """Return the index of the earliest known configuration since which a node has always been a member."""
     joined = state.configuration_index
     for index, configuration in reversed(state.configurations):
         if node_id not in configuration.nodes:
@@ -139,10 +138,10 @@ def joined_index(state: State, node_id: int) -> int:
 
 
 def on_commit(state: State) -> None:
-    """Leader: commit_index advanced.  Take the next step of a change if its configuration is committed.
+    """Take the next step of a membership change, if the leader has committed its configuration.
 
-    From a joint configuration that is the new one.  After the last step a leader that was removed, or is only
-    a learner now, hands over.
+    A joint configuration is followed by the final one.  After that, a leader that is no longer a voter
+    transfers leadership.
     """
     configuration = state.configuration
     if state.configuration_index > state.commit_index:

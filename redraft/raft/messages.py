@@ -21,7 +21,8 @@ from redraft.raft.entry import Entry
 class RequestVote(msgspec.Struct, frozen=True, gc=False):
     """A candidate asks for a vote.  With `pre_vote`, `term` is the one it would campaign in (thesis §9.6).
 
-    `transfer`: the leader requested this election (thesis §3.10), so voters need not wait for its lease.
+    `transfer` means that the leader requested this election (thesis §3.10), so voters need not wait for its
+    lease.
     """
 
     term: int
@@ -32,7 +33,7 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False):
 
 
 class VoteReply(msgspec.Struct, frozen=True, gc=False):
-    """`term` is the requested term if a pre-vote is granted, else the voter's own."""
+    """The answer to a RequestVote.  `term` is the voter's, or the requested term in a granted pre-vote."""
 
     term: int
     pre_vote: bool
@@ -40,7 +41,10 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class AppendEntries(msgspec.Struct, frozen=True, gc=False):
-    """Entries after (prev_log_index, prev_log_term).  Without any it is a probe or tells `commit_index`."""
+    """Carries the entries after `prev_log_index`.
+
+    An empty append is a probe, or announces `commit_index`.
+    """
 
     term: int
     prev_log_index: int
@@ -50,7 +54,7 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False):
 
 
 class AppendReply(msgspec.Struct, frozen=True, gc=False):
-    """Sent once the log entries that it acknowledges are durable.
+    """The answer to an AppendEntries, sent once the log entries that it acknowledges are durable.
 
     - Success: the log matches the leader's up to `match_index`; hints are 0.
     - Rejection: `match_index` is the rejected prev_log_index.  (`hint_index`, `hint_term`) is the last entry
@@ -68,7 +72,7 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False):
-    """The leader transfers leadership: campaign at once, without pre-vote (thesis §3.10)."""
+    """The leader's request that a follower take over by campaigning without a pre-vote (thesis §3.10)."""
 
     term: int
 
@@ -88,9 +92,10 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 
 class InstallSnapshotReply(msgspec.Struct, frozen=True, gc=False):
-    """The follower has the bytes below `offset`.  With `done` the whole snapshot is durable and installed.
+    """Acknowledges a snapshot's bytes below `offset`, or with `done` that it is durable and installed.
 
-    `term` is that of the message it answers.  If `offset` is below what was sent, the leader continues there.
+    `term` is copied from the request.  If the leader has sent more than `offset` bytes, it resumes from
+    there.
     """
 
     term: int
@@ -111,8 +116,8 @@ SnapshotMessage: TypeAlias = InstallSnapshot | InstallSnapshotReply
 class Busy(msgspec.Struct, frozen=True, gc=False):
     """The sender is alive, but one long operation keeps it from sending a Ping.
 
-    It counts as a heartbeat of what the sender leads as of `set_version`, and as contact with a supporter. It
-    answers no round, so it confirms no read and extends no lease.
+    It counts as a heartbeat for the groups that the sender leads as of `set_version`, and as contact with a
+    supporter.  It answers no round, so it confirms no read and extends no lease.
     """
 
     set_version: int
@@ -121,7 +126,7 @@ class Busy(msgspec.Struct, frozen=True, gc=False):
 class Ping(msgspec.Struct, frozen=True, gc=False):
     """A heartbeat for every (group, term) that the sender leads as of `set_version`; starts a liveness round.
 
-    Round numbers never repeat, for the sender's incarnation is their upper half.
+    Round numbers never repeat, because the sender's incarnation is their upper half.
     """
 
     round: int
@@ -131,7 +136,10 @@ class Ping(msgspec.Struct, frozen=True, gc=False):
 
 
 class Pong(msgspec.Struct, frozen=True, gc=False):
-    """Answers this round and all before it; `set_version` is the version of the claims known here."""
+    """Answers the Ping of `round` and all earlier Pings.
+
+    `set_version` is the version of the last LeaderClaims that the sender received.
+    """
 
     round: int
     set_version: int
@@ -151,13 +159,13 @@ class LeaderClaims(msgspec.Struct, frozen=True, gc=False):
 
 
 class Support(msgspec.Struct, frozen=True, gc=False):
-    """The sender follows the receiver as leader of these (group, term)."""
+    """Says that the sender follows the receiver as leader in each of these (group, term) pairs."""
 
     pairs: tuple[tuple[int, int], ...]
 
 
 class WithdrawSupport(msgspec.Struct, frozen=True, gc=False):
-    """The sender no longer supports the receiver in these (group, term).  Sent before any later Pong."""
+    """Revokes the sender's Support for these (group, term) pairs.  It precedes any later Pong."""
 
     pairs: tuple[tuple[int, int], ...]
 
@@ -165,10 +173,10 @@ class WithdrawSupport(msgspec.Struct, frozen=True, gc=False):
 LivenessMessage: TypeAlias = Ping | Pong | LeaderClaims | Support | WithdrawSupport
 
 OVER_MEMORY = 1
-"""Ping/Pong flag: the node is over its memory limit."""
+"""The heartbeat flag of a node that is over its memory limit."""
 DISK_FULL = 2
-"""Ping/Pong flag: the disk of the node's log is full; it should lead no group."""
+"""The heartbeat flag of a node whose log disk is full, and which should therefore lead no group."""
 STOPPING = 4
-"""Ping/Pong flag: the node is shutting down; it should lead no group."""
+"""The heartbeat flag of a node that is shutting down, and should therefore lead no group."""
 LAGGING = 8
-"""Ping/Pong flag: the node has not applied what was committed a while ago; it should be given no group."""
+"""The heartbeat flag of a node that is behind in applying entries, and should not be offered leadership."""

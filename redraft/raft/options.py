@@ -9,26 +9,30 @@ from redraft.base.errors import ConfigError
 
 @dataclass(frozen=True)
 class RaftOptions:
-    """Options of one group.
+    """The Raft options of a group.
 
-    `election_timeout_ms` and `lease` must be the same on all its nodes, for leases rely on them.
+    Leases rely on `election_timeout_ms` and `lease` being the same on all its nodes.
     """
 
     election_timeout_ms: float = 500.0
-    """A follower campaigns after one to two of these without contact with a leader (Raft §9.3).  A leader
-    steps down after one without contact with a quorum.  A node that heard its leader within one votes for
-    nobody else.  All other times are derived from this one."""
+    """The election timeout, from which all other Raft times are derived.
+
+    A follower campaigns after one to two timeouts without hearing from a leader (Raft §9.3), and denies votes
+    for one timeout after hearing from it.  A leader steps down after one timeout without a quorum.
+    """
     inflight_appends_max: int = 64
-    """AppendEntries to one follower that may be unacknowledged."""
+    """The maximum number of unacknowledged AppendEntries per follower."""
     inflight_bytes_max: int = 16 << 20
-    """Entry bytes in them.  A larger entry is sent alone."""
+    """The limit on unacknowledged entry data per follower.  A larger entry is sent alone."""
     append_bytes_max: int = 1 << 20
-    """Entry bytes in one AppendEntries.  A larger entry is sent alone."""
+    """The limit on the entry data in one AppendEntries.  A larger entry is sent alone."""
     deferred_bytes_max: int = 256 << 10
-    """Entry bytes that spare followers get later.  More are sent without delay."""
+    """The most entry data that a leader holds back from followers that its quorum does not need."""
     lease: bool = False
-    """Leaders serve reads under a lease.  Nodes then never vote early, not even when the leader's link
-    breaks."""
+    """Whether leaders serve reads under a lease.
+
+    If so, nodes never vote early, even when their link to the leader breaks.
+    """
 
     def __post_init__(self) -> None:
         if self.election_timeout_ms <= 0:
@@ -40,7 +44,7 @@ class RaftOptions:
 
     @property
     def campaign_retry_ms(self) -> float:
-        """A candidate or pre-candidate that gets no result tries again after one to two of these."""
+        """The minimum wait before an undecided campaign is retried.  Jitter can double it."""
         return self.election_timeout_ms / 2
 
     @property
@@ -50,5 +54,5 @@ class RaftOptions:
 
     @property
     def retry_ms(self) -> float:
-        """A leader probes a follower again that has not answered for this long."""
+        """How long a leader waits for a follower's reply before it probes the follower again."""
         return self.election_timeout_ms

@@ -1,8 +1,8 @@
-"""Claims and support between this node and one peer, for the lifetime of a link.
+"""Leadership claims and their support between this node and one peer, for the lifetime of a link.
 
-It has both directions: which of this node's groups the peer supports, and which groups the peer claims to
-lead and this node supports.  All of it is reset with the link, so messages to or from an earlier process
-never count (docs/internals/rules.md, "Reads and leases").
+The state covers both directions: which of this node's groups the peer supports, and which groups the peer
+claims to lead and this node supports.  All of it is reset with the link, so messages to or from an earlier
+process never count (docs/internals/rules.md, "Reads and leases").
 
 Invariant: on a link, WithdrawSupport is sent before Support and both before Pong, LeaderClaims before Ping.
 Pending messages are kept as state instead of a queue, so their number is bounded by the number of groups.
@@ -14,13 +14,16 @@ from redraft.raft.messages import LeaderClaims, LivenessMessage, Ping, Pong, Sup
 from redraft.raft.state import NEVER_MS
 
 SMOOTHING = 0.125
-"""Weight of a new sample in the moving average of the round trip."""
+"""The weight of a new sample in the moving average of the round-trip time."""
 AVERAGE_KEPT_MS = 1000.0
-"""An older average is replaced: with a peer that is seldom asked it would take minutes to follow."""
+"""The age at which a new sample replaces the average round-trip time.
+
+The average of a rarely pinged peer would otherwise take minutes to adapt.
+"""
 
 
 class PeerLiveness:
-    """The state between this node and a peer since their link came up; empty without a link."""
+    """The heartbeat state of one peer, which is reset whenever its link goes up or down."""
 
     __slots__ = (
         "acked_round",
@@ -57,37 +60,39 @@ class PeerLiveness:
         """Reset for a new link.  Replies to rounds below first_round are ignored."""
         self.linked = True
         self.first_round = first_round
-        # Groups led by this node.
+        # ---- groups led by this node ----
         self.supporters: dict[int, int] = {}
-        """group -> term in which the peer supports this node."""
+        """Maps each group in which the peer follows this node to the term."""
         self.withdrawn: set[int] = set()
-        """Groups in which the peer has withdrawn its support for the present term."""
+        """The groups in which the peer has stopped following this node during the current term."""
         self.acked_round = 0
         self.contact_ms = NEVER_MS
-        """Start time of the latest round to which the peer replied."""
+        """The start time of the latest heartbeat round that the peer answered."""
         self.asked_round = 0
-        """The latest round that was sent to the peer.  It owes a reply while `acked_round` is lower."""
+        """The latest round sent to the peer.  A reply is outstanding while `acked_round` is lower."""
         self.asked_ms = NEVER_MS
-        """Start time of the latest round that was sent while it owed none."""
+        """The start time of the latest round that was sent while no reply was outstanding."""
         self.sent_version = 0
         self.claims_round = 0
-        """The last round started before LeaderClaims was sent last.  Replies to later rounds must know that
-        version."""
-        # Groups led by the peer.
+        """The round that was current when LeaderClaims was last sent.
+
+        Replies to later rounds must carry the version of those claims.
+        """
+        # ---- groups led by the peer ----
         self.claims: dict[int, int] = {}
-        """group -> term in which the peer claims to lead."""
+        """Maps each group that the peer claims to lead to the term."""
         self.supporting: dict[int, int] = {}
-        """group -> term in which this node supports the peer; a subset of `claims`."""
+        """The part of `claims` in which this node follows the peer."""
         self.known_version = 0
         self.heard_ms = NEVER_MS
-        """When the last Ping for these claims arrived."""
-        # The peer itself.
+        """The arrival time of the last heartbeat that matched the peer's known claims."""
+        # ---- the peer itself ----
         self.flags = 0
         self.rtt_ms = 0.0
         self.wall_offset_ms = 0.0
         self.busy_ms = NEVER_MS
-        """When the last Busy arrived."""
-        # Pending messages.
+        """The arrival time of the peer's last Busy message."""
+        # ---- pending messages ----
         self.claims_full = False
         self.claims_due: dict[int, int] = {}
         self.withdraw_due: dict[int, int] = {}
@@ -96,22 +101,22 @@ class PeerLiveness:
         self.pong_due: tuple[int, int, int] | None = None
 
     def support(self, group: int, term: int) -> None:
-        """This node follows the peer in (group, term)."""
+        """Queue the announcement that this node follows the peer in (group, term)."""
         self.supporting[group] = term
         self.support_due[group] = term
 
     def withdraw(self, group: int) -> None:
-        """This node no longer supports the peer in the group."""
+        """Queue the announcement that this node no longer follows the peer in the group."""
         term = self.supporting.pop(group, 0)
         if term:
             self.support_due.pop(group, None)
             self.withdraw_due[group] = term
 
     def add_sample(self, sent_ms: float, rtt_ms: float, wall_offset_ms: float) -> float:
-        """The peer has replied to a round that started at `sent_ms`; return how far its clock has moved.
+        """Record a reply to the round sent at `sent_ms`, and return the change in the peer's clock offset.
 
-        The true offset is within half the round trip of the sample, and the known one changes only as far as
-        that demands.  So one quick reply shows a step in full, and a late reply spoils nothing.
+        The true offset is within half a round trip of the sample, and the estimate moves just far enough to
+        lie in that range.  One fast reply thus reveals a clock jump in full, and a slow reply does no harm.
         """
         last_ms, self.contact_ms = self.contact_ms, sent_ms
         self.rtt_ms += (SMOOTHING if sent_ms - last_ms < AVERAGE_KEPT_MS else 1.0) * (rtt_ms - self.rtt_ms)
@@ -126,10 +131,10 @@ class PeerLiveness:
         return moved_ms
 
     def alive_ms(self, now_ms: float, interval_ms: float) -> float:
-        """Until when the peer counts as having answered; NEVER_MS if it has not on this link.
+        """Return the latest time at which the peer counts as responsive, or NEVER_MS before its first reply.
 
-        Nobody is silent who was not asked.  So a peer that is seldom asked is judged as if it had been asked
-        every `interval_ms`, and had answered up to the first round that it owes a reply to.
+        A rarely pinged peer must not look dead.  It is treated as if it had been pinged every `interval_ms`,
+        and had answered everything before its first outstanding Ping.
         """
         if self.contact_ms == NEVER_MS:
             return NEVER_MS
@@ -139,7 +144,7 @@ class PeerLiveness:
     def take_messages(
         self, peer: int, version: int, round_: int, messages: list[tuple[int, LivenessMessage]]
     ) -> None:
-        """Move all pending messages to `messages`, in order.  `version` and `round_` are the current ones."""
+        """Move the pending messages to `messages`, given the current claims version and heartbeat round."""
         if self.withdraw_due:
             messages.append((peer, WithdrawSupport(tuple(sorted(self.withdraw_due.items())))))
             self.withdraw_due = {}

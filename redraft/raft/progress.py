@@ -11,9 +11,10 @@
 
 Invariants:
 - match_index < next_index.
-- match_index never decreases within a term, for acknowledged entries are durable.  The exception is an
+- match_index never decreases within a term, because acknowledged entries are durable.  The exception is an
   uninitialized replica, which reports that it has no log.
 - Appends in flight are in order of index.
+
 The core assumes that links keep the order of messages.  A lost message costs only time.
 """
 
@@ -54,21 +55,22 @@ class Progress:
         self.match_index = 0
         self.next_index = next_index
         self.joined_index = joined_index
-        """Index of the configuration that added the follower.  An acknowledgement below it may be a late one
-        from an earlier membership."""
+        """The index of the configuration that added the follower.
+
+        An acknowledgement below this index may be left over from an earlier membership.
+        """
         self.removed_index = 0
-        """Index of the configuration that removed the follower, which it has yet to learn of; 0 for a
-        member."""
+        """The index of the configuration that removed the follower, or 0 while it is a member."""
         self.probe_sent = False
-        """PROBE: a probe is unanswered."""
+        """Whether a probe is awaiting its reply."""
         self.inflight: deque[tuple[int, int]] = deque()
-        """REPLICATE: (last index, bytes) of each unacknowledged append with entries."""
+        """The (last index, bytes) of each pipelined append that has not been acknowledged."""
         self.inflight_bytes = 0
         self.sent_commit = 0
         """The commit_index that the follower knows, or will know from the messages in flight."""
         self.snapshot_index = 0
         self.reachable = True
-        """False while the link is down; nothing is sent then."""
+        """Whether the link to the follower is up.  Nothing is sent while it is down."""
         self.waiting_since_ms: float | None = None
         """When the oldest append without an answer was sent, or last followed up by a probe."""
 
@@ -82,7 +84,7 @@ class Progress:
         self._empty_window()
 
     def become_replicate(self) -> None:
-        """The follower's log matches up to match_index: pipeline appends."""
+        """Start pipelining appends, now that the follower's log is known to match up to `match_index`."""
         self.state = ProgressState.REPLICATE
         self.next_index = self.match_index + 1
         self.snapshot_index = 0
@@ -90,7 +92,7 @@ class Progress:
         self._empty_window()
 
     def become_snapshot(self, snapshot_index: int) -> None:
-        """Wait until the follower has a snapshot up to snapshot_index."""
+        """Pause appends until the follower has a snapshot up to `snapshot_index`."""
         self.state = ProgressState.SNAPSHOT
         self.snapshot_index = snapshot_index
         self._empty_window()
@@ -106,13 +108,13 @@ class Progress:
         self.waiting_since_ms = None
 
     def sent(self, last_index: int, size: int) -> None:
-        """An append with entries up to last_index was sent."""
+        """Add an append that ends at `last_index` to the in-flight window."""
         self.next_index = last_index + 1
         self.inflight.append((last_index, size))
         self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """The follower has everything up to index durably.  Returns whether match_index advanced."""
+        """Record that the follower's log is durable up to `index`, and return whether that is news."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:
             self.inflight_bytes -= inflight.popleft()[1]

@@ -2,7 +2,8 @@
 
 Proposals and acknowledgements only mark that there is something to send.  `replicate` builds the messages
 once per output.  So all entries proposed in one cycle are in one message, which followers at the same
-position share.  *Spare* followers get the entries of a whole tick in one message (`defer`).
+position share.  *Spare* followers, which the quorum does not need, get the entries of a whole tick in one
+message (`defer`).
 
 Invariants: commit_index only advances to entries of the current term (§5.4.2); the leader counts its own log
 only as far as it is durable.
@@ -22,7 +23,7 @@ from redraft.raft.state import Role, State
 
 PROBE, REPLICATE, SNAPSHOT = ProgressState
 _Append = tuple[AppendEntries, int]
-"""A message, and the size of the data in it."""
+"""An AppendEntries message and the total size of its entries' data."""
 
 
 def begin_term(state: State, now_ms: float) -> None:
@@ -40,10 +41,10 @@ def begin_term(state: State, now_ms: float) -> None:
 
 
 def defer(state: State, spare: Collection[int]) -> None:
-    """Let these followers, and no others, get the last entry and those after it with the next tick.
+    """Hold back the last entry and all later ones from the `spare` followers until the next tick.
 
-    They get them earlier when they need commit_index, when the entries have grown large, and when the
-    configuration or the leader is to change.  A follower that lacks older entries is served as always.
+    The entries are sent earlier if a follower needs commit_index, if they grow large, or if the configuration
+    or the leader is about to change.  A follower that lacks older entries is not delayed.
     """
     if not state.spare:
         state.deferred_index, state.deferred_bytes = state.log.last_index, 0
@@ -51,7 +52,6 @@ def defer(state: State, spare: Collection[int]) -> None:
 
 
 def send_deferred(state: State) -> None:
-    """Send spare followers their entries now."""
     state.spare = ()
     replicate(state)
 
@@ -76,7 +76,7 @@ def replicate(state: State) -> None:
 
 
 def _replicate_to(state: State, peer: int, progress: Progress, shared: _Append | None) -> _Append | None:
-    """Send a follower entries as far as its window allows.  Takes and returns the last append, for reuse."""
+    """Fill a follower's in-flight window.  `shared` and the result are the last append built, for reuse."""
     options = state.options
     while progress.reachable and (
         progress.next_index <= state.log.last_index
@@ -96,7 +96,7 @@ def _replicate_to(state: State, peer: int, progress: Progress, shared: _Append |
 
 
 def _append_from(state: State, next_index: int) -> _Append:
-    """AppendEntries from next_index on, up to the limit, and its data size.  Raises CompactedError."""
+    """Return an AppendEntries starting at `next_index` and its data size, or raise CompactedError."""
     log, fresh = state.log, state.unsent_entries
     entries: tuple[Entry, ...]
     if fresh and fresh[0].index == next_index and state.unsent_bytes <= state.options.append_bytes_max:
@@ -127,7 +127,7 @@ def _send_append(state: State, peer: int, progress: Progress, message: AppendEnt
 
 
 def _send_probe(state: State, peer: int, progress: Progress) -> None:
-    """Send an append without entries: it tells commit_index, and the reply tells what has arrived."""
+    """Send an empty append, to announce commit_index and find out what the follower has received."""
     try:
         prev_term = state.log.term(progress.next_index - 1)
     except CompactedError:
@@ -138,14 +138,14 @@ def _send_probe(state: State, peer: int, progress: Progress) -> None:
 
 
 def _require_snapshot(state: State, peer: int, progress: Progress, least_index: int) -> None:
-    """The follower needs a snapshot, which must include the configuration that added it."""
+    """Ask the driver to send a snapshot that includes the configuration that added the follower."""
     progress.become_snapshot(max(least_index, progress.joined_index))
     if not progress.removed_index:
         state.needs_snapshot.append(peer)
 
 
 def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
-    """An AppendReply of this term: update the follower's progress, then commit_index."""
+    """Update a follower's progress from its reply in the current term, and then advance commit_index."""
     progress = state.progress[sender]
     progress.reachable = True
     match_index = message.match_index
@@ -162,7 +162,7 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
     if progress.state is REPLICATE:
         progress.waiting_since_ms = state.now_ms if progress.inflight else None
     elif progress.state is PROBE or match_index >= min(progress.snapshot_index, state.log.first_index - 1):
-        # If it has the snapshot but that is outdated by now, the next append requests another one.
+        # If the follower's snapshot is already outdated, the next append requests another.
         progress.become_replicate()
     if advanced and match_index > state.commit_index:
         advance_commit(state)
@@ -175,25 +175,25 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
 
 
 def _reinitialize(state: State, peer: int, progress: Progress, lost_index: int) -> None:
-    """The follower is uninitialized.  It lost a log that was committed up to `lost_index`."""
+    """Request a snapshot for an uninitialized follower, whose lost log was committed up to `lost_index`."""
     if progress.state is not SNAPSHOT or progress.snapshot_index < lost_index:
         progress.match_index = 0
         _require_snapshot(state, peer, progress, max(lost_index, state.log.first_index - 1))
 
 
 def _on_rejection(state: State, progress: Progress, rejected: int, hint_index: int, hint_term: int) -> None:
-    """An append was rejected: choose the next entry to probe from the follower's hint (§5.3)."""
+    """Choose the next entry to probe from the hint in a follower's rejection (§5.3)."""
     if progress.state is SNAPSHOT or rejected <= progress.match_index:
-        return  # a late reply: the logs have matched there since
+        return  # The rejection is stale, or a snapshot is on its way.
     if progress.state is PROBE and rejected != progress.next_index - 1:
-        return  # a late reply to an earlier probe
+        return  # The rejection answers an earlier probe.
     progress.become_probe()
     progress.next_index = max(_next_index_after(state, hint_index, hint_term), progress.match_index + 1)
     state.replicate_due = True
 
 
 def _next_index_after(state: State, hint_index: int, hint_term: int) -> int:
-    """The next_index for a follower with this hint; below first_index if it needs a snapshot."""
+    """Return the next_index for a follower's hint, which is below first_index if it needs a snapshot."""
     if hint_index < state.log.first_index - 1:
         return hint_index + 1
     match_index, match_term = find_conflict_by_term(state.log, hint_index, hint_term, 0)
@@ -202,7 +202,7 @@ def _next_index_after(state: State, hint_index: int, hint_term: int) -> int:
 
 
 def advance_commit(state: State) -> None:
-    """Figure 2, leaders: N > commitIndex, a majority of matchIndex ≥ N, log[N].term == currentTerm."""
+    """Commit the highest entry of the current term that a quorum has stored (figure 2, "Leaders")."""
     index = state.configuration.quorum_value(state.durable_index)
     # Terms never decrease along the log: from this term's first entry on, all entries are of this term.
     if index > state.commit_index and index >= state.term_start_index:
@@ -213,7 +213,7 @@ def advance_commit(state: State) -> None:
 
 
 def on_durable(state: State, index: int, term: int) -> None:
-    """This node's log is durable up to (index, term).
+    """Count the leader's own log toward commitment, now that it is durable up to (index, term).
 
     An older term is ignored: those entries may have been truncated since, and only entries of the current
     term can be committed by counting.
@@ -225,15 +225,15 @@ def on_durable(state: State, index: int, term: int) -> None:
                 break
         else:
             if len(state.configuration.voters) > 1:
-                return  # as a rule a leader's disk is faster than a follower's answer
+                return  # Nothing can commit yet.  The leader's sync usually beats the followers' replies.
         advance_commit(state)
 
 
 def on_peer_reset(state: State, peer: int) -> None:
-    """There is a new link to this follower: messages in flight on the old one are lost.
+    """Probe a follower that has reconnected, because the messages on its old link are lost.
 
-    One that has acknowledged nothing in this term is probed from the end of the log, as after the election.
-    From the start it would need a snapshot, although it may lack only a few entries.
+    If it has acknowledged nothing in this term, probe from the end of the log, as after an election.  Probing
+    from the start would trigger a snapshot even if it lacks only a few entries.
     """
     progress = state.progress[peer]
     progress.reachable = True
@@ -245,7 +245,7 @@ def on_peer_reset(state: State, peer: int) -> None:
 
 
 def on_snapshot_finished(state: State, peer: int, index: int) -> None:
-    """The follower has a snapshot up to index; 0 if that failed, then it is probed again."""
+    """Resume probing a follower after it installed a snapshot up to `index`, or failed to (0)."""
     progress = state.progress[peer]
     if progress.state is SNAPSHOT:
         progress.snapshot_index = index
@@ -254,7 +254,7 @@ def on_snapshot_finished(state: State, peer: int, index: int) -> None:
 
 
 def lacks_commit_index(state: State, progress: Progress) -> bool:
-    """Whether the follower has entries that it does not know to be committed."""
+    """Return whether the follower has entries that it does not know to be committed."""
     return (
         progress.state is REPLICATE
         and progress.reachable
@@ -272,13 +272,13 @@ def send_commit_index(state: State, peer: int) -> None:
 
 
 def on_peer_lost(state: State, peer: int) -> None:
-    """The link to this peer is down: send nothing until there is a new one, or drop a removed peer."""
+    """Pause replication to a disconnected peer, or forget the peer if it was removed from the group."""
     progress = state.progress[peer]
     progress.reachable = False
     if progress.removed_index:
         del state.progress[peer]
     if state.transferring_to == peer:
-        # If it was already told to campaign, it may still win.
+        # The target may still win if it has already received TimeoutNow.
         abort_transfer(state)
 
 
@@ -309,7 +309,7 @@ def _reply_is_overdue(state: State, progress: Progress, now_ms: float) -> bool:
 
 
 def leader_deadline_ms(state: State) -> float:
-    """When `tick_leader` next has something to do; infinity when all followers are up to date."""
+    """Return when `tick_leader` next has work to do, or infinity if all followers are up to date."""
     if state.spare:
         return state.now_ms
     deadline = state.transfer_deadline_ms if state.transferring_to else float("inf")

@@ -38,31 +38,31 @@ class Role(IntEnum):
 
 
 FOLLOWER, LEADER = Role.FOLLOWER, Role.LEADER
-"""For the way of each entry: a member of an enumeration takes several times as long to look up."""
+"""Aliases for the hot path, because an enum member takes several times as long to look up as a global."""
 
 
 class Output(msgspec.Struct, frozen=True, gc=False):
-    """What the driver has to do, in this order; see `Raft.take_output`."""
+    """The I/O that the Raft core asks its driver to perform, in the order of the fields."""
 
     messages: list[tuple[int, RaftMessage]]
-    """(receiver, message): send at once."""
+    """The (receiver, message) pairs to send immediately."""
     messages_after_sync: list[tuple[int, RaftMessage]]
-    """(receiver, message): send in order, once all that was appended and saved so far is durable."""
+    """The (receiver, message) pairs to send, in order, once all log writes so far are durable."""
     wrote: bool
     """Whether the log was written and has to be synced."""
     stable: tuple[int, int, int]
-    """(last_index, its term, the saved term): pass to `Raft.durable` once the log is synced."""
+    """The (last index, its term, saved term) to pass to `Raft.durable` once the log is synced."""
     needs_snapshot: list[int]
-    """Followers that need a snapshot up to their `Progress.snapshot_index` or later, preferably the newest.
+    """The followers that need a snapshot up to their `Progress.snapshot_index` or later, preferably the
+    newest.
 
-    The driver may have to create it first, once that index is applied.  A follower that is listed again needs
-    a newer one than before.  Stop sending when the follower's progress leaves the state SNAPSHOT.  Resume or
-    restart when its link is new.  Report the result with `Raft.snapshot_finished`.
+    The driver may have to create the snapshot first, once that index is applied.  A follower that is listed
+    again needs a newer one than before.  Stop sending when the follower's progress leaves the state SNAPSHOT.
+    Resume or restart when it reconnects.  Report the result with `Raft.snapshot_finished`.
     """
 
 
 def read_configuration(log: LogView, index: int) -> Configuration:
-    """Read the configuration entry at an index."""
     (entry,) = log.slice(index, index + 1, 0)
     return Configuration.decode(entry.data)
 
@@ -127,23 +127,25 @@ class State:
         may_vote_from_ms: float = NEVER_MS,
         leader_contact_ms: Callable[[int, int], float] | None = None,
     ) -> None:
-        """`configuration` is the one as of applied_index.  Later ones are read from the log."""
+        """Start from the `configuration` as of `applied_index`, and read later ones from the log."""
         assert configuration.is_valid
         self.node_id = node_id
         self.log = log
         self.is_uninitialized = False
         """Whether this replica has no configuration yet and waits for its first snapshot."""
         self.votes_uninitialized = False
-        """Whether it grants votes meanwhile: the driver knows that it has never acknowledged an entry."""
+        """Whether the replica may vote while uninitialized, because it has never acknowledged an entry."""
         self.stalled_index = 0
-        """A committed entry that the driver can't apply, or 0.  A snapshot with it is never outdated."""
+        """The index of a committed entry that the driver cannot apply, or 0.
+
+        A snapshot that covers this entry is accepted even if the log is ahead of it.
+        """
         self.wants_snapshot = False
-        """Whether it rejects the present leader's entries until it has such a snapshot."""
+        """Whether the replica rejects its leader's appends until a snapshot covers the stalled entry."""
         self.configurations: list[tuple[int, Configuration]] = []
-        """(index of the entry, configuration), ascending.  The first one is the snapshot's, or the group's
-        first."""
+        """The known (index, configuration) pairs in log order, starting from the snapshot or bootstrap."""
         self.configuration = configuration
-        """The last of them, committed or not: it is in force once appended (Raft §6)."""
+        """The newest configuration, which takes effect even before it is committed (Raft §6)."""
         later = [(i, read_configuration(log, i)) for i in log.configurations() if i > applied_index]
         self.set_configurations(applied_index, configuration, later)
         self.options = options
@@ -162,17 +164,17 @@ class State:
             "the log starts after the last entry of the snapshot"
         )
 
-        # Follower: election timer.
+        # ---- a follower's election timer ----
         self.may_vote_from_ms = may_vote_from_ms
         self.heard_ms = NEVER_MS
         self.timeout_ms = 0.0
         self.deadline_ms = 0.0
         self.restart_timer(now_ms)
 
-        # Candidate.
+        # ---- candidate ----
         self.votes: dict[int, bool] = {}
 
-        # Leader.
+        # ---- leader ----
         self.progress: dict[int, Progress] = {}
         self.own_match_index = 0
         self.term_start_index = 0
@@ -186,11 +188,11 @@ class State:
         self.unsent_bytes = 0
         self.replicate_due = False
         self.spare: Collection[int] = ()
-        """Followers that get the entries from `deferred_index` on later (`replication.defer`)."""
+        """The followers from which entries are held back, starting at `deferred_index`."""
         self.deferred_index = 0
         self.deferred_bytes = 0
 
-        # Outgoing messages and other work for the driver.
+        # ---- pending output ----
         self.messages: list[tuple[int, RaftMessage]] = []
         self.messages_after_sync: list[tuple[int, RaftMessage]] = []
         self.needs_snapshot: list[int] = []
@@ -198,13 +200,13 @@ class State:
 
     @property
     def configuration_index(self) -> int:
-        """Index of the entry, or of the snapshot, that contains `configuration`."""
+        """The index of the entry, or of the snapshot, that contains `configuration`."""
         return self.configurations[-1][0]
 
     def set_configurations(
         self, index: int, configuration: Configuration, later: list[tuple[int, Configuration]]
     ) -> None:
-        """Replace all known configurations by a snapshot's, as of `index`, and later ones in the log."""
+        """Reset the known configurations to a snapshot's at `index`, plus the `later` ones in the log."""
         self.configurations = [(index, configuration), *later]
         self.configuration = self.configurations[-1][1]
         self.is_uninitialized = not self.configuration.voters
@@ -215,29 +217,29 @@ class State:
         return self.configuration_index <= self.commit_index and not self.configuration.is_joint
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration as of an index, at least first_index - 1; a snapshot up to it contains it."""
+        """Return the configuration in force at `index`, which must be at least first_index - 1."""
         found = bisect_right(self.configurations, index, key=itemgetter(0))
         return self.configurations[max(found - 1, 0)][1]
 
     def durable_index(self, voter: int) -> int:
-        """Leader: the last index up to which a voter's log is known to match and to be durable."""
+        """Return the last index at which a voter's log is known to be durable and match the leader's."""
         if voter == self.node_id:
             return self.own_match_index
         progress = self.progress[voter]
         match_index = progress.match_index
-        # An acknowledgement from before the node was added may be late, and that log may be gone.
+        # An acknowledgement from an earlier membership may refer to a log that has since been deleted.
         return match_index if match_index >= progress.joined_index else 0
 
     def send(self, to: int, message: RaftMessage) -> None:
-        """Send at once: the message does not depend on the disk."""
+        """Queue a message that need not wait for the log to be synced."""
         self.messages.append((to, message))
 
     def send_after_sync(self, to: int, message: RaftMessage) -> None:
-        """Send once everything written so far is durable."""
+        """Queue a message to be sent once everything written so far is durable."""
         self.messages_after_sync.append((to, message))
 
     def append_entry(self, kind: int, data: bytes) -> int:
-        """Leader: append an entry to its own log and return its index; it is sent with the next output.
+        """Append an entry to the leader's log, to be sent with the next output, and return its index.
 
         A leader never deletes or overwrites entries of its log ("Leader Append-Only", figure 3).
         """
@@ -264,31 +266,32 @@ class State:
         self.deadline_ms = now_ms + self.timeout_ms
 
     def hear_leader(self, now_ms: float) -> None:
-        """The leader was heard from at now_ms."""
+        """Record contact with the leader, and postpone the election timer accordingly."""
         if now_ms > self.heard_ms:
             self.heard_ms = now_ms
             self.deadline_ms = max(self.deadline_ms, now_ms + self.timeout_ms)
 
     def consult_liveness(self) -> None:
-        """Before a decision by time: take over when `liveness` last heard from the leader."""
+        """Update the election timer from the node's shared heartbeats, before a decision depends on it."""
         if self.leader_contact_ms is not None and self.leader_id and self.role is Role.FOLLOWER:
             self.hear_leader(self.leader_contact_ms(self.leader_id, self.term))
 
     def is_sticky(self, now_ms: float) -> bool:
-        """Whether this node refuses votes, being in contact with a leader or a quorum (thesis §4.2.3).
+        """Return whether contact with a leader or a quorum makes this node deny votes (thesis §4.2.3).
 
-        With leases this holds beyond the term.  Whatever made this node leave the term early, the old leader
-        may still serve reads under a lease that relies on this node's last reply.
+        With leases, this outlasts the term.  Even if this node has left the term early, the old leader may
+        still serve reads under a lease that relies on this node's last reply.
         """
         self.consult_liveness()
         if self.role is Role.LEADER:
-            return True  # until CheckQuorum deposes it: after a pause its last contact says nothing yet
+            # A leader denies votes until CheckQuorum deposes it, since a pause makes its contact time stale.
+            return True
         if not self.leader_id and not self.options.lease:
             return False
         return now_ms - self.heard_ms < self.options.election_timeout_ms
 
     def learn_term(self, sender: int, term: int, now_ms: float) -> None:
-        """Adopt a newer term from a reply (figure 2, "All Servers"), unless the sender is no member."""
+        """Adopt a newer term from a reply (figure 2, "All Servers"), unless the sender is not a member."""
         if sender in self.configuration.nodes:
             self.become_follower(term, 0, now_ms)
 
@@ -315,7 +318,7 @@ class State:
         """Become a follower in `term`, not below the current one (figure 2, "Rules for Servers").
 
         `leader_id` is 0 while the leader is unknown.  The election timer restarts only if there is a leader,
-        or if this node was no follower.  Otherwise a candidate with an outdated log could keep a follower
+        or if this node was not a follower.  Otherwise a candidate with an outdated log could keep a follower
         with a newer log from campaigning (Raft §5.2, thesis §9.6).
         """
         assert term >= self.term
