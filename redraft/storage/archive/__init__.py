@@ -1,1 +1,4 @@
-"""Files with committed log entries, outside of a data directory: in the log archive and in backups."""
+"""Files of committed log entries outside the data directory, for the log archive and for backups.
+
+Start with `frames` for the file format and `layout` for the directory structure.
+"""

@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from obstore.store import ClientConfig, ObjectStore
 
 RETRY_S: Final = 120.0
-"""A request is repeated for this long, once the bucket has answered this process."""
+"""How long a failed request is retried, once this process has reached the bucket."""
 REQUEST_S_MAX: Final = 60.0
 CONNECT_S_MAX: Final = 5.0
 FIRST_RETRY_S: Final = 1.0
-"""The first request is repeated only briefly, so that a wrong endpoint is reported quickly."""
+"""How long the first request is retried.  It is short so that a wrong endpoint is reported quickly."""
 
 _ENDPOINT: Final = (
     r"https?://([\w.-]+|\[[\w:]+\])"
-    r"(:([0-5]?\d{1,4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?"  # a port up to 65535
+    r"(:([0-5]?\d{1,4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?"  # The port is at most 65535.
     r"(/[\w./-]*)?",
     "a URL like https://HOST:PORT",
 )
@@ -39,7 +39,7 @@ _VARIABLES: Final = {
         (r"[ -~]*", "ASCII text without a line break"),
     ),
 }
-"""obstore panics on values that don't fit into a request."""
+"""The valid form of each environment variable, checked here because obstore panics on malformed values."""
 _IDENTITIES: Final = (
     ("AWS_ACCESS_KEY_ID",),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
@@ -67,7 +67,7 @@ _EXPLANATIONS: Final = {
     r"InvalidHeaderValue": "A credential or its token file contains a line break or a control character",
     r".*": r"\g<0>",
 }
-"""The first pattern that occurs in obstore's message chooses ours."""
+"""Maps patterns in obstore's error messages to the text that users see.  The first match wins."""
 
 _stores: Final[dict[object, ObjectStore]] = {}
 
@@ -83,7 +83,7 @@ def bucket_for(root: str, key: str, retry_s: float) -> Iterator[ObjectStore]:
     settings = (root, retry_s, *(each for each in os.environ.items() if each[0].startswith("AWS_")))
     try:
         if settings not in _stores:
-            # The reply to a listing tells a missing bucket from a missing key, unlike that to a HEAD.
+            # Unlike a HEAD request, a listing distinguishes a missing bucket from a missing key.
             next(_connect(root, FIRST_RETRY_S).list(key, chunk_size=1), None)
             _stores[settings] = _connect(root, retry_s)
         yield _stores[settings]
@@ -115,7 +115,7 @@ def _connect(root: str, retry_s: float) -> ObjectStore:
         client_options=options,
         retry_config={
             "retry_timeout": timedelta(seconds=retry_s),
-            "max_retries": 10_000,  # only the time ends them
+            "max_retries": 10_000,  # Only the timeout should end the retries.
             "backoff": {"max_backoff": timedelta(seconds=2)},
         },
     )

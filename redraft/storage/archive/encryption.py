@@ -25,7 +25,7 @@ from redraft.base.limits import MIB
 AGE_MAGIC: Final = b"age-encryption.org/"
 IDENTITY_FILE_BYTES_MAX: Final = MIB
 LABEL_CHARACTERS: Final = 16
-"""This much of a public key identifies it, and is too little to encrypt for it."""
+"""The length of a public key's label, which is enough to identify the key but not to encrypt with it."""
 
 _SKIPPABLE_MAGIC: Final = 0x184D2A50
 
@@ -33,7 +33,7 @@ _SKIPPABLE_MAGIC: Final = 0x184D2A50
 class DecryptionError(RedraftError):
     """The private key is missing or wrong, or the data was altered.
 
-    It is not a CorruptionError, because readers take that for the trace of a crash and carry on.
+    It is not a CorruptionError, because readers treat those as the result of a crash and continue.
     """
 
 
@@ -56,7 +56,7 @@ class Keys:
         self.recipients = tuple(map(_parse_recipient, words))
         self.identities = tuple(identity for path in identities for identity in _read_identities(path))
         self.labels = tuple(sorted({f"{str(each)[:LABEL_CHARACTERS]}..." for each in self.recipients}))
-        """Manifests and messages name the recipients by these abbreviations."""
+        """The abbreviated public keys by which manifests and messages name the recipients."""
 
     def prepare_to_verify(self) -> None:
         """Ensure that this process can decrypt what it encrypts; raises DecryptionError for a wrong identity.
@@ -127,7 +127,7 @@ def _read_identities(path: Path) -> list[Any]:
     identities = []
     for number, line in enumerate(_read_text(path).splitlines(), 1):
         key = line.partition("#")[0].strip().strip("\ufeff\"'")
-        if key and not key.startswith("Public key:"):  # age-keygen prints this line to stderr
+        if key and not key.startswith("Public key:"):  # age-keygen prints this line to stderr.
             try:
                 identities.append(pyrage.x25519.Identity.from_str(key))
             except pyrage.IdentityError:

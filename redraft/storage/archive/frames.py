@@ -3,7 +3,7 @@
     file    = { frame }
     frame   = "RDA1", kind u8, group u32, first u64, last u64, length u32, CRC-32 of body, CRC-32 of all that,
               body
-    body    = one Zstandard frame of `length` bytes; `Kind` says of what
+    body    = one Zstandard frame of `length` bytes; `Kind` describes its contents
 
 An encrypted frame begins with "RDAE".  Its body is an age file (`storage.archive.encryption`) that holds the
 Zstandard frame, with the header's kind, group, first and last as its context.
@@ -41,31 +41,34 @@ HEADER_BYTES: Final = _FIELDS.size + _CHECKSUM.size
 
 
 class Kind(IntEnum):
-    """What a frame holds."""
+    """The type of a frame's body."""
 
     ENTRIES = 1
-    """The group's entries from index `first` through `last`: msgpack of [[term, kind, data], ...]."""
+    """A group's entries from index `first` through `last`, as msgpack [[term, kind, data], ...]."""
     SNAPSHOT = 2
-    """The bytes of the group's snapshot from offset `first` to before `last`; in backups of 0.2."""
+    """The byte range [first, last) of a group's snapshot.  Only backups of release 0.2 have this kind."""
     WATERMARKS = 3
-    """msgpack of [`Watermark`, ...]."""
+    """A msgpack array of `Watermark` records."""
     POSITIONS = 4
-    """msgpack of {group: index}: how far the node's earlier files go."""
+    """A msgpack map from each group to the last index in the node's earlier files."""
     KEYS = 5
-    """This and the next ones are those of `redraft.tools.backup.group_file`."""
+    """This kind and those below are defined by `redraft.tools.backup.group_file`."""
     ADDED = 6
     REMOVED = 7
     CONTENTS = 8
 
 
 READABLE_KINDS: Final = (Kind.WATERMARKS, Kind.POSITIONS)
-"""These hold only log indexes and times, and are never encrypted: nodes and pruning have no private key."""
+"""The frame kinds that are never encrypted, because nodes and pruning have no private key.
+
+They contain only log indexes and times.
+"""
 
 
 class Watermark(NamedTuple):
-    """All that a group had committed at a time is in its entries through this one.
+    """States that a group had committed nothing beyond `last_index` at the time `unix_ms`.
 
-    It tells a group without writes from one whose entries are missing.
+    This distinguishes an idle group from a group whose entries are missing from the archive.
     """
 
     group: int
@@ -83,7 +86,7 @@ class Frame(NamedTuple):
     last: int = 0
 
     def encode(self, keys: Keys = NO_KEYS) -> bytes:
-        """Return its bytes in a file, encrypted if `keys` has recipients."""
+        """Return the compressed frame with its header, encrypted if `keys` has recipients."""
         magic, body = MAGIC, zstandard.compress(self.body, COMPRESSION_LEVEL)
         if keys.recipients and self.kind not in READABLE_KINDS:
             magic, body = ENCRYPTED_MAGIC, keys.encrypt(body, _context_of(self))
@@ -103,7 +106,7 @@ class StoredFrame(NamedTuple):
     length: int
     checksum: int
     keys: Keys | None
-    """These decrypt the body; None means that it is not encrypted."""
+    """The keys that decrypt the body, or None if it is not encrypted."""
 
     @property
     def end(self) -> int:
@@ -158,7 +161,7 @@ def frames_of(
 
 
 def intact_frames(path: Location) -> Iterator[StoredFrame]:
-    """Yield the frames before the first damage: what an interrupted writer can go on from."""
+    """Yield a file's frames up to the first damaged one, which is where an interrupted writer resumes."""
     with suppress(CorruptionError, FileNotFoundError):
         for frame in frames_of(path):
             frame.stored_body()
@@ -166,7 +169,7 @@ def intact_frames(path: Location) -> Iterator[StoredFrame]:
 
 
 def open_to_append(path: Path) -> BinaryIO:
-    """Open a file, or create it for its owner alone: it gets keys and hashes of passwords."""
+    """Open a file for appending.  A new file is private, since it will hold data and password hashes."""
     return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
 
 
@@ -176,12 +179,11 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 
 
 def decode_entries(frame: StoredFrame) -> list[Entry]:
-    """Read an ENTRIES frame."""
     return entries_of(frame.read(), frame.first)
 
 
 def entries_of(body: bytes, first: int) -> list[Entry]:
-    """Read the body of an ENTRIES frame, given the first index."""
+    """Decode the body of an ENTRIES frame, numbering its entries from `first`."""
     rows = msgspec.msgpack.decode(body, type=list[tuple[int, int, bytes]])
     return [Entry(term, index, kind, data) for index, (term, kind, data) in enumerate(rows, first)]
 

@@ -3,8 +3,9 @@
     ARCHIVE/CLUSTER-ID/node-N/NUMBER-TIME-RANDOM.log
 
 Each node has its own files, so nodes can share a directory without locks.  Names sort by their numbers, which
-may have gaps or repeat.  A file begins with the node's positions, which tell how far its earlier files go.
-A bucket can hold millions of files, so they are found by bisection.  Nothing here needs a private key.
+may have gaps or repeat.  A file begins with the node's *positions*: the last index of each group in its
+earlier files.  A bucket can hold millions of files, so they are found by bisection.  Nothing here needs a
+private key.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from redraft.storage.archive.frames import intact_frames
 from redraft.storage.archive.locations import Location, delete_files
 
 CLOCK_ERROR_MS_MAX: Final = 3_600_000
-"""Pruning keeps this much more of a node's files if they mention a group that the backup lacks."""
+"""The allowance for clock error when pruning archive files that mention a group that the backup lacks."""
 DELETE_BATCH_FILES: Final = 1000
 
 _NAME: Final = re.compile(r"(\d{8}|x\d{16})-.*\.log")
@@ -36,7 +37,9 @@ def file_name(number: int) -> str:
 
 
 def _show_number(number: int) -> str:
-    """Use the eight digits of release 0.3 while they last, and then a longer form that sorts after them."""
+    """Format a file number with eight digits, as release 0.3 does, or if too large in a form that sorts
+    later.
+    """
     return f"{number:08d}" if number < 10**8 else f"x{number:016d}"
 
 
@@ -51,14 +54,17 @@ def node_directories(archive: Location, cluster_id: str) -> list[Location]:
 
 
 def files_from(directory: Location, number: int) -> Iterator[Location]:
-    """Yield a node's files that have at least this number, in order."""
+    """Yield a node's archive files in order, starting at file `number`."""
     start = _show_number(max(number, 0))
     found = sorted(directory.iterdir(), key=str) if isinstance(directory, Path) else directory.objects(start)
     return (each for each in found if each.name > start and _NAME.fullmatch(each.name))
 
 
 def last_number(directory: Location, accepts: Callable[[Location], bool] = bool) -> int:
-    """Return the number of an accepted file, or 0.  It is the last one if the accepted files come first."""
+    """Bisect for the number of the last file that passes `accepts`, or return 0.
+
+    If the accepted files do not all come first, the result is an accepted file but may not be the last.
+    """
 
     def is_beyond(number: int) -> bool:
         return not any(map(accepts, islice(files_from(directory, number), 1)))
@@ -68,11 +74,12 @@ def last_number(directory: Location, accepts: Callable[[Location], bool] = bool)
 
 
 def first_needed(directory: Location, indexes: Mapping[int, int], unix_ms: int, *, margin_ms: int = 0) -> int:
-    """Return the number of the first file of a node that a backup with these indexes and this time needs.
+    """Return the number of a node's first archive file that is needed to roll a backup forward.
 
-    The positions decide which entries are needed.  The time only keeps more files, for their watermarks.
-    A group without an index counts as newer than the backup.  With `margin_ms`, it counts as dropped in a
-    file that is that much older than the backup and precedes it in all other groups, including the topology.
+    The backup's `indexes` decide which entries are needed.  Its time only keeps more files, for their
+    watermarks.  A group without an index counts as newer than the backup.  With `margin_ms`, it counts as
+    dropped in a file that is that much older than the backup and precedes it in all other groups, including
+    the topology.
     """
 
     def precedes_backup(path: Location) -> bool:

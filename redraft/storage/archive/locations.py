@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from obstore.store import ObjectStore
 
 BLOCK_BYTES: Final = 2 * MIB
-"""One request reads this much of an object."""
+"""The number of bytes of an object that one request downloads."""
 BLOCKS_AHEAD: Final = 4
 FILES_AHEAD: Final = 12
 CACHE_BYTES_MAX: Final = 64 * MIB
@@ -53,7 +53,7 @@ class ObjectPath:
     key: str
     retry_s: float = field(default=RETRY_S, compare=False)
     version: ObjectStat | None = field(default=None, compare=False)
-    """A listed path knows this, so `exists`, `stat` and `open` need no request."""
+    """The object's metadata if known from a listing, which saves `exists`, `stat` and `open` a request."""
 
     def __str__(self) -> str:
         return f"{self.root}/{self.key}"
@@ -66,12 +66,10 @@ class ObjectPath:
 
     @property
     def name(self) -> str:
-        """The last part of the key."""
         return posixpath.basename(self.key)
 
     @property
     def parent(self) -> ObjectPath:
-        """The directory that contains it."""
         return self / ".."
 
     def resolve(self) -> ObjectPath:
@@ -88,11 +86,10 @@ class ObjectPath:
         return in_background(work)
 
     def stat(self) -> ObjectStat:
-        """Return the object's size and time."""
         return self.version or _stat_of(self.request(lambda bucket: bucket.head(self.key)).result())
 
     def exists(self) -> bool:
-        """Whether an object has exactly this key.  Use `is_dir` for a directory."""
+        """Return whether an object has exactly this key.  Use `is_dir` for a directory."""
         with suppress(FileNotFoundError):
             return bool(self.key and self.stat())
         return False
@@ -100,17 +97,17 @@ class ObjectPath:
     is_file = exists
 
     def is_dir(self) -> bool:
-        """Whether any object is below it."""
+        """Return whether any object exists under this prefix."""
         return any(self.iterdir())
 
     def iterdir(self) -> list[ObjectPath]:
-        """Return the objects and directories directly below it."""
+        """Return the objects and directories directly under this prefix."""
         found = self.request(lambda bucket: bucket.list_with_delimiter(self.key)).result()
         files = [self._at(each["path"], each) for each in found["objects"] if each["path"] != self.key]
         return [*files, *map(self._at, found["common_prefixes"])]
 
     def objects(self, after: str = "") -> Iterator[ObjectPath]:
-        """Yield the objects at any depth below it, or only those whose relative names sort after `after`.
+        """Yield the objects at any depth under this prefix whose relative names sort after `after`.
 
         A page of the listing is fetched only when it is needed.
         """
@@ -124,11 +121,14 @@ class ObjectPath:
         return _Reader(with_version(self))
 
     def read_bytes(self) -> bytes:
-        """Return the current contents, with one request."""
+        """Download the object's current contents in one request, bypassing the cache."""
         return self.request(lambda bucket: bytes(bucket.get(self.key).bytes())).result()
 
     def write_bytes(self, data: bytes, *, exclusive: bool = False) -> None:
-        """Store it with one request.  If `exclusive`, raise FileExistsError instead of changing an object."""
+        """Upload the object in one request.
+
+        With `exclusive`, raise FileExistsError rather than change it.
+        """
         try:
             self.request(
                 lambda bucket: bucket.put(
@@ -136,7 +136,7 @@ class ObjectPath:
                 )
             ).result()
         except FileExistsError:
-            if self.read_bytes() != data:  # a repeated request may find its own first attempt
+            if self.read_bytes() != data:  # A retried request may find its own first attempt.
                 raise
 
 
@@ -176,7 +176,7 @@ def delete_files(paths: Sequence[Location]) -> None:
 
 
 def read_ahead(paths: Iterable[Location]) -> Iterator[Location]:
-    """Yield listed files, while the first blocks of the next ones are being fetched."""
+    """Yield `paths`, prefetching the first block of the next few objects."""
     waiting: deque[Location] = deque()
     for path in paths:
         if isinstance(path, ObjectPath) and path.version and path.version.st_size:
@@ -188,7 +188,7 @@ def read_ahead(paths: Iterable[Location]) -> Iterator[Location]:
 
 
 def in_background(work: Callable[[], _T]) -> Future[_T]:
-    """Start work in a thread.  Unlike an executor's, it doesn't delay the exit while a store is down."""
+    """Run `work` in a daemon thread, since an executor would delay the exit while a store is down."""
     future: Future[_T] = Future()
 
     def run() -> None:

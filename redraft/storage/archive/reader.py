@@ -1,8 +1,9 @@
-"""Reads the logs of groups from frames.
+"""Reassembles each group's log from the frames in the archive.
 
 Committed entries are the same on all replicas.  So the files of all nodes count as one: what is missing or
-damaged in one node's is taken from another's.  The files are read twice: once to check them, and once for the
-replay, which needs only one copy of each entry.  In between, only the places of frames stay in memory.
+damaged in one node's files is taken from another's.  The files are read twice: once to check them, and once
+for the replay, which needs only one copy of each entry.  In between, only the locations of frames stay in
+memory.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class _Run:
 
 
 class ArchivedLog:
-    """What an archive has of one group, after the entry that a replay begins with."""
+    """The archived log of one group, starting after the entry at which a replay begins."""
 
     def __init__(self, keys: Keys, after: int = 0) -> None:
         self._keys = keys
@@ -53,16 +54,16 @@ class ArchivedLog:
         self._watermark_indexes, self._watermark_times = array("Q", [0]), array("q", [0])
         self.after = after
         self.last_index = after
-        """The end of the entries that follow without a hole."""
+        """The index of the last entry before the first gap in the archived log."""
         self.resumes_at = 0
-        """The first entry after a hole; 0 if there is none."""
+        """The index of the first entry after a gap, or 0 if there is no gap."""
         self.complete_ms = 0
-        """Until this Unix time, nothing after `last_index` was committed."""
+        """The Unix time until which the group is known to have committed nothing after `last_index`."""
         self.damaged_index = 0
-        """This is the last entry of which a damaged copy was found."""
+        """The highest index of which a damaged copy was found, or 0."""
 
     def add(self, frame: StoredFrame) -> None:
-        """Keep the place of an intact frame if it has new entries."""
+        """Record the location of an intact frame, unless its entries are already known."""
         if (run := self._run_through(frame.first - 1)) is None:
             self._runs.append(run := _Run(frame.first, frame.first - 1))
         if frame.last > run.last:
@@ -71,7 +72,7 @@ class ArchivedLog:
             run.offsets.append(frame.offset)
 
     def _run_through(self, index: int) -> _Run | None:
-        """Return the run that goes furthest from this entry on."""
+        """Return the run of consecutive entries that extends furthest beyond `index`, or None."""
         runs = (run for run in self._runs if run.first - 1 <= index <= run.last)
         return max(runs, key=attrgetter("last"), default=None)
 
@@ -85,7 +86,7 @@ class ArchivedLog:
         self._watermark_times.append(unix_ms)
 
     def find_end(self) -> None:
-        """Find how far the log goes, once all frames were added."""
+        """Compute the end of the gapless log, after all frames have been added."""
         self._runs.sort(key=attrgetter("first"))
         for run in self._runs:
             if run.first > self.last_index + 1:
@@ -120,17 +121,17 @@ class Archive:
     ) -> None:
         """Read the files that are needed between two Unix times; raises OSError and DecryptionError.
 
-        `after` has the last entry of each group that is not needed.
+        `after` maps each group to the last index that is not needed.
         """
         self.damage: dict[Location, str] = {}
-        """A sentence for each damaged file."""
+        """Maps each damaged file to its error message."""
         self.has_plain_entries = False
         self.logs = defaultdict(
             lambda: ArchivedLog(keys), {group: ArchivedLog(keys, index) for group, index in after.items()}
         )
         self._keys, self._until_ms = keys, until_ms
         self._unreadable_until_ms: dict[Location, float] = {}
-        """For each node's directory, this is the latest time that its unreadable frames may cover."""
+        """Maps each node's directory to the latest time that its unreadable frames may cover."""
         self._last_damaged: Location | None = None
         for directory in _node_directories(directories, cluster_id):
             self._scan(files_from(directory, first_needed(directory, after, from_ms)))
@@ -138,7 +139,7 @@ class Archive:
             log.find_end()
 
     def log_after(self, group: int, index: int) -> ArchivedLog:
-        """Return the log of a group that a split has made: it begins after an entry of its parent."""
+        """Return the log of a group created by a split, which begins after its parent's entry `index`."""
         log = self.logs[group]
         log.after, log.last_index, log.resumes_at = index, index, 0
         log.find_end()
@@ -192,7 +193,11 @@ class Archive:
 
     @contextmanager
     def _noting_damage(self, path: Location) -> Iterator[None]:
-        """Note damage of unknown extent.  The file's time bounds it until the node's next watermarks do."""
+        """Catch and record corruption of unknown extent.
+
+        The lost period is taken to end at the file's modification time, until the node's next watermarks give
+        a better bound.
+        """
         try:
             yield
         except CorruptionError as error:

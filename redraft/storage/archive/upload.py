@@ -21,13 +21,13 @@ from redraft.storage.archive.locations import ObjectPath, in_background
 
 PART_BYTES: Final = 8 * MIB
 PARTS_MAX: Final = 10_000
-"""S3 takes this many parts, of which all but the last must have 5 MiB or more."""
+"""S3's limit on the parts of an upload.  All parts but the last must be at least 5 MiB."""
 PARTS_AT_ONCE: Final = 3
 ABORT_S_MAX: Final = 5.0
 
 
 class Upload:
-    """The object appears only when `finish` is called.  Methods raise OSError."""
+    """A streaming upload, whose object appears only when `finish` is called.  Methods raise OSError."""
 
     def __init__(self, path: ObjectPath, expected_bytes: int = 0) -> None:
         self._part_bytes = max(PART_BYTES, expected_bytes // PARTS_MAX + 1)
@@ -38,7 +38,6 @@ class Upload:
         self._sent.add_done_callback(lambda _sent: self._room.release())
 
     def write(self, data: bytes) -> None:
-        """Append bytes."""
         if self._sent.done():
             self._sent.result()
         self._part.write(data)
@@ -48,7 +47,7 @@ class Upload:
             self._part = io.BytesIO()
 
     def finish(self) -> None:
-        """Return when the store has the whole object."""
+        """Complete the upload, and wait until the object is stored."""
         self._queue.put(self._part.getvalue())
         self._is_whole = True
         self.close()

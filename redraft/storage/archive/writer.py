@@ -26,15 +26,15 @@ from redraft.storage.archive.locations import Location, ObjectPath
 
 FILE_BYTES: Final = 64 * MIB
 FILE_SECONDS: Final = 600
-"""A new local file is begun after this many bytes or seconds."""
+"""The age at which a local archive file is rotated, unless it reaches `FILE_BYTES` first."""
 REQUEST_RETRY_S: Final = 2.0
-"""A request to a bucket is repeated only briefly, so that the node soon reports a failure."""
+"""How long a request to a bucket is retried.  It is short so that the node reports failures quickly."""
 DAMAGED_FILES_MAX: Final = 100
-"""A restart goes back over this many files to find intact positions."""
+"""The number of archive files that a restarted node searches backward to find where it left off."""
 
 
 class ArchiveWriter:
-    """One thread at a time may use it."""
+    """Appends a node's frames to the archive.  It is not thread-safe."""
 
     def __init__(self, archive: Location, cluster_id: str, node_id: int, keys: Keys = NO_KEYS) -> None:
         self.is_in_bucket = isinstance(archive, ObjectPath)
@@ -48,8 +48,8 @@ class ArchiveWriter:
         self._began = 0.0
 
     def recover(self) -> dict[int, int]:
-        """Return the last archived entry of each group; call it first, and after a failure."""
-        if self.is_in_bucket and self._path:  # a failure doesn't affect the objects that were stored
+        """Return the last archived index of each group.  Call this before appending, and after a failure."""
+        if self.is_in_bucket and self._path:  # A failed upload doesn't affect earlier objects.
             return self._positions.copy()
         for directory in (self._directory.parent.parent, self._directory.parent, self._directory):
             if isinstance(directory, Path) and not directory.is_dir():
@@ -69,7 +69,7 @@ class ArchiveWriter:
         return self._positions.copy()
 
     def append(self, frames: Sequence[Frame]) -> dict[int, int]:
-        """Make frames durable; return the last archived entry of each group."""
+        """Durably append frames, and return the last archived index of each group."""
         is_full = self._size >= FILE_BYTES or time.monotonic() - self._began >= FILE_SECONDS
         if self._path is None or self.is_in_bucket or is_full:
             self._number += 1
@@ -103,7 +103,7 @@ class ArchiveWriter:
             raise
 
     def _cut_back(self, path: Path) -> None:
-        """Remove what a failed write has left: after a failed sync it can be read, and is not on the disk."""
+        """Truncate the remains of a failed write, which may be readable although they are not on disk."""
         with suppress(OSError):
             if size := min(self._size, path.stat().st_size):
                 os.truncate(path, size)

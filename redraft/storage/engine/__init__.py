@@ -1,1 +1,4 @@
-"""Storage engines: what stores a replica's keys.  One interface, one contract suite."""
+"""Storage engines, which store a replica's keys in memory or on disk behind one interface.
+
+Start with `interface` and `value_record`, then read `hash_engine` and `disk_engine`.
+"""

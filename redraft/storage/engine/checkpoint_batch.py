@@ -1,6 +1,6 @@
 """Turns an immutable memtable into one batch of writes, in the order of the store's keys.
 
-A worker writes the batch while commands go on, so it refers to nothing that they change.
+A worker writes the batch while commands keep running, so the batch refers to nothing that they change.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from redraft.storage.engine.store_format import STATE_KEY, TOMBSTONE, EngineStat
 from redraft.storage.stores.disk_store import DiskStore, StoreView, Write, prefix_end
 
 Maps = dict[bytes, Iterable[Write]]
-"""Sorted names with their values, by their prefix in the store."""
+"""Maps a key prefix in the store to the sorted (name, value) pairs to write under it."""
 
 
 class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
-    """All that one checkpoint writes."""
+    """The data and metadata that one checkpoint writes to the store."""
 
     index: int
-    """The last log entry in it."""
+    """The index of the last log entry that the checkpoint includes."""
     size: int
-    """The bytes for which the store needs room."""
+    """The number of bytes that the store must have room for to write the checkpoint."""
     memtable: Table
     cache: Table
-    """It knows which records get heads."""
+    """The engine's cache, used only to encode the memtable's keys and record heads for the store."""
     state: EngineState
     copies: dict[tuple[int, int], LazyCopy]
     tombstones: list[bytes]
     metadata: dict[bytes, bytes]
-    """The values of the store's single keys, such as `STATE_KEY`."""
+    """The values of the store's metadata keys, such as `STATE_KEY`."""
 
     def write(self, store: DiskStore) -> None:
-        """Write the batch.  After an OSError it can be written again."""
+        """Write the batch to the store.  This can be retried after an OSError."""
         if not self.copies:
             store.write(chain.from_iterable(self._parts(self._maps())))
             return
@@ -48,7 +48,7 @@ class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
             store.write(chain.from_iterable(self._parts(self._maps() | self._copied_maps(view))))
 
     def _maps(self) -> Maps:
-        """Return everything but keys, heads and lazy copies."""
+        """Return the writes of metadata, tombstones, collection members and expiry times."""
         maps: Maps = {key: [(b"", value)] for key, value in self.metadata.items()}
         maps[TOMBSTONE] = [(prefix, b"") for prefix in sorted(set(self.tombstones))]
         for slot in self.memtable.used_slots():
@@ -57,8 +57,8 @@ class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
         return maps
 
     def _copied_maps(self, view: StoreView) -> Maps:
-        # A write that reported an error may have been made after all, and has changed the originals.
-        # The state tells, as each copy raises its `last_collection`.
+        # An earlier attempt may have succeeded despite an error, and changed the copies' originals.  The
+        # stored state reveals that, because each copy raises its `last_collection`.
         if dict(view.range(STATE_KEY, prefix_end(STATE_KEY))).get(STATE_KEY) == self.metadata[STATE_KEY]:
             return {}
         maps: Maps = {}
@@ -68,7 +68,7 @@ class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
         return maps
 
     def _parts(self, maps: Maps) -> Iterator[Iterable[Write]]:
-        """Merge the keys, which come for many slots at once, with the other maps."""
+        """Yield all writes in key order, by interleaving the keys' records with `maps`."""
 
         def writes(prefix: bytes) -> Iterator[Write]:
             return ((prefix + name, value) for name, value in maps.pop(prefix))
@@ -85,7 +85,7 @@ class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
         yield from map(writes, prefixes)
 
     def _keys(self) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
-        """Yield the keys and their records in parts, and then their heads."""
+        """Yield the memtable's keys and records in chunks, followed by the records' heads."""
         by_version: dict[int, list[int]] = {}
         for slot in self.memtable.used_slots():
             by_version.setdefault(self.state.version(slot), []).append(slot)

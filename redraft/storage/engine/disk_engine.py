@@ -1,7 +1,7 @@
 """The disk engine: a key-value store (`redraft.storage.stores.disk_store`) below a memtable and a cache.
 
 The cache is a table like that of the engine in memory (`native/engine/cache.h`), so commands run in C here
-too.  It has some of the keys, and a collection either whole or not at all.  A new collection is cached, and
+too.  It holds some of the keys, and a collection either whole or not at all.  A new collection is cached, and
 an evicted one is loaded again when it is used often.
 
 Writes go through to the memtable, so they cost what they cost in memory.  A checkpoint writes the memtable to
@@ -10,6 +10,9 @@ always has the state as of one log entry, and after a crash the log has the rest
 
 A checkpoint takes three steps: `begin_checkpoint` between two log entries, `write_checkpoint` in a worker,
 and `finish_checkpoint`.  A read view shows the newest checkpoint, so it is opened directly after that.
+
+If `engine_memory_bytes` is set, it arrives as `memtable_bytes_max`, and separately limits the memtable, the
+cached keys, the cached collections and the member cache.  Otherwise the node's memory budget sets the limits.
 """
 
 from __future__ import annotations
@@ -63,22 +66,28 @@ from redraft.storage.stores.disk_store import DiskStore, KeyRange, PageRequest, 
 from redraft.topology.slots import SLOTS
 
 MEMTABLE_BYTES_MAX: Final = 32 << 20
-"""The size of a memtable at which a checkpoint is due.  At twice the size writes stall."""
+"""The default memtable size at which a checkpoint is due.  Writes stall at twice this size."""
 TOMBSTONES_MAX: Final = SLOTS
-"""Tombstones handled by one `collect_garbage`."""
+"""The maximum number of tombstones that one `collect_garbage` call processes."""
 LAZY_COPY_BYTES_MIN: Final = 1 << 20
-"""Smaller collections are copied at once."""
+"""The size from which a collection is copied lazily, by the next checkpoint, instead of immediately."""
 LAZY_COPIES_MAX: Final = 16
-"""This many count as a full memtable, because each keeps old writes in memory."""
+"""The number of lazy copies that count as a full memtable, since each keeps old writes in memory."""
 COPY_LAYERS_MAX: Final = 8
-"""A lazy copy of a lazy copy has its layers and some more, and each layer slows its reads."""
+"""The number of layers at which a copy of a lazy copy is made eagerly, since each layer slows reads."""
 COLLECTIONS_BYTES_MAX: Final = 256 << 20
-"""Bounds the cached collections under a shared limit: they may be a single one, which is freed in one go."""
+"""The limit on an engine's cached collections under the node's shared budget.
+
+It bounds the pause when a single huge collection is evicted and freed at once.
+"""
 MEMBERS_BYTES_MAX: Final = 32 << 20
-"""The member cache is dropped as a whole, which takes some 10 ms at this size."""
+"""The limit on the member cache, which is cleared all at once.  That takes about 10 ms at this size."""
 HEADS_SHARE: Final = 4
 HEADS_BYTES_MIN: Final = 1 << 20
-"""Heads and absent keys may take a quarter of `memtable_bytes_max`, but enough for the entries that wait."""
+"""The minimum cache size for record heads and absent keys, enough for the entries waiting to be applied.
+
+Above this minimum, the cache may use 1/HEADS_SHARE of `memtable_bytes_max`.
+"""
 
 T = TypeVar("T")
 
@@ -96,33 +105,33 @@ class DiskEngine(LayeredStore, Engine):
         LayeredStore.__init__(self, store, self.cache_bytes_max)
         Engine.__init__(self, self.table)
         self.durable_index = 0
-        """The last log entry in the newest checkpoint on disk."""
+        """The index of the last log entry in the newest checkpoint on disk."""
         self.sizes = SlotNumbers(self.state.slot_sizes)
         """The number of keys in each slot."""
         self.slot_size = self.sizes.__getitem__
         self.expiry_queue: DiskExpiryQueue = DiskExpiryQueue(self)
         self.shrinkage = Shrinkage()
         self._batch: CheckpointBatch | None = None
-        """The checkpoint under way."""
+        """The checkpoint in progress, or None."""
         self._read_view: DiskReadView | None = None
         self._new_tombstones: list[bytes] = []
         """The prefixes that were deleted since the newest checkpoint began."""
         self._tombstones = deque(tombstones_in(store))
-        """Deleted prefixes that are in the store, the oldest first."""
+        """The deleted key prefixes whose data is still in the store, oldest first."""
         self.collected_tombstones = 0
-        """How many have left that queue."""
+        """The number of tombstones whose data has been deleted since the engine was opened."""
         self._must_reclaim = store.get(RECLAIM_KEY) is not None
         self._is_reclaiming = False
         self._extra_dirty_bytes = 0
-        """What new tombstones and lazy copies add to the size of the memtable."""
+        """The bytes that new tombstones and lazy copies add to the size of the memtable."""
         self._owed_bytes_max: int | None = None
-        """The size to which `evict` could not shrink the collections; the next checkpoint does."""
-        # The garbage collector can't see what C refers to, so that must not close a cycle.
+        """A target size for the collection cache that `evict` could not reach before the next checkpoint."""
+        # Use a weak proxy, because the garbage collector cannot see reference cycles that pass through C.
         self.table.become_cache(
             weakref.proxy(self), self.sizes, self._memtable, ITEM_OVERHEAD_BYTES, self.cache_bytes_max
         )
         self._kinds = by_slot(self.state.kinds)
-        """By slot: whether it may have records with heads, and without."""
+        """Each slot's WITH_HEADS and WITHOUT_HEADS flags, which say what kinds of record it may contain."""
         writes_heads = store.wants_heads
         if not self.state.kinds:
             for slot in self.state.slot_sizes:
@@ -133,7 +142,7 @@ class DiskEngine(LayeredStore, Engine):
     # ---- called by the cache ----
 
     def read_key(self, slot: int, key: bytes) -> bytes | None:
-        """Return the record that the store has of a key."""
+        """Read a key's record from the store on a cache miss, and remember if the key is absent."""
         record = self.reader.get(self._stored_keys([slot], [key])[0])
         if record is None:
             self._trim_heads()
@@ -141,18 +150,18 @@ class DiskEngine(LayeredStore, Engine):
         return record
 
     def on_deadline_changed(self, slot: int, key: bytes, old_ms: int, new_ms: int) -> None:
-        """A command in C has changed the deadline of a key; 0 is none."""
+        """Update the expiry queue after a C command changed a key's expiry time, where 0 means none."""
         if old_ms:
             self.expiry_queue.discard(old_ms, slot, key)
         if new_ms:
             self.expiry_queue.add(new_ms, slot, key)
 
     def on_collection_made(self, number: int) -> None:
-        """Note the id of a collection, whose members the next checkpoint may store."""
+        """Track the highest collection id, since the next checkpoint may store members under it."""
         self.state.last_collection = max(self.state.last_collection, number)
 
     def on_members_missed(self, slot: int, number: int, size: int, members_bytes: int) -> None:
-        """A command goes to its handler because its collection is not cached."""
+        """Count a command's cache miss on a collection, and advance any loading of one into the cache."""
         if size:
             self.loader.count_miss(slot, number, size, members_bytes + size * ITEM_OVERHEAD_BYTES)
         loading = self.loader.collection
@@ -185,7 +194,7 @@ class DiskEngine(LayeredStore, Engine):
         return keys, POSITION_END
 
     def _names_prefix(self, slot: int) -> bytes:
-        """Return where the store lists a slot's keys most cheaply."""
+        """Return the prefix to list a slot's keys from, preferring record heads if all keys have one."""
         prefix = self.state.prefix(slot)
         return HEADS + prefix if self._kinds[slot] == WITH_HEADS else prefix
 
@@ -195,7 +204,7 @@ class DiskEngine(LayeredStore, Engine):
         return list(zip(keys, records, strict=True)), rest[0] if rest is not None else None
 
     def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
-        """Return what to fetch for `scan_records`."""
+        """Return the range of the store to prefetch for a `scan_records` call."""
         prefix = self.state.prefix(slot)
         return PageRequest(prefix + low, prefix_end(prefix), False, rows_max, is_bulk=True)
 
@@ -219,7 +228,7 @@ class DiskEngine(LayeredStore, Engine):
         self.loader.cancel()
 
     def _add_tombstone(self, prefix: bytes) -> None:
-        """Delete all below a prefix that is never written to again."""
+        """Schedule the deletion of all keys under a prefix, which must never be written to again."""
         self._new_tombstones.append(prefix)
         self._extra_dirty_bytes += len(prefix) + ENTRY_OVERHEAD_BYTES
 
@@ -241,7 +250,7 @@ class DiskEngine(LayeredStore, Engine):
             self._add_tombstone(self.state.prefix(slot, number))
 
     def copy_members(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> None:
-        """A large collection is not read now, but by the next checkpoint."""
+        """Copy a collection.  A large one is copied lazily, and the next checkpoint writes its members."""
         prefix = self.state.prefix(slot, number)
         original = self._copy_of(slot, number) or LazyCopy([], prefix, prefix, size)
         if size < LAZY_COPY_BYTES_MIN or len(original.written) >= COPY_LAYERS_MAX:
@@ -256,10 +265,10 @@ class DiskEngine(LayeredStore, Engine):
     # ---- loading ahead ----
 
     def load_keys_of(self, requests: bytes, keys_max: int, uses_heads: bool = False, /) -> bytes:
-        """Cache the keys of the commands that C knows, until `keys_max` keys were not cached.
+        """Load up to `keys_max` uncached keys for the requests that are implemented in C.
 
-        Return the other requests, and the commands on uncached collections.  With `uses_heads` the caller
-        expects the engine to execute those that it knows, so it may leave out values that they only replace.
+        Returns the other requests, including those on uncached collections.  With `uses_heads`, the caller
+        expects the requests to run in C, so a value that is only overwritten need not be read.
         """
         slots, keys, head_slots, head_keys, others = self.table.survey(requests, keys_max, uses_heads)
         missed, has_collections = NotCachedError(), False
@@ -288,11 +297,11 @@ class DiskEngine(LayeredStore, Engine):
         return self.reader.read_or_postpone(read)
 
     def _fill(self, slots: list[int], keys: list[bytes]) -> bool:
-        """Read keys that only the store knows; return whether one has an uncached collection."""
+        """Load keys from the store into the cache, and return whether any holds an uncached collection."""
         return self.table.fill(slots, keys, self.reader.get_many(self._stored_keys(slots, keys)))
 
     def _fill_heads(self, slots: list[int], keys: list[bytes]) -> bool:
-        """Do what `_fill` does for keys that will be replaced: read only the records without heads."""
+        """Like `_fill`, for keys about to be overwritten: read only a record's head if it has one."""
         kinds, read = self._kinds, self.reader.get_many
         stored = self._stored_keys(slots, keys)
         found: list[bytes | None] = [None] * len(keys)
@@ -306,7 +315,7 @@ class DiskEngine(LayeredStore, Engine):
                 [slots[at] for at in others], [keys[at] for at in others], records
             )
         if len(others) < len(keys):
-            self.table.fill_heads(slots, keys, found)  # it skips the keys that are known by now
+            self.table.fill_heads(slots, keys, found)  # This skips the keys that were just cached.
         return has_collections
 
     def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:
@@ -318,13 +327,15 @@ class DiskEngine(LayeredStore, Engine):
         self.reader.load_ranges(ranges, keys_max)
 
     def load_expiring(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]] | None:
-        """Load what it takes to remove up to `limit` keys whose deadline is not after `cutoff_ms`.
+        """Load the data needed to remove up to `limit` keys that expire at or before `cutoff_ms`.
 
-        Returns the slots and keys that it has loaded.  A call takes a bounded time; None: repeat it.
+        Returns the loaded slots and keys.  Each call does bounded work, and returns None if it must be
+        repeated.
         """
         if not self._raise_expiry_bounds(cutoff_ms):
             return None
-        if not self.reader.is_cold:  # to read all twice does not pay: find out with one whether it is
+        # Loading ahead only pays if reads wait for the disk, so try a single key first.
+        if not self.reader.is_cold:
             first = self._load_due(cutoff_ms, 1)
             if not self.reader.is_cold:
                 return first
@@ -337,7 +348,7 @@ class DiskEngine(LayeredStore, Engine):
         return slots, keys
 
     def _raise_expiry_bounds(self, cutoff_ms: int) -> bool:
-        """Take a step with the bounds that are due but outdated; return whether there were none."""
+        """Refresh some stale per-slot expiry bounds that are due, and return True if there were none."""
         queue = self.expiry_queue
         if outdated := queue.outdated_bounds(cutoff_ms):
             self.load_keys(*queue.keys_to_read(outdated, -1, 1))
@@ -346,13 +357,13 @@ class DiskEngine(LayeredStore, Engine):
         return not outdated
 
     def may_expire(self, cutoff_ms: int) -> bool:
-        """Whether a deadline may be at or before a time.  It reads nothing."""
+        """Return whether a key might expire at or before `cutoff_ms`, without reading the store."""
         return bool(self.expiry_queue.due_bounds(cutoff_ms, 1))
 
     # ---- memory ----
 
     def trim_cache(self) -> None:
-        """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""
+        """Shrink the cache back to its limit, now that the preloaded keys have been used."""
         self._trim_heads()
         self.table.trim()
 
@@ -360,19 +371,20 @@ class DiskEngine(LayeredStore, Engine):
         self.table.forget_heads(max(self.memtable_bytes_max // HEADS_SHARE, HEADS_BYTES_MIN))
 
     def limit_caches(self, bytes_max: int) -> None:
-        """Let the caches grow up to a size.  A node that shares it among engines also calls `evict`."""
+        """Set the size limit of the caches.  A node that shares a budget among engines also calls `evict`."""
         self.cache_bytes_max = bytes_max
         self.memtable_bytes_max = self.member_cache.bytes_max = min(bytes_max // 2, MEMBERS_BYTES_MAX)
         self.loader.bytes_max = min(bytes_max // 2, COLLECTIONS_BYTES_MAX)
-        self.table.limit_keys(max(bytes_max, self.table.cache_bytes()[1]))  # `evict` shrinks it in steps
+        # Leave it to `evict` to shrink the key cache in steps.
+        self.table.limit_keys(max(bytes_max, self.table.cache_bytes()[1]))
 
     def cached_bytes(self) -> tuple[int, int, int]:
-        """Return the memory of the caches, by the kinds of `Cached`."""
+        """Return the size of each cache in bytes, indexed by `Cached`."""
         _, keys, collections, heads = self.table.cache_bytes()
         return keys, collections, self.member_cache.bytes + heads
 
     def evict(self, kind: Cached, bytes_max: int) -> None:
-        """Shrink a cache to a size or below.  Written collections stay until the next checkpoint begins."""
+        """Shrink a cache to `bytes_max` or less.  Dirty collections stay until the next checkpoint begins."""
         if kind is Cached.KEYS:
             self.table.limit_keys(bytes_max)
             self.table.limit_keys(max(bytes_max, self.cache_bytes_max))
@@ -407,11 +419,10 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def checkpointing(self) -> bool:
-        """Whether a checkpoint has begun and is not finished."""
         return self._batch is not None
 
     def begin_checkpoint(self, checkpoint: bytes) -> None:
-        """Begin a checkpoint of the current state, with metadata to keep beside it."""
+        """Freeze the memtable for a checkpoint, which will also store the metadata `checkpoint`."""
         assert self._batch is None
         state = self.state
         state.kinds = self._stored_kinds()
@@ -433,7 +444,7 @@ class DiskEngine(LayeredStore, Engine):
         bytes_max = self.loader.bytes_max
         if self._owed_bytes_max is not None:
             bytes_max, self._owed_bytes_max = min(bytes_max, self._owed_bytes_max), None
-        self.table.evict_members(bytes_max)  # first the collections that were not written
+        self.table.evict_members(bytes_max)  # Evict unmodified collections first.
         self._switch_memtable()
         self.table.evict_members(bytes_max)
         self.loader.cancel()
@@ -459,7 +470,7 @@ class DiskEngine(LayeredStore, Engine):
         return bytes(stored)
 
     def recover(self) -> None:
-        """Before writing: make the files usable, and as large as needed, unless a read view is open.
+        """Repair and grow the store's files ahead of a write, unless a read view is open.
 
         Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
         """
@@ -472,13 +483,13 @@ class DiskEngine(LayeredStore, Engine):
         self._batch.write(self.store)
 
     def finish_checkpoint(self) -> None:
-        """Note that the checkpoint is durable."""
+        """Drop the immutable memtable, now that the checkpoint is durable and reads can use the store."""
         batch = self._batch
         assert batch is not None
         assert self._immutable is not None
         self._refresh()
         self._release_copies()
-        self.table.discard(batch.memtable)  # for `lazy_free`
+        self.table.discard(batch.memtable)  # `lazy_free` releases the memory in steps.
         self.table.discard(self._immutable)
         self._batch = self._immutable = None
         self.table.set_memtables(self._memtable, None)
@@ -487,7 +498,7 @@ class DiskEngine(LayeredStore, Engine):
         self._must_reclaim |= RECLAIM_KEY in batch.metadata
 
     def checkpoint_now(self, checkpoint: bytes) -> None:
-        """Take all steps of a checkpoint in this thread.  Raises OSError."""
+        """Begin, write and finish a checkpoint in the calling thread.  Raises OSError."""
         self.begin_checkpoint(checkpoint)
         self.recover()
         self.write_checkpoint()
@@ -510,11 +521,11 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def has_garbage(self) -> bool:
-        """Whether the files have dropped data that `collect_garbage` has yet to remove."""
+        """Whether the store contains deleted data that `collect_garbage` has yet to remove."""
         return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
 
     def collect_garbage(self) -> bool:
-        """Delete some of the dropped data from disk, or see how far the store is; return `has_garbage`.
+        """Remove some deleted data from disk or poll its compaction, and return whether work remains.
 
         Runs in a worker, never during a checkpoint.  Raises OSError.
         """
@@ -528,7 +539,7 @@ class DiskEngine(LayeredStore, Engine):
         return self.has_garbage
 
     def _delete_below_tombstones(self) -> None:
-        """Delete what is below the oldest tombstones, as far as the store gets in a step; then these too."""
+        """Delete one step's worth of data under the oldest tombstones, and then the finished tombstones."""
         prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
         slots = [HEADS + prefix for prefix in prefixes if len(prefix) == SLOT_BYTES and self.state.kinds]
         heads, ranges = _ranges_below(slots), _ranges_below(prefixes)
@@ -546,14 +557,14 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def written_tombstones(self) -> int:
-        """What `collected_tombstones` will be once all garbage that is in the store now is gone."""
+        """The value that `collected_tombstones` will reach once the store's current garbage is gone."""
         return self.collected_tombstones + len(self._tombstones)
 
     # ---- whole checkpoints ----
 
     @staticmethod
     def stored_slots(view: StoreView, first: int) -> Iterator[tuple[int, Iterator[tuple[bytes, bytes]]]]:
-        """Yield the slots from one on that have keys in a view's checkpoint, each with keys and records."""
+        """Yield each non-empty slot of a checkpoint from slot `first` onward, with its keys and records."""
         state = EngineState.of(view)
         for slot in sorted(each for each in state.slot_sizes if each >= first):
             prefix = state.prefix(slot)
@@ -562,7 +573,7 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def copies_by_links(self) -> bool:
-        """Whether a copy of its store shares the files, so that it needs neither time nor space."""
+        """Whether the store is copied with hard links, which takes almost no time or space."""
         return self.store.copies_by_links
 
     @property
@@ -571,7 +582,7 @@ class DiskEngine(LayeredStore, Engine):
         return self._read_view is not None
 
     def open_read_view(self) -> DiskReadView:
-        """The view shows the newest checkpoint."""
+        """Open a view of the newest checkpoint, which does not include the memtable."""
         assert self._read_view is None, "one read view at a time"
         self._read_view = DiskReadView(self.store.view())
         return self._read_view
@@ -607,7 +618,7 @@ class DiskEngine(LayeredStore, Engine):
 
 
 def _delete_heads(store: DiskStore) -> bool:
-    """Delete all heads; return False if some may be left, as on a full disk."""
+    """Delete all record heads from the store.  Return False if some may remain, as on a full disk."""
     if next(store.range(HEADS, prefix_end(HEADS)), None) is not None:
         try:
             while not store.delete_ranges([(HEADS, prefix_end(HEADS))]):
@@ -618,11 +629,11 @@ def _delete_heads(store: DiskStore) -> bool:
 
 
 def _ranges_below(prefixes: list[bytes]) -> list[KeyRange]:
-    """Return the keys below prefixes of slots and collections as ranges: in order, and as few as possible."""
+    """Convert slot and collection prefixes to the fewest sorted key ranges that cover them."""
     ranges: list[KeyRange] = []
     for prefix in sorted(prefixes):
-        if ranges and prefix == ranges[-1][1].ljust(len(prefix), b"\0"):  # no key is between the two
+        if ranges and prefix == ranges[-1][1].ljust(len(prefix), b"\0"):  # Merge adjacent ranges.
             ranges[-1] = ranges[-1][0], prefix_end(prefix)
-        elif not ranges or prefix >= ranges[-1][1]:  # else it is a collection in a deleted slot
+        elif not ranges or prefix >= ranges[-1][1]:  # Skip a collection within a deleted slot.
             ranges.append((prefix, prefix_end(prefix)))
     return ranges

@@ -1,7 +1,7 @@
-"""The expiry queue of an engine on disk: the deadlines of keys, slot by slot.
+"""The expiry queue of a disk engine, which keeps the expiry times of keys in the store.
 
-The deadlines are stored below a prefix of their slot, so they go when the slot is deleted.  In memory there
-is only a lower bound for each slot: no deadline of the slot comes before it.
+The times are stored under their slot's prefix, so deleting a slot deletes them too.  Memory holds only a
+*bound* for each slot, before which none of its keys expires.
 """
 
 from __future__ import annotations
@@ -21,32 +21,30 @@ from redraft.storage.stores.disk_store import prefix_end
 
 _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024
-"""Outdated bounds that `_heads` may have before it is rebuilt, however few slots there are."""
+"""The number of stale items that the heap of expiry bounds may always hold without being rebuilt."""
 
 LOADED_BOUNDS_MIN: Final = 20
 RAISED_BOUNDS_MAX: Final = 64
-"""In one step: about 4 ms."""
+"""The number of slots whose expiry bound is refreshed in one step, which takes about 4 ms."""
 
 Entry = tuple[int, int, bytes]
-"""(deadline, slot, key)"""
+"""An item of the expiry queue: (expiry time in ms, slot, key)."""
 
 
 class DiskExpiryQueue(ExpiryQueue):
-    """The deadlines in a store and its memtables."""
-
     def __init__(self, store: LayeredStore) -> None:
         super().__init__()
         self._store = store
         bounds = store.state.expiry_bounds
         self._bounds = {slot: (deadline_ms, slot, b"") for slot, deadline_ms in bounds.items()}
         self._heads = sorted(self._bounds.values())
-        """Contains the bound of each slot that is not paused, and possibly outdated ones."""
+        """A min-heap with the expiry bound of each unpaused slot.  It may also contain stale bounds."""
         self._outdated = dict.fromkeys(bounds)
-        """The slots whose bound is from a checkpoint, or was discarded."""
+        """The slots whose expiry bound may be too early, because it was restored or its key has changed."""
 
     @property
     def bounds(self) -> dict[int, int]:
-        """The bound of each slot, for a checkpoint."""
+        """Maps each slot to a lower bound on its expiry times, to be saved in a checkpoint."""
         return {slot: entry[0] for slot, entry in self._bounds.items()}
 
     def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
@@ -79,7 +77,7 @@ class DiskExpiryQueue(ExpiryQueue):
         return None
 
     def due_bounds(self, cutoff_ms: int, limit: int) -> list[Entry]:
-        """Return the first bounds of slots that are not paused, up to a time."""
+        """Return the earliest `limit` expiry bounds of unpaused slots, up to `cutoff_ms`."""
         heads, found = self._heads, dict[Entry, None]()
         while heads and heads[0][0] <= cutoff_ms and len(found) < limit:
             if self._bounds.get((entry := heappop(heads))[1]) == entry and entry[1] not in self._paused:
@@ -89,20 +87,20 @@ class DiskExpiryQueue(ExpiryQueue):
         return list(found)
 
     def outdated_bounds(self, cutoff_ms: int) -> list[Entry]:
-        """Return some bounds up to a time that may be no current deadline; `first` would raise them all."""
+        """Return a few due expiry bounds that may be stale, so that `first` need not refresh all at once."""
         bounds = (self._bounds.get(slot) for slot in self._outdated if slot not in self._paused)
         return list(islice((each for each in bounds if each and each[0] <= cutoff_ms), RAISED_BOUNDS_MAX))
 
     def keys_to_read(self, due: list[Entry], cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
-        """Return the slots and keys that are looked at to raise these bounds, and to remove `limit` keys."""
+        """Return the slots and keys needed to refresh the `due` bounds and expire `limit` keys."""
         rows_max = max(PAGE_ROWS_MIN, 2 * limit // max(1, len(due)))
-        loaded = 0  # of the bounds, which are reached in their order; few may be enough
+        loaded = 0  # Load the slots' ranges in growing batches, since the first few may be enough.
         rests: dict[int, Iterator[Entry]] = {}
         due.sort()
         heads, seen = due.copy(), list[Entry]()
         while heads and len(seen) - len(rests) < limit:
             slot = (head := heappop(heads))[1]
-            if slot not in rests:  # a bound, which comes before or at the slot's first deadline
+            if slot not in rests:  # A slot's first heap item is its bound, not a stored expiry time.
                 if len(rests) == loaded:
                     loaded = 4 * loaded + LOADED_BOUNDS_MIN
                     self._store.reader.load_ranges(map(self._range_from, due[len(rests) : loaded]), rows_max)
@@ -155,9 +153,9 @@ class DiskExpiryQueue(ExpiryQueue):
         heapify(self._heads)
 
     def advance_bound(self, bound: Entry) -> None:
-        """Raise the bound of a slot to its first current deadline.
+        """Raise a slot's bound to its earliest valid expiry time.
 
-        Its reads come first, as they may raise NotCachedError.
+        All reads precede the changes, because they may raise NotCachedError.
         """
         slot, following = bound[1], None
         stale: list[Entry] = []

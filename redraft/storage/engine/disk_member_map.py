@@ -1,7 +1,8 @@
 """The members of one collection on a disk engine.
 
-While the engine's table has the whole collection, it answers.  Otherwise reads go to the member cache, and
-then through the layers.  A map has no state of its own, so it stays valid when that changes.
+If the whole collection is cached, the engine's table serves all reads.  Otherwise they go to the member
+cache, and then to the memtables and the store.  A map has no state of its own, so it stays valid when its
+collection is loaded or evicted.
 """
 
 from __future__ import annotations
@@ -17,15 +18,13 @@ from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.memtable import MISSING
 
 CACHED_RANGE_MAX: Final = 1000
-"""Ranges of up to this many names go through the member cache."""
+"""The longest range read, in members, that goes through the member cache."""
 
 COPY_BATCH_SIZE: Final = 1000
-"""Members that `copy_from` reads and writes at once."""
+"""The number of members that `copy_from` reads and writes at a time."""
 
 
 class DiskMemberMap(MemberMap):
-    """A collection that may or may not be cached."""
-
     __slots__ = ("_place", "_store")
 
     def __init__(self, store: LayeredStore, slot: int, number: int) -> None:
@@ -39,7 +38,7 @@ class DiskMemberMap(MemberMap):
         return TableMemberMap(self._store.table, self.slot, self.id)
 
     def has_ranks(self) -> bool:
-        """Only the table has ranks.  It lacks every collection of which the member cache has a part."""
+        """Return whether the whole collection is cached, which is never so if it is in the member cache."""
         store = self._store
         return self._place not in store.member_cache.collections and store.is_cached(self.slot, self.id)
 
@@ -58,14 +57,14 @@ class DiskMemberMap(MemberMap):
         return value
 
     def delete(self, name: bytes) -> bytes | None:
-        """The name is not cached, or a queue would displace everything else."""
+        """Delete a member without caching it, so that popping from a queue does not flood the cache."""
         old = self.get(name, keeps=False)
         if old is not None:
             self.write(name, None)
         return old
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
-        """The store is read in one batch, so that NotCachedError names all that are missing."""
+        """Look up members in one batch, so that a NotCachedError lists all that must be fetched."""
         if self.has_ranks():
             return self._whole.get_many(names)
         store = self._store

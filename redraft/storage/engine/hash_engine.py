@@ -1,7 +1,7 @@
 """The engine `hash`, which keeps all keys in a table in memory (`native/engine/table.h`).
 
-After a restart it is empty, until a snapshot is loaded and the log is applied again.  The table has the
-frequent calls itself.  This module turns the others into calls by rank.
+After a restart it is empty, until a snapshot is loaded and the log is applied again.  The table implements
+the frequent operations directly, and this module builds the others on its reads by rank.
 """
 
 from __future__ import annotations
@@ -31,16 +31,14 @@ from redraft.storage.engine.memtable import key_rank
 from redraft.storage.engine.python_table import PythonTable
 
 LAZY_FREE_MAX: Final = 5000
-"""Keys or members freed by one `lazy_free`: about 1 ms."""
+"""The number of keys or members that one `lazy_free` call frees, which takes about 1 ms."""
 READ_AHEAD: Final = 1000
-"""Keys that `items` copies at once: its caller may want only the first."""
+"""The number of keys that `items` copies at a time, since its caller may stop early."""
 CHUNK_BYTES_MAX: Final = 4 << 20
-"""A read view ends a chunk at this size."""
+"""The size limit of a chunk of records that is read from the table."""
 
 
 class HashEngine(Engine):
-    """The engine in memory."""
-
     write_stalled = False
 
     def __init__(self) -> None:
@@ -91,7 +89,7 @@ class HashEngine(Engine):
             self.table.delete_slot(slot)
 
     def share_slots(self, other: HashEngine, slots: Iterable[int]) -> None:
-        """Copy slots of another engine, with their deadlines, to empty ones; the two share the memory."""
+        """Copy slots and their expiry times from `other` into empty slots, sharing the memory."""
         for slot in slots:
             self.table.share_slot(other.table, slot)
 
@@ -108,7 +106,7 @@ class HashEngine(Engine):
         self.table.write_many(slot, number, names, values)
 
     def finish_load(self) -> None:
-        """Nothing has to be made durable."""
+        """Do nothing, since an in-memory engine has nothing to sync."""
 
     def lazy_free(self) -> bool:
         return self.table.free_garbage(LAZY_FREE_MAX)
@@ -139,7 +137,7 @@ class ClonedView:
     def __init__(self, table: Table) -> None:
         self.table = table
         self._slots = table.used_slots()[::-1]
-        """Those that are left; the last one is being read."""
+        """The slots that remain to be read, in reverse order."""
         self._number = KEYS
         self._rank = 0
 
@@ -165,7 +163,7 @@ class ClonedView:
 
 
 class TableExpiryQueue(ExpiryQueue):
-    """The table takes the deadlines from its records, so it only has to be told of pauses."""
+    """The in-memory expiry queue, which the table maintains by itself as records are written."""
 
     def __init__(self, table: Table) -> None:
         super().__init__()

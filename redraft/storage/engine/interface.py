@@ -7,7 +7,7 @@ on one node.  It stores the members of collections by the collection's id.  Inva
   the CRC-32 of the key, so a SCAN cursor stays valid after a failover to a node with another engine.
 - Writes since the last `commit` form one atomic batch with the index of the log entry that made them.  After
   a crash an engine on disk has the state of its last checkpoint, and an engine in memory is empty.
-- The keys of a slot can be deleted, listed and copied as a range, without a look at other slots.
+- The keys of a slot can be deleted, listed and copied as a range, without reading other slots.
 
 An engine decides nothing: expiry, types and slot ownership are up to its callers.
 """
@@ -29,17 +29,17 @@ from redraft.accel.table import Table
 T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
 Bounds = tuple[bytes, bytes | None]
-"""The first name of a range and the name after its last one; None for no end."""
+"""A half-open range [low, high) of names.  A `high` of None means that there is no upper bound."""
 
 KEYS: Final = 0
-"""In place of a collection's id: the keys of the slot."""
+"""The pseudo collection id that stands for the keys of a slot."""
 UNLIMITED: Final = 1 << 62
 """A number of names or bytes that is never reached."""
 
 POSITION_BYTES: Final = 4
 pack_position: Final = struct.Struct(">I").pack
 POSITION_END: Final = 1 << 32
-"""Larger than every scan position."""
+"""The scan position that marks the end of a slot, being larger than any CRC-32."""
 
 
 def scan_position(key: bytes) -> int:
@@ -48,12 +48,12 @@ def scan_position(key: bytes) -> int:
 
 
 def scan_name(key: bytes) -> bytes:
-    """Return a key behind its scan position, so that such names sort in scan order."""
+    """Return a key prefixed with its scan position, so that byte order equals scan order."""
     return pack_position(crc32(key)) + key
 
 
 def rank_range(first: int, end: int, offset: int, limit: int | None, reverse: bool) -> tuple[int, int]:
-    """Narrow the ranks [first, end) by the options of `MemberMap.range`."""
+    """Apply an offset and a limit to the ranks [first, end), counting from the end if `reverse`."""
     count = end - first - offset if limit is None else min(end - first - offset, limit)
     if count <= 0:
         return 0, 0
@@ -81,25 +81,25 @@ class MemberMap(ABC):
     """The collection's id; collections in other slots may have the same one."""
 
     def has_ranks(self) -> bool:
-        """Whether names can be counted and skipped without reading them."""
+        """Return whether members can be counted and skipped without reading them."""
         return True
 
     @abstractmethod
     def get(self, name: bytes) -> bytes | None:
-        """Return the value of a name, or None."""
+        """Return a member's value, or None if the member does not exist."""
 
     @abstractmethod
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
-        """Return the values of several names."""
+        """Return the value of each member, with None for those that do not exist."""
 
     def put(self, name: bytes, value: bytes) -> bytes | None:
-        """Store a value and return the old one."""
+        """Set a member's value, and return the previous value or None."""
         old = self.get(name)
         self.write(name, value)
         return old
 
     def delete(self, name: bytes) -> bytes | None:
-        """Delete a name and return its value, or None if there was none."""
+        """Delete a member and return its value, or None if it did not exist."""
         old = self.get(name)
         if old is not None:
             self.write(name, None)
@@ -107,7 +107,7 @@ class MemberMap(ABC):
 
     @abstractmethod
     def write(self, name: bytes, value: bytes | None) -> None:
-        """Store a value, or delete the name (None), without a look at the old value: the caller knows it."""
+        """Set a member's value, or delete the member if `value` is None, without reading the old value."""
 
     @abstractmethod
     def range(
@@ -133,7 +133,7 @@ class MemberMap(ABC):
         limit: int | None = None,
         reverse: bool = False,
     ) -> list[bytes]:
-        """Return the names that `range` returns."""
+        """Return the members of a `range` without their values."""
         return [name for name, _ in self.range(low, high, offset=offset, limit=limit, reverse=reverse)]
 
     def columns(
@@ -145,7 +145,7 @@ class MemberMap(ABC):
         limit: int | None = None,
         reverse: bool = False,
     ) -> tuple[list[bytes], list[bytes]]:
-        """Return what `range` does as two lists: the names and the values.  For large ranges it is faster."""
+        """Return a `range` as separate lists of names and values, which is faster for large ranges."""
         rows = self.range(low, high, offset=offset, limit=limit, reverse=reverse)
         return [name for name, _ in rows], [value for _, value in rows]
 
@@ -158,31 +158,31 @@ class MemberMap(ABC):
         reverse: bool = False,
         with_values: bool = True,
     ) -> tuple[list[bytes], list[bytes], Bounds | None]:
-        """Return the first part of what `columns` does, and the bounds of the rest (None: there is none).
+        """Return the first names and values of a range, and the bounds of the rest or None at the end.
 
-        For reading a large range in steps, none of which takes long.  A call returns up to `names_max` names
-        of about `bytes_max` bytes; it may return none although there are more.  Without `with_values` the
-        list of values is empty.
+        This lets a large range be read in short steps.  A call returns up to `names_max` names of about
+        `bytes_max` bytes; it may return none although there are more.  Without `with_values` the list of
+        values is empty.
         """
-        raise NotImplementedError  # an overlay is never read in steps
+        raise NotImplementedError  # Only overlays lack this method, and they are never read in steps.
 
     def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
-        """Store the values of distinct names, without a look at the old ones."""
+        """Write the values of distinct members, without reading their old values."""
         for name, value in zip(names, values, strict=True):
             self.write(name, value)
 
     def delete_many(self, names: Sequence[bytes]) -> None:
-        """Delete distinct names, which must exist."""
+        """Delete distinct members, all of which must exist."""
         self.store_many(names, (None,) * len(names))
 
     def copy_from(self, source: MemberMap) -> None:
-        """Store all members of another collection of the same engine; this one must be new."""
+        """Fill this new collection with the members of another collection in the same engine."""
         self.store_many(*source.columns())
 
     def scan(self, low: bytes, names_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
         """Return names from `low` on with their values, and the name to continue from (None at the end).
 
-        It is `slice` for reading a whole collection once while it is written to.
+        Use this to read a whole collection in steps while it is being modified.
         """
         names, values, rest = self.slice((low, None), names_max, bytes_max)
         return list(zip(names, values, strict=True)), rest[0] if rest is not None else None
@@ -197,40 +197,39 @@ class ExpiryQueue:
 
     Expiry can be paused for a slot: its deadlines are still recorded, but `first` skips them.
 
-    This class records nothing, which suits an overlay: its keys expire only when a command meets them.
+    This class records nothing, which suits an overlay: its keys expire only when a command accesses them.
     """
 
     def __init__(self) -> None:
         self._paused: set[int] = set()
 
     def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
-        """Add the deadline of a key."""
+        """Record that a key expires at `deadline_ms`."""
 
     def discard(self, deadline_ms: int, slot: int, key: bytes) -> None:
-        """Remove the deadline of a key."""
+        """Remove a key's expiry time from the queue."""
 
     def load(self, deadlines: list[tuple[int, int, bytes]]) -> None:
-        """Add many deadlines from a snapshot."""
+        """Add the (expiry time, slot, key) items of a snapshot in bulk."""
 
     def first(self, until_ms: int | None = None, /) -> tuple[int, int, bytes] | None:
-        """Return the first current (deadline, slot, key) of a slot that is not paused, or None.
+        """Return the earliest valid (deadline, slot, key) of a slot that is not paused, or None.
 
-        If that deadline is after `until_ms`, the queue may save the search and return None.
+        If that deadline is after `until_ms`, the queue may skip the search and return None.
         """
 
     def pause_slots(self, slots: Iterable[int]) -> None:
-        """Pause expiry in exactly these slots."""
+        """Pause expiry in `slots`, and resume it in all other slots."""
         paused = set(slots)
         self.resume(self._paused - paused)
         self.pause(paused - self._paused)
 
     def pause(self, slots: Collection[int]) -> None:
-        """Pause expiry in these slots too."""
+        """Pause expiry in `slots`, in addition to the slots already paused."""
         self._paused.update(slots)
         self._on_paused(slots, True)
 
     def resume(self, slots: Collection[int]) -> None:
-        """End the pause of these slots."""
         self._paused.difference_update(slots)
         self._on_paused(slots, False)
 
@@ -238,7 +237,7 @@ class ExpiryQueue:
         """Remove all deadlines of slots that are about to be deleted (`Engine.delete_slots`)."""
 
     def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
-        """React to the start or end of a pause."""
+        """Let a subclass react when expiry is paused or resumed in `slots`."""
 
 
 class ReadView(Protocol):
@@ -252,7 +251,7 @@ class Engine(ABC):
     """Stores the records of one replica.  The default methods are those of an engine without a disk."""
 
     in_c: ClassVar[bool] = NATIVE is not None
-    """Whether its tables are those in C, on which commands can run without their handlers."""
+    """Whether the engine uses the C tables, on which commands can run without their Python handlers."""
     on_disk: ClassVar[bool] = False
     expiry_queue: ExpiryQueue
     slot_size: Callable[[int], int]
@@ -261,46 +260,46 @@ class Engine(ABC):
     def __init__(self, table: Table) -> None:
         self.native_table = table if self.in_c else None
         self.get = table.get
-        """Takes a slot and a key, and returns the record or None."""
+        """`get(slot, key)` returns the key's record, or None."""
         self.put = table.put
-        """Stores a record and returns the old one."""
+        """`put(slot, key, record)` stores a record and returns the previous one, or None."""
         self.delete = table.delete
-        """Deletes a key and returns its record, or None if there was none."""
+        """`delete(slot, key)` deletes a key and returns its record, or None."""
         self.last_applied = 0
-        """The index given to the last `commit`."""
+        """The index of the last log entry whose writes were committed to the engine."""
 
     @property
     def write_stalled(self) -> bool:
-        """Whether apply has to wait until more of the writes are on disk."""
+        """Whether the replica must stop applying entries until more of its writes are on disk."""
         return False
 
     @property
     def dirty_bytes(self) -> int:
-        """About how many bytes of writes are not being written to disk yet."""
+        """The approximate size of the writes that no checkpoint has started to write yet."""
         return 0
 
     @property
     def record_bytes(self) -> int:
-        """About how many bytes have to be fetched to look up a key; at least 1."""
+        """The estimated number of bytes that a key lookup fetches from disk, at least 1."""
         return 1
 
     def expect_keys(self, keys: Iterable[bytes]) -> None:  # noqa: B027 - only a disk needs it
         """Prepare for a read of these keys, so that one NotCachedError names all that are missing."""
 
-    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:  # noqa: B027 - likewise
-        """Do the same for a `scan` of up to `keys_max` keys from each (slot, position)."""
+    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:  # noqa: B027 - optional
+        """Prepare to scan `keys_max` keys from each (slot, position), reporting all cache misses at once."""
 
     def read_slice(self, read: Callable[[], T]) -> T | None:
-        """Make the reads for a slice of a long read.  Return None if they have to wait for the disk."""
+        """Call `read` for one step of a long read, or return None if it would wait for the disk."""
         return read()
 
     def make_room(self) -> None:
-        """Do the work that keeps memory bounded, for a user of the engine that is not a node."""
+        """Do the upkeep that bounds the engine's memory, for tools that use an engine without a node."""
         self.lazy_free()
 
     @abstractmethod
     def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Store the records of keys that do not exist, without a look for old ones; they are not cached."""
+        """Store keys that are known to be new, without looking them up or caching them."""
 
     @abstractmethod
     def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
@@ -312,7 +311,7 @@ class Engine(ABC):
 
     @abstractmethod
     def scan_records(self, slot: int, low: bytes, keys_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
-        """Do what `MemberMap.scan` does for the keys of a slot and their records; `low` is a `scan_name`."""
+        """Return a slot's keys and records from the `scan_name` `low`, and where to resume or None."""
 
     @abstractmethod
     def items(self, slot: int) -> Iterator[tuple[bytes, bytes]]:
@@ -331,7 +330,7 @@ class Engine(ABC):
 
     @abstractmethod
     def members(self, slot: int, number: int) -> MemberMap:
-        """Return the members of the collection with that id, of a key in that slot; there may be none yet."""
+        """Return the member map of collection `number` in a slot, which may still be empty."""
 
     @abstractmethod
     def drop_members(self, slot: int, number: int) -> None:
@@ -348,13 +347,13 @@ class Engine(ABC):
 
     @abstractmethod
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Store members with new names, before anything reads them."""
+        """Bulk-load new members of a collection, before anything reads them."""
 
     @abstractmethod
     def finish_load(self) -> None:
-        """End loading: the engine is used from now on.
+        """Finish a bulk load, after which the engine is ready for use.
 
-        Runs in a worker, while nobody else uses the engine.
+        This runs in a worker thread that has exclusive use of the engine.
         """
 
     @abstractmethod
@@ -382,10 +381,10 @@ class Engine(ABC):
 
 
 class Cached(IntEnum):
-    """The kinds of things that an engine on disk caches."""
+    """The caches of a disk engine."""
 
     KEYS = 0
     COLLECTIONS = 1
-    """Whole collections."""
+    """The cache of whole collections."""
     MEMBERS = 2
-    """Single members and ranges of other collections, heads, and the names of absent keys."""
+    """The cache of members and ranges of partly cached collections, record heads, and absent keys."""

@@ -1,10 +1,10 @@
 """The layers of a disk engine, and reads through them: memtable, immutable memtable, lazy copy, store.
 
-As in a log-structured merge tree, writes go to the memtable, and the newest value of a name counts.  While a
-checkpoint is written, the previous memtable is immutable and a new one takes the writes.
+As in a log-structured merge tree, writes go to the memtable, and the newest value of a name wins.  While a
+checkpoint is written, the previous memtable is immutable and a new one accepts the writes.
 
 A slot and an id name a sorted map in all layers: the members of a collection, or with `KEYS` and `DEADLINES`
-those of the slot.
+the slot's keys and expiry times.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from redraft.storage.engine.store_reader import StoreReader
 from redraft.storage.stores.disk_store import DiskStore, StoreView, Write
 
 SCAN_NAMES_MAX: Final = 2000
-"""Names read by one `slice`: about 2 ms."""
+"""The maximum number of names that one `slice` reads, which takes about 2 ms."""
 
 
 class LayeredStore:
@@ -35,26 +35,32 @@ class LayeredStore:
     def __init__(self, store: DiskStore, cache_bytes_max: int) -> None:
         self.store = store
         self.reader = StoreReader(store)
-        """While it refuses waits, any read may raise NotCachedError, and nothing may be written."""
+        """The store's reader.
+
+        While `refuses_waits` is set, any read may raise NotCachedError, and writes are not allowed.
+        """
         self.state = EngineState.decode(store.get(STATE_KEY))
         self.table = self._new_table(PythonCache)
         """Caches keys and whole collections.  All writes go through it to the memtable."""
         self.member_cache = MemberCache(cache_bytes_max)
-        """Caches parts of the other collections."""
+        """Caches parts of the collections that are not cached whole."""
         self.loader = MemberLoader(self.table, self._new_table(), cache_bytes_max)
         self._memtable = self._new_table()
         """The writes since the newest checkpoint began."""
         self._immutable: Table | None = None
-        """The writes of the checkpoint under way, without the slots that were deleted since."""
+        """The memtable that a checkpoint is writing, minus any slots deleted since it began."""
         self._copies: dict[tuple[int, int], LazyCopy] = {}
         self._immutable_copies: dict[tuple[int, int], LazyCopy] = {}
-        """The lazy copies that belong to these two, by slot and id."""
+        """The lazy copies that the current checkpoint is writing, keyed by (slot, collection id)."""
         self._before_checkpoint: StoreView | None = None
-        """Lazy copies read this view if the store would show the checkpoint under way before its end."""
+        """A view from before the current checkpoint, for lazy copies on stores that show writes at once."""
         self._last_stored_collection = self.state.last_collection
-        """Collections with a higher id exist only in the memtable, or as a lazy copy."""
+        """The highest collection id in any checkpoint.
+
+        Newer collections are in the memtable, or are lazy copies.
+        """
         self._written_uncached: set[tuple[int, int]] = set()
-        """The collections that have writes in the memtable although `table` lacks them."""
+        """The uncached collections that have writes in the memtable."""
 
     def _new_table(self, twin: type = PythonTable) -> Table:
         return Table() if self.in_c else twin()
@@ -62,7 +68,7 @@ class LayeredStore:
     # ---- writing ----
 
     def write_uncached(self, place: tuple[int, int], name: bytes, value: bytes | None) -> None:
-        """Write a member of a collection that `table` lacks."""
+        """Write a member of an uncached collection, and update any partial copies in memory."""
         self._written_uncached.add(place)
         self.table.write_uncached(place[0], place[1], (name,), (value,))
         self.loader.on_write(place, name, value)
@@ -75,7 +81,7 @@ class LayeredStore:
         self._refresh()
 
     def _refresh(self) -> None:
-        """Show what was written to the store, and forget what it said before."""
+        """Make the store's latest writes visible, and drop the prefetched data that they may outdate."""
         self.store.refresh()
         self.reader.forget()
         self.table.forget_heads(0)
@@ -83,7 +89,7 @@ class LayeredStore:
     # ---- reading ----
 
     def is_cached(self, slot: int, number: int) -> bool:
-        """Whether `table` has all members of a collection, which may be new or have lost its last member."""
+        """Return whether all members of a collection are cached, including when it is new or emptied."""
         if self.table.rank(slot, number, None):
             return True
         if not self.in_c or (slot, number) in self._written_uncached:
@@ -101,12 +107,12 @@ class LayeredStore:
         return self._copies.get((slot, number)) or self._immutable_copies.get((slot, number))
 
     def _layers(self, slot: int, number: int) -> Sequence[Layer]:
-        """Return what hides the store's part of a map, the newest layer first."""
+        """Return the memtable and lazy-copy layers that override a map's stored data, newest first."""
         written, copy = self._written_layers(slot, number), self._copy_of(slot, number)
         return written if copy is None else [*written, *copy.layers(self._before_checkpoint or self.store)]
 
     def find_written(self, slot: int, number: int, name: bytes) -> bytes | None:
-        """Return the value of a member, or MISSING if only the store can tell."""
+        """Look up a member in the layers above the store, and return MISSING if they have no answer."""
         if self._immutable is None and not self._copies:
             return self._memtable.lookup(slot, number, name, MISSING)
         values = (layer.get(name) for layer in self._layers(slot, number))
@@ -115,9 +121,9 @@ class LayeredStore:
     def _merged(
         self, slot: int, number: int, bounds: Bounds, reverse: bool, prefix: bytes = b""
     ) -> Iterator[Write]:
-        """Yield a range of a map, including the names that the memtables have deleted.
+        """Yield a range of a map merged over all layers, with the value None for deleted names.
 
-        With a `prefix`, the store's part is read from there: it must have the same names.
+        `prefix` selects another part of the store to read, which must contain the same names.
         """
         stored = StoredLayer(self.reader, prefix or self.state.prefix(slot, number))
         ranges = [layer.iterate(*bounds, reverse=reverse) for layer in (*self._layers(slot, number), stored)]
@@ -133,7 +139,10 @@ class LayeredStore:
     def slice(
         self, slot: int, number: int, bounds: Bounds, names_max: int, bytes_max: int, *, reverse: bool = False
     ) -> tuple[list[bytes], list[bytes], Bounds | None]:
-        """Do what `MemberMap.slice` does, for any map.  Deleted names count too, to bound the work."""
+        """Implement `MemberMap.slice` for any map.
+
+        Deleted names count toward the limit, to bound the work.
+        """
         names: list[bytes] = []
         values: list[bytes] = []
         names_max = min(names_max, SCAN_NAMES_MAX)

@@ -1,7 +1,8 @@
-"""The copy of a large collection on a disk engine, until a checkpoint writes it in the background.
+"""Lazy copies of large collections, which a disk engine writes only at its next checkpoint.
 
-It consists of what the memtables had of the original at the time of the copy, above what the store has of
-it.  The store keeps that until the next checkpoint, and that one also stores the copy under its own prefix.
+A lazy copy consists of the original's memtable writes at the time of the copy, layered over the original's
+data in the store.  That data does not change until the next checkpoint, which also writes the copy under its
+own prefix.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from redraft.storage.stores.disk_store import StoreView, Write, prefix_end
 
 
 def newest_of(layers: Iterable[Iterable[Write]], *, reverse: bool = False) -> Iterator[Write]:
-    """Merge sorted layers, the newest one first: yield each name once."""
+    """Merge sorted layers, given newest first, and yield each name once with its newest value."""
     last = None
     for name, value in merge(*layers, key=itemgetter(0), reverse=reverse):
         if name != last:
@@ -28,7 +29,7 @@ def newest_of(layers: Iterable[Iterable[Write]], *, reverse: bool = False) -> It
 
 
 class StoredLayer(NamedTuple):
-    """What a store has below a prefix.  It is read like a `MemtableLayer`, but knows every name."""
+    """The stored data under a key prefix.  It reads like a `MemtableLayer`, but never returns MISSING."""
 
     store: StoreView | StoreReader
     prefix: bytes
@@ -48,17 +49,20 @@ Layer = MemtableLayer | StoredLayer
 
 
 class LazyCopy(msgspec.Struct):
-    """A collection that refers to its original."""
+    """A copied collection that still reads its members from the original's data."""
 
     written: list[MemtableLayer]
-    """The original's writes, the newest first.  They never change."""
+    """Frozen clones of the original collection's memtable layers, newest first."""
     prefix: bytes
-    """Where the store has the rest."""
+    """The key prefix of the original collection in the store."""
     next_prefix: bytes
-    """The same after the checkpoint under way.  It differs if that writes the original, itself a copy."""
+    """The prefix to read after the current checkpoint.
+
+    It differs from `prefix` if the original is itself a lazy copy that this checkpoint writes.
+    """
     size: int
-    """The bytes for which the store needs room."""
+    """The number of bytes that the copy will need in the store."""
 
     def layers(self, store: StoreView) -> list[Layer]:
-        """Return all its layers, given the store as it was before the checkpoint under way."""
+        """Return the copy's layers, given a view of the store from before the current checkpoint."""
         return [*self.written, StoredLayer(store, self.prefix)]

@@ -1,8 +1,8 @@
-"""Caches what was read of the collections that a disk engine does not have in memory as a whole.
+"""Caches recently read parts of the collections that a disk engine does not hold in memory whole.
 
-It knows single names, and *intervals* in which it knows all names.  Without intervals, a range would step
-over all recently deleted names each time it is read, so popping from a queue would be slow.  A seek in the
-store also costs as much as many names, so ranges read ahead.
+The cache holds single members, and *intervals* of names in which it holds every member.  Without intervals, a
+range would step over all recently deleted names each time it is read, so popping from a queue would be slow.
+A seek in the store also costs as much as reading many names, so ranges read ahead.
 
 Invariant: what is cached is current, because every write updates it.  Checkpoints therefore don't affect it.
 """
@@ -20,9 +20,9 @@ from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES, MISSING
 
 READ_AHEAD_MIN: Final = 16
 READ_AHEAD_MAX: Final = 256
-"""Names read at once: for a new interval, and at most.  The number doubles each time an interval grows."""
+"""The maximum number of members to read ahead.  The read-ahead doubles whenever a cached range grows."""
 READ_AHEAD_SHARE: Final = 2000
-"""One read fills at most 1/2000 of the cache."""
+"""A single read stops once it has filled 1/READ_AHEAD_SHARE of the member cache."""
 COLLECTION_BYTES: Final = 800
 """The memory of an empty `KnownMembers`."""
 
@@ -31,7 +31,10 @@ ReadRange = Callable[[bytes, bytes | None, bool], Iterator[tuple[bytes, bytes]]]
 
 
 class MemberCache:
-    """The known members of an engine's collections.  All are dropped when they exceed the limit."""
+    """The cached members of an engine's collections.
+
+    The whole cache is cleared when it exceeds its limit.
+    """
 
     __slots__ = ("bytes", "bytes_max", "collections")
 
@@ -39,10 +42,10 @@ class MemberCache:
         self.bytes_max = bytes_max
         self.bytes = 0
         self.collections: dict[tuple[int, int], KnownMembers] = {}
-        """By slot and id."""
+        """Maps (slot, collection id) to the cached part of that collection."""
 
     def of(self, place: tuple[int, int]) -> KnownMembers:
-        """Return what is known of a collection, which must not be cached whole."""
+        """Return or create the cached part of a collection, which must not be cached whole."""
         known = self.collections.get(place)
         if known is None:
             known = self.collections[place] = KnownMembers(self)
@@ -50,13 +53,12 @@ class MemberCache:
         return known
 
     def grow(self, size: int) -> None:
-        """Count bytes that were added."""
+        """Account for `size` more bytes, and clear the cache if that exceeds its limit."""
         self.bytes += size
         if self.bytes > self.bytes_max:
             self.clear()
 
     def clear(self) -> None:
-        """Forget everything."""
         self.collections.clear()
         self.bytes = 0
 
@@ -69,23 +71,23 @@ class KnownMembers:
     def __init__(self, cache: MemberCache) -> None:
         self._cache = cache
         self._values: dict[bytes, bytes | None] = {}
-        """The value is None for a name that the collection lacks."""
+        """Maps member names to their values, or to None if they are known to be absent."""
         self._edges: list[bytes] = []
-        """The starts and ends of the intervals, alternating and ascending.  The last may have no end."""
+        """The alternating starts and ends of the fully cached intervals.  The last interval may be open."""
         self._names: SortedList[bytes] = SortedList()
-        """The collection's names in the intervals."""
+        """The names of the members that lie within fully cached intervals."""
         self._ahead = READ_AHEAD_MIN
 
     def _is_in_interval(self, name: bytes) -> bool:
         return bisect_right(self._edges, name) % 2 == 1
 
     def get(self, name: bytes) -> bytes | None:
-        """Return the value of a name, None if the collection lacks it, or MISSING if that is not known."""
+        """Return a member's value, None if it is known to be absent, or MISSING on a cache miss."""
         value: bytes | None = self._values.get(name, MISSING)
         return None if value is MISSING and self._edges and self._is_in_interval(name) else value
 
     def keep(self, name: bytes, value: bytes | None) -> None:
-        """Cache the current value of a name."""
+        """Cache a member's current value, or its absence if `value` is None."""
         old = self._values.get(name, MISSING)
         self._values[name] = value
         size = len(value or b"")
@@ -94,7 +96,7 @@ class KnownMembers:
         )
 
     def on_write(self, name: bytes, value: bytes | None) -> None:
-        """Bring a name up to date, if it is known."""
+        """Apply a write to the cache, if the cache covers that member."""
         old = self.get(name)
         if old is MISSING:
             return
@@ -106,7 +108,7 @@ class KnownMembers:
                 self._names.add(name)
 
     def range(self, read: ReadRange, bounds: Bounds, offset: int, limit: int, reverse: bool) -> Rows:
-        """Do what `MemberMap.range` does, and `read` the names that are not known.  Low is below high."""
+        """Return the members within non-empty `bounds`, calling `read` to fill gaps in the cache."""
         low, high = bounds
         while True:
             first, end = self._rank(low), self._rank(high)
@@ -125,7 +127,7 @@ class KnownMembers:
         return len(self._names) if name is None else self._names.bisect_left(name)
 
     def _first_gap(self, low: bytes, high: bytes | None) -> Bounds | None:
-        """Return the lowest part of a range that is in no interval."""
+        """Return the first uncached part of [low, high), or None if the whole range is cached."""
         at = bisect_right(self._edges, low)
         return self._gap_before(at + at % 2, low, high)
 
@@ -170,6 +172,6 @@ class KnownMembers:
     def _add_edge(self, edge: bytes) -> None:
         at = bisect_left(self._edges, edge)
         if self._edges[at : at + 1] == [edge]:
-            del self._edges[at]  # two intervals touch, and become one
+            del self._edges[at]  # Two adjacent intervals merge.
         else:
             self._edges.insert(at, edge)

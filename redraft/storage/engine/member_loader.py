@@ -9,13 +9,18 @@ from redraft.storage.engine.interface import MemberMap
 
 MISSES_MIN: Final = 16
 NAMES_PER_MISS: Final = 8
-"""A collection is loaded after `MISSES_MIN` commands, and one more for every 8 names: by then the handlers
-have cost about as much as the load will."""
+"""A collection is loaded after `MISSES_MIN` cache misses plus one for every this many members.
+
+By then, running its commands in Python has cost about as much as loading it will.
+"""
 COUNTED_MAX: Final = 4096
-"""Collections whose misses are counted."""
+"""The maximum number of collections whose cache misses are tracked."""
 STEP_NAMES_MAX: Final = 32
 STEP_BYTES_MAX: Final = 64 << 10
-"""What one command loads: a batch has hundreds of them, during which other clients wait."""
+"""The most bytes of a collection that one cache miss loads.
+
+Steps are small because a batch may contain hundreds of misses, during which other clients wait.
+"""
 
 
 class MemberLoader:
@@ -30,13 +35,13 @@ class MemberLoader:
         self._has_room = True
         """False while the cache is full of collections that can't be evicted before a checkpoint."""
         self.collection: tuple[int, int] | None = None
-        """(slot, id) of the one that is being loaded."""
+        """The (slot, id) of the collection being loaded, or None."""
         self._loaded = empty
         self._low = b""
-        """The name to continue from."""
+        """The member name at which the next loading step starts."""
 
     def count_miss(self, slot: int, number: int, size: int, memory_bytes: int) -> None:
-        """Count a command on a collection that is not cached, and begin to load it if that pays."""
+        """Count a cache miss on a collection, and start loading the collection once that pays off."""
         if memory_bytes > self.bytes_max or not self._has_room:
             return
         if len(self._misses) >= COUNTED_MAX:
@@ -61,12 +66,12 @@ class MemberLoader:
         return True
 
     def on_write(self, place: tuple[int, int], name: bytes, value: bytes | None) -> None:
-        """A member of a collection that is not cached was written."""
+        """Apply a write to the partly loaded collection, if that is the collection written to."""
         if self.collection == place:
             self._loaded.write(*place, name, value)
 
     def cancel(self) -> None:
-        """Forget what was loaded, and that there was no room."""
+        """Discard the partly loaded collection, and let the next miss try again to make room."""
         if self.collection is not None:
             self._loaded.drop_members(*self.collection)
             self._loaded.free_garbage(self.bytes_max)

@@ -13,14 +13,14 @@ from redraft.storage.engine.interface import KEYS, POSITION_BYTES, UNLIMITED, sc
 from redraft.storage.stores.disk_store import Write
 
 MISSING: Final[Any] = object()
-"""Stands for the value of a name that a memtable or a cache knows nothing about."""
+"""The result of looking up a name that a memtable or cache does not cover.  None means known absence."""
 
 ITEM_OVERHEAD_BYTES: Final = 72
 """The memory of an item in C besides its name and value: its header, and entries in cache and memtable."""
 ENTRY_OVERHEAD_BYTES: Final = 200
-"""The same for an entry of a dict in Python (measured)."""
+"""The measured memory overhead of a name and its value in a Python dict."""
 READ_NAMES_MAX: Final = 64
-"""Names that are copied out of the table at once."""
+"""The number of names that an iterator copies out of a memtable at a time."""
 
 
 def key_rank(table: Table, slot: int, bound: bytes) -> int:
@@ -52,7 +52,7 @@ class MemtableLayer:
     def iterate(
         self, low: bytes = b"", high: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[Write]:
-        """Yield the store's names in [low, high) with their values.  The map must not change meanwhile."""
+        """Yield the writes in [low, high), named as in the store.  The map must not change meanwhile."""
         starts = range(self._rank(low), self._rank(high), READ_NAMES_MAX)
         for first in reversed(starts) if reverse else starts:
             end = min(first + READ_NAMES_MAX, starts.stop)

@@ -1,10 +1,10 @@
-"""The engine of a workspace on a table in C, so that commands run there; `OverlayEngine` is its twin.
+"""A faster `OverlayEngine`, which keeps a workspace's writes in a C table so that commands run in C.
 
 The table is a cache (`native/engine/cache.h`) that is never written back, so its memtable has all changes.  A
 collection shares the tree of a replica on this node, which is copied on write.  Without such a tree its
 members are `OverlayMembers`, and its commands go to their handlers.
 
-Tables are large, so they are used again.  Invariant: they have nothing outside the slots in `_slots`.
+Tables are large, so they are pooled.  Invariant: they contain nothing outside the slots in `_slots`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from redraft.storage.engine.overlay import WRITE_BYTES, Changes, OverlayEngine, 
 from redraft.storage.engine.value_record import collection_id, collection_size
 
 IDLE_TABLES_MAX: Final = 4
-"""Each takes up to 1.2 MB."""
+"""The number of idle cache and memtable pairs kept for reuse, each of which takes up to 1.2 MB."""
 
 
 class _Tables:
-    """A cache and its memtable, and what the cache calls."""
+    """A C cache and its memtable, with the callbacks that the cache expects from its engine."""
 
     __slots__ = ("__weakref__", "cache", "item_bytes", "memtable", "read_key")
 
@@ -35,7 +35,7 @@ class _Tables:
         self.cache.become_cache(weakref.proxy(self), None, self.memtable, item_bytes, UNLIMITED)
 
     def _ignore(self, *_arguments: object) -> None:
-        """Keys expire only when a command meets them, and members are dropped with the workspace."""
+        """Ignore a callback: keys expire only on access, and members are freed with the workspace."""
 
     on_deadline_changed = on_members_missed = on_collection_made = drop_members = _ignore
 
@@ -46,12 +46,11 @@ _idle: Final[list[_Tables]] = []
 class _Members(TableMemberMap):
     __slots__ = ()
 
-    copy_from = MemberMap.copy_from  # the source may not be in the table, and a copy counts as written
+    # Copy member by member, because the source may not be in the table and the copy must count as written.
+    copy_from = MemberMap.copy_from
 
 
 class NativeOverlay(OverlayEngine):
-    """For the methods see `OverlayEngine`."""
-
     def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:
         super().__init__(source, member_bytes)
         tables = next((each for each in _idle if each.item_bytes == member_bytes), None)
@@ -62,10 +61,10 @@ class NativeOverlay(OverlayEngine):
         self.table = self.native_table = self._tables.cache
         self._slots: dict[int, None] = {}
         self._shared: dict[tuple[int, int], bytes] = {}
-        """The keys of the stored collections that are in the table."""
+        """Maps (slot, id) to the key, for each source collection whose members are in the C table."""
 
     def _read_key(self, slot: int, key: bytes) -> bytes | None:
-        """Called for each use of a key that the table lacks, unless it was deleted."""
+        """Read a key from the source.  The C table calls this on every miss, except for deleted keys."""
         if key in self.stored:
             return None
         self._slots[slot] = None

@@ -1,9 +1,9 @@
-"""An engine that keeps writes to itself, over keys that are stored elsewhere and do not change meanwhile.
+"""An engine that buffers writes privately, on top of a source of keys that does not change meanwhile.
 
 It is the engine of a workspace (`redraft.transactions.workspace`).  A collection is not copied: reads of its
 members go to the `Source`, and are merged with what was written.
 
-It has only the part of `redraft.storage.engine.interface` that commands on named keys use.
+It implements only the part of `redraft.storage.engine.interface` that commands on named keys use.
 """
 
 from __future__ import annotations
@@ -20,78 +20,78 @@ from redraft.storage.engine.interface import Bounds, ExpiryQueue, MemberMap
 from redraft.storage.engine.value_record import collection_id
 
 WRITE_BYTES: Final = 32
-"""What a key or member that a script writes counts for, besides its own bytes."""
+"""The overhead in bytes that a script is charged for each key or member that it writes."""
 READ_AHEAD: Final = 8
-"""Members that are read beyond a limit, as some of the first may be deleted."""
+"""The number of extra members that a range reads from the source, in case the overlay deleted some."""
 
 Member = tuple[bytes, bytes]
 Changes = tuple[list[bytes], list[bytes | None]]
-"""Names and their values; None: deleted."""
+"""Parallel lists of member names and their new values, where None means deleted."""
 
 
 class Source(Protocol):
-    """The stored keys."""
+    """Read access to the committed keys underneath an overlay."""
 
     def record(self, slot: int, key: bytes) -> bytes | None:
-        """See `Engine.get`."""
+        """Return a key's record, or None if the key does not exist."""
 
     def table_with(self, slot: int, key: bytes) -> Table | None:
-        """Return a table in C that has a key as `record` has just returned it, if there is one."""
+        """Return a C table that holds the key in the state that `record` just returned, or None."""
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
-        """See `MemberMap.get_many`."""
+        """Return the values of members of the collection at `key`, with None for absent members."""
 
     def range(
         self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
     ) -> list[Member]:
-        """See `MemberMap.range`."""
+        """Return a range of the collection at `key`, with the options of `MemberMap.range`."""
 
     def count(self, key: bytes, bounds: Bounds) -> int:
-        """See `MemberMap.count`."""
+        """Return the number of members within `bounds` in the collection at `key`."""
 
 
 class OverlayEngine:
-    """For the methods see `redraft.storage.engine.interface.Engine`."""
+    """A partial `Engine` whose writes stay in memory and never reach its source."""
 
     on_disk = False
     native_table: Table | None = None
     expiry_queue = ExpiryQueue()
 
     def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:
-        """`member_bytes` is what a written key or member counts for, besides its own bytes."""
+        """`member_bytes` is the overhead that each written key or member adds to `written_bytes`."""
         self.source = source
         self.member_bytes = member_bytes
         self.stored: dict[bytes, bytes | None] = {}
-        """The records that were read, by key."""
+        """Maps each key that was read from the source to its original record, or None."""
         self.records: dict[bytes, bytes | None] = {}
-        """Those of changed keys; None: deleted."""
+        """Maps each modified key to its new record, or to None if it was deleted."""
         self.counted_bytes = 0
         self.is_cleared = False
         self._collections: dict[tuple[int, int], OverlayMembers] = {}
 
     def clear(self) -> None:
-        """Delete all keys."""
+        """Discard all writes, and hide all keys of the source."""
         self.is_cleared = True
         self.stored, self.records, self._collections, self.counted_bytes = {}, {}, {}, 0
 
     def close(self) -> None:
-        """Only `stored` and `is_cleared` are used any more."""
+        """Release the overlay, after which only `stored` and `is_cleared` may be used."""
 
     @property
     def written_bytes(self) -> int:
-        """The size of the changes, about."""
+        """The approximate size of the overlay's changes."""
         return self.counted_bytes
 
     def written(self) -> dict[bytes, bytes | None]:
-        """Return the records of the keys that have changed, or whose members have; None: deleted."""
+        """Return the record of each key whose value or members changed, with None for deleted keys."""
         return self.records
 
     def is_written(self, _slot: int, key: bytes, /) -> bool:
-        """Whether a key is in `written`."""
+        """Return whether the overlay has changed a key or its members."""
         return key in self.records
 
     def member_changes(self, slot: int, number: int) -> Changes:
-        """Return those of a stored collection."""
+        """Return the member writes to a collection that exists in the source."""
         changes = self._collections[slot, number].changes
         return list(changes), list(changes.values())
 
@@ -138,27 +138,30 @@ class OverlayEngine:
         return read()
 
     def expect_keys(self, keys: Iterable[bytes]) -> None:
-        """The source reads each key when it is needed."""
+        """Do nothing, since the source reads each key on demand."""
 
 
 class OverlayMembers(MemberMap):
-    """The changes to a collection, above the members that the source has."""
+    """A collection's uncommitted changes, layered over its members in the source."""
 
     def __init__(self, engine: OverlayEngine, slot: int, number: int, stored_key: bytes | None) -> None:
-        """`stored_key` has the collection in the source; None: it is new."""
+        """`stored_key` is the collection's key in the source, or None for a new collection."""
         self.slot = slot
         self.id = number
         self.changes: dict[bytes, bytes | None] = {}
-        """By name; None: deleted."""
+        """Maps each changed member to its new value, or to None if it was deleted."""
         self._engine = engine
         self._key = stored_key
         self._present = SortedList()
-        """The changed names that have a value."""
+        """The names of the members that were added or updated."""
         self._hidden = SortedList()
-        """The changed names that the source has too, except for those in `_unchecked`."""
+        """The changed members that also exist in the source, not counting those still in `_unchecked`."""
         self._unchecked: list[bytes] = []
         self._skipped: dict[tuple[Bounds, bool], Bounds] = {}
-        """Ranges without the hidden names at their start, so that the nth pop does not read n members."""
+        """Maps (bounds, reverse) to narrower bounds that skip the leading changed members of the source.
+
+        Without this, the nth pop from a collection would read n members.
+        """
 
     # ---- by name ----
 
@@ -177,7 +180,7 @@ class OverlayMembers(MemberMap):
 
     def write(self, name: bytes, value: bytes | None) -> None:
         engine, old = self._engine, self.changes.get(name)
-        if self._key is not None:  # its record may stay the same
+        if self._key is not None:  # Mark the key as written, even if its record stays the same.
             engine.records.setdefault(self._key, engine.stored[self._key])
         if name not in self.changes:
             self._unchecked.append(name)
@@ -190,7 +193,7 @@ class OverlayMembers(MemberMap):
             self._present.remove(name)
 
     def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
-        if self._key is None and not self.changes:  # a new collection, which may be large
+        if self._key is None and not self.changes:  # Fill a new collection in bulk, as it may be large.
             self.changes.update(zip(names, values, strict=True))
             self._present.update(self.changes)
             self._engine.counted_bytes += (
@@ -225,7 +228,7 @@ class OverlayMembers(MemberMap):
         if key is not None and not self.changes:
             return source.range(key, (low, high), offset, limit, reverse)
         if key is not None and offset > len(self._present):
-            # Let the source skip as much as it can: this member is not behind the first one wanted.
+            # Let the source skip most of the offset, to a member at or before the first one wanted.
             found = source.range(key, (low, high), offset - len(self._present), 1, reverse)
             if not found:
                 return []
@@ -239,7 +242,7 @@ class OverlayMembers(MemberMap):
         return list(islice(islice(merged, offset, None), limit))
 
     def _unchanged(self, bounds: Bounds, wanted: int | None, reverse: bool) -> Iterator[Member]:
-        """Yield the stored members that are not hidden."""
+        """Yield the source's members that the overlay has neither overwritten nor deleted."""
         if self._key is None:
             return
         rest, is_at_start = self._skipped.get((bounds, reverse), bounds), True

@@ -1,4 +1,4 @@
-"""The specification of the table in C (`native/engine/table.h`), which replaces it without the C extension.
+"""The Python version of the C table (`native/engine/table.h`), as its specification and fallback.
 
 `redraft/accel/_engine.pyi` describes the methods.  Nothing here is optimized: a map is a sorted list, a copy
 takes linear time, and memory is freed at once.  Commands don't run on these classes, but in their handlers.
@@ -20,7 +20,7 @@ from redraft.storage.engine.store_format import HEADS, WITH_HEADS, WITHOUT_HEADS
 from redraft.storage.engine.value_record import due_of
 
 Row = tuple[int, bytes, bytes | None]
-"""(order, name, value).  Only a memtable has the value None, for a deleted name."""
+"""A (sort order, name, value) tuple.  The value is None only in a memtable, for a deleted name."""
 Values = list[bytes | None]
 
 
@@ -170,7 +170,7 @@ class PythonTable:
 
 
 class PythonCache(PythonTable):
-    """The cache of a disk engine (`native/engine/cache.h`) at its plainest: it is always empty."""
+    """The simplest valid cache for a disk engine (`native/engine/cache.h`), which is always empty."""
 
     def become_cache(
         self, engine: Any, sizes: SlotNumbers, memtable: PythonTable, item_bytes: int, _key_bytes_max: int
@@ -241,10 +241,10 @@ class PythonCache(PythonTable):
         records = [record for _, _, record in rows]
         if not self._writes_heads:
             return keys, records, [], [], at + 1, 0
-        heads = [head_of(record or b"") for record in records]  # None deletes that of an earlier record
+        heads = [head_of(record or b"") for record in records]  # None deletes an earlier record's head.
         return keys, records, [HEADS + key for key in keys], heads, at + 1, 0
 
     def _ignore(self, *_arguments: object) -> None:
-        """Nothing is kept, so nothing is evicted."""
+        """Ignore a request to fill or shrink the cache, which holds nothing."""
 
     fill = fill_heads = forget_heads = limit_keys = evict_members = trim = _ignore

@@ -12,12 +12,18 @@ Numbers are big-endian.  To delete a slot the engine increments its version; to 
 tombstone for the prefix.  What is stored under an old version or a tombstone does not exist any more, and is
 removed from the store by ranges (`collect_garbage`).
 
-A *head* is all that a write has to know of the record that it replaces.  Counts, sizes and the expiry queue
-depend on the old record, so SET has to learn whether there is one, and its length and deadline.  Heads are
-next to each other, fifty times as dense as records of 2 KB, so they stay cached where the records do not.
+A *head* is a summary of a long record, with all that a write needs to know in order to replace it.  Counts,
+sizes and the expiry queue depend on the old record, so SET has to learn whether there is one, and its length
+and deadline.  Heads are next to each other, fifty times as dense as records of 2 KB, so they stay cached
+where the records do not.
 
-Invariants: a head in the store is that of the record there; a record may lack one, and is read then.  A
-slot's *kinds* say whether it may have records with heads, and without, so a new key mostly costs one lookup.
+Invariants: a stored head always matches the stored record; a record without a head is read in full.  A slot's
+*kinds* say whether it may have records with heads, without heads or both, so a new key usually costs one
+lookup.
+
+SET without GET, SETEX, PSETEX, SETNX, MSET, DEL and UNLINK read only the head when they run in C.  They read
+the whole record in scripts and cross-group transactions, during a migration or a long read, and with keyspace
+notifications or client tracking.  SCAN and KEYS read the heads of a slot if all its records have one.
 
 Releases 0.1 and 0.2 write no heads, nor does 0.3 without the C extension.  Their checkpoints lack the kinds,
 and then all heads are deleted before one is used again.  An engine that can't delete them when it is opened
@@ -36,10 +42,10 @@ from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINE
 from redraft.storage.stores.disk_store import StoreView, prefix_end
 
 DEADLINES: Final = (1 << 64) - 2
-"""In place of a collection's id: the deadlines of the slot."""
+"""The pseudo collection id that stands for the expiry times of a slot."""
 
 _PREFIX: Final = struct.Struct(">IHc")
-"""Version, slot, kind."""
+"""The start of every data key in the store: slot version, slot and kind of map."""
 _ID: Final = struct.Struct(">Q")
 SLOT_BYTES: Final = _PREFIX.size - 1
 """The length of the prefix that a slot's keys, members and deadlines share."""
@@ -50,18 +56,21 @@ STATE_KEY: Final = b"\xffs"
 RECLAIM_KEY: Final = b"\xffr"
 
 VIEW_BYTES_MAX: Final = 4 << 20
-"""Bytes that a read view returns at once, except that a record is never split."""
+"""The limit on the bytes that a read view returns per call, except that a record is never split."""
 
 HEADS: Final = b"\xffh"
 HEADED_BYTES_MIN: Final = 1000
-"""Shorter records cost about as much to read as a head.  Part of the format: it tells where heads are."""
+"""The length from which a record gets a separate head.  Shorter records are about as cheap to read whole.
+
+This is part of the format, because it determines which records have heads.
+"""
 WITH_HEADS: Final = 1
 WITHOUT_HEADS: Final = 2
-"""The bits of a slot's kinds."""
+"""The flag of a slot that may contain records without a separately stored head."""
 
 
 def head_of(record: bytes) -> bytes | None:
-    """Return the head of a record, if it gets one."""
+    """Return a record's head (length, expiry time and type), or None if it is short or has members."""
     if len(record) < HEADED_BYTES_MIN:
         return None
     type_at = BODY_AT if record[0] == EXPIRING else 0
@@ -83,20 +92,23 @@ def tombstones_in(view: StoreView) -> list[bytes]:
 
 
 class EngineState(msgspec.Struct, array_like=True):
-    """What the engine knows besides its keys; stored with each checkpoint."""
+    """The metadata of a disk engine, which is stored with each checkpoint."""
 
     first_version: int = 1
     """The version of slots that were never deleted."""
     slot_versions: dict[int, int] = {}
-    """The version of the other slots."""
+    """Maps each slot that has ever been deleted to its current version."""
     slot_sizes: dict[int, int] = {}
     """The number of keys in each slot that has any."""
     expiry_bounds: dict[int, int] = {}
-    """By slot: its first deadline, or an earlier time."""
+    """Maps each slot to a lower bound on the expiry times of its keys."""
     last_collection: int = 0
     """The highest collection id so far."""
     kinds: bytes = b""
-    """One byte for each slot; empty if no head is valid.  Releases 0.1 and 0.2 drop it."""
+    """One byte of WITH_HEADS and WITHOUT_HEADS flags per slot, or empty if no head is valid.
+
+    Releases 0.1 and 0.2 drop this field.
+    """
 
     @classmethod
     def decode(cls, stored: bytes | None) -> EngineState:
@@ -109,11 +121,11 @@ class EngineState(msgspec.Struct, array_like=True):
         return cls.decode(dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))[STATE_KEY])
 
     def version(self, slot: int) -> int:
-        """Return the current version of a slot."""
+        """Return a slot's version, which increases each time the slot is deleted."""
         return self.slot_versions.get(slot, self.first_version)
 
     def prefix(self, slot: int, number: int = KEYS) -> bytes:
-        """Return the `prefix_of` a map in the current version of its slot."""
+        """Return the key prefix of a map in the current version of its slot."""
         return prefix_of(self.slot_versions.get(slot, self.first_version), slot, number)
 
 
@@ -153,6 +165,5 @@ class DiskReadView:
         return chunks
 
     def close(self) -> None:
-        """Close the view of the store."""
         self._items = iter(())
         self._view.close()

@@ -1,13 +1,13 @@
-"""The reads that the node's thread makes of a store, and what other threads have fetched for it.
+"""Reads a store from the node's main thread, using data that other threads have prefetched.
 
-Between `refuse_waits` and `allow_waits` no read waits for the disk.  It is answered by what was fetched, or
-made at once if the page cache has it; otherwise it raises `NotCachedError`, which names what to fetch.  A
-store that can't tell what the page cache has is read at once until a read is slow.  It is *cold* from then
-on, for so long that such reads take a small part of the node's time.
+While `refuses_waits` is set, no read waits for the disk.  It is served from prefetched data or from the page
+cache, or else raises `NotCachedError`, which lists what to fetch.  A store without non-blocking reads is read
+directly until a read is slow.  It then counts as *cold*, for long enough that slow reads take only a small
+part of the node's time.
 
-Invariant: what was fetched is what the store has, except for names in the checkpoint that is being written,
-which the immutable memtable hides.  So it is as far below the memtables as the store, and no write concerns
-it.  The end of a checkpoint begins a new `epoch`; what was read in an earlier one is dropped.
+Invariant: prefetched data equals the stored data, except for names in the checkpoint being written, which the
+immutable memtable hides.  The memtables take precedence over both, so writes never need to update prefetched
+data.  The end of a checkpoint starts a new `epoch`, and data from earlier epochs is dropped.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from redraft.storage.engine.store_format import HEADS, SLOT_BYTES
 from redraft.storage.stores.disk_store import DiskStore, Page, PageRequest
 
 AT_ONCE_KEYS_MAX: Final = 512
-"""More keys are left to threads even if the page cache has them: about 4 ms."""
+"""The most keys that the main thread reads in one batch, which takes about 4 ms from the page cache."""
 AT_ONCE_WRITTEN_KEYS_MAX: Final = 8192
-"""The same for writes, whose execution takes as long again."""
+"""The most keys that the main thread reads for a batch of writes, which take as long again to execute."""
 CHUNK_KEYS_MAX: Final = 32
 CHUNK_BYTES: Final = 1 << 20
-"""What is read with one call, by the size of recent values."""
+"""The target size of one multi-key read from the store, estimated from the size of recent values."""
 AT_ONCE_BYTES_MAX: Final = 8 << 20
 PAGE_ROWS_MIN: Final = 16
 AT_ONCE_ROWS_MAX: Final = 256
 PAGE_ROWS_MAX: Final = 4096
 PAGE_GROWTH: Final = 4
-"""A range is read in pages, each with four times the rows of the one before."""
+"""The factor by which each page of a range read has more rows than the previous page."""
 SLOW_MS: Final = 0.2
 KEY_MS: Final = 0.03
 ROW_MS: Final = 0.005
@@ -43,55 +43,58 @@ ROW_MS: Final = 0.005
 COLD_FACTOR: Final = 200
 COLD_MS_MIN: Final = 250.0
 COLD_MS_MAX: Final = 5000.0
-"""A store is cold for COLD_FACTOR times as long as a slow read took, within these limits."""
+"""The longest time for which one slow read marks a store as cold.
+
+Between the limits, that time is COLD_FACTOR times the duration of the read.
+"""
 
 T = TypeVar("T")
 _KEY: Final = itemgetter(0)
 
 
 def _slot_of(key: bytes) -> bytes:
-    """Return what the keys of a slot begin with, or their heads."""
+    """Return the prefix that identifies the slot of a stored key or record head."""
     return key[: SLOT_BYTES + len(HEADS) * key.startswith(HEADS)]
 
 
 class NotCachedError(Exception):
-    """Reads would have to wait for these keys and pages of a store.  They have changed nothing."""
+    """Raised instead of waiting for the disk, with the keys and pages to fetch.  Nothing was changed."""
 
     def __init__(self, keys: Iterable[bytes] = (), pages: Iterable[PageRequest] = ()) -> None:
         super().__init__()
         self.keys = list(keys)
         self.pages = list(pages)
         self.found: dict[bytes, bytes | None] = {}
-        """What the same batch has read of other keys, to be kept in this turn or not at all."""
+        """The values that the failed batch did read.  They are only valid in this event loop turn."""
 
     def add(self, other: NotCachedError) -> None:
-        """Also name what other reads lack."""
+        """Merge the missing and found data of another failed read into this error."""
         self.keys += other.keys
         self.pages += other.pages
         self.found |= other.found
 
     def raise_if_any(self) -> None:
-        """Raise it unless it names nothing."""
+        """Raise this error if it lists any missing keys or pages."""
         if self.keys or self.pages:
             raise self
 
 
 class Fetcher(Protocol):
-    """Has threads that read stores: `redraft.node.requests.prefetcher`."""
+    """The thread pool that reads from stores, implemented by `redraft.node.requests.prefetcher`."""
 
     @property
     def now_ms(self) -> Callable[[], float]:
         """The node's monotonic clock."""
 
     def has_read_disk(self) -> bool:
-        """Whether the node's thread has read from a disk since the last call."""
+        """Return whether the main thread has read from a disk since the last call."""
 
     def fetch_for_later(self, reader: StoreReader, missed: NotCachedError) -> None:
-        """Fetch what nobody waits for."""
+        """Prefetch the missing data in the background, without any request waiting for it."""
 
 
 class Interval(NamedTuple):
-    """All that a store has in [low, high), in ascending order."""
+    """All rows of a store in [low, high), in ascending order."""
 
     low: bytes
     high: bytes
@@ -99,7 +102,7 @@ class Interval(NamedTuple):
 
     @classmethod
     def of(cls, request: PageRequest, page: Page) -> Interval:
-        """Return what a page says."""
+        """Return the key interval that a fetched page covers completely."""
         (low, high, reverse, *_), (rows, is_all) = request, page
         if reverse:
             return cls(low if is_all else rows[-1][0], high, rows[::-1])
@@ -107,7 +110,7 @@ class Interval(NamedTuple):
 
 
 class StoreReader:
-    """Reads the store of one engine.  Until it has a `fetcher`, all reads wait."""
+    """Reads the store of one engine.  All reads block until a `fetcher` is set."""
 
     __slots__ = (
         "_cold_until_ms", "_intervals", "_values", "_was_slow", "at_once_keys_max", "epoch", "fetcher",
@@ -119,24 +122,24 @@ class StoreReader:
         self.fetcher: Fetcher | None = None
         self.refuses_waits = False
         self.in_bulk = False
-        """See `PageRequest.is_bulk`."""
+        """Whether range reads are part of a one-time scan (`PageRequest.is_bulk`)."""
         self.epoch = 0
         self.at_once_keys_max = AT_ONCE_KEYS_MAX
         self.value_bytes = CHUNK_BYTES // CHUNK_KEYS_MAX
-        """The size of recent values: it rises at once, and falls by halves."""
+        """The estimated size of a value.  It rises immediately, and falls by at most half per read."""
         self.may_postpone = False
         self.postponed: NotCachedError | None = None
-        """See `read_or_postpone`."""
+        """The cache miss that made `read_or_postpone` return None."""
         self._values: dict[bytes, bytes | None] = {}
         self._intervals: dict[bytes, list[Interval]] = {}
-        """By slot."""
+        """Maps each slot's key prefix to its prefetched ranges."""
         self._cold_until_ms = 0.0
         self._was_slow = False
 
     # ---- reading ----
 
     def get(self, key: bytes) -> bytes | None:
-        """See `DiskStore.get`."""
+        """Return a key's value or None.  May raise NotCachedError if `refuses_waits` is set."""
         value: bytes | None = self._values.get(key, MISSING)
         if value is not MISSING:
             return value
@@ -154,7 +157,7 @@ class StoreReader:
         return value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Do what `get` does for each key; NotCachedError names all that are missing."""
+        """Return the values of `keys`, or raise one NotCachedError for all that must be fetched."""
         if not (self.refuses_waits and keys):
             return list(map(self.get, keys))
         if not self._values:
@@ -174,7 +177,7 @@ class StoreReader:
         done = size = 0
         while done < len(keys) and len(refused) <= len(values) and size <= AT_ONCE_BYTES_MAX:
             count = self.chunk_keys
-            if self._cold_until_ms or not store.tells_waits:  # the first keys tell about the others
+            if self._cold_until_ms or not store.tells_waits:  # Probe with a few keys first.
                 count = min(count, 4 * done + 2)
             chunk = keys[done : done + count]
             done += count
@@ -193,7 +196,7 @@ class StoreReader:
         return values
 
     def _at_once(self, read: Callable[..., T], wanted: object, expected_ms: float) -> T | None:
-        """Make a read that should not wait; None if the store refuses it."""
+        """Read from the store on the main thread, or return None if the store says that it would block."""
         assert self.fetcher is not None
         now_ms = self.fetcher.now_ms
         try:
@@ -210,7 +213,7 @@ class StoreReader:
         return found
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `DiskStore.range`; the range is within a slot."""
+        """Yield the rows in [low, high), which must lie within one slot."""
         rows_max = PAGE_ROWS_MIN
         while low < high:
             interval = self._interval_at(high if reverse else low, reverse=reverse)
@@ -249,7 +252,7 @@ class StoreReader:
         raise NotCachedError(pages=[request])
 
     def load_ranges(self, ranges: Iterable[tuple[bytes, bytes]], rows_max: int) -> None:
-        """Ranges are about to be read: if the store is cold, name the first page of all that are missing."""
+        """If the store is cold, raise one NotCachedError for the first page of every unfetched range."""
         if self.refuses_waits and self.is_cold:
             lacking = [each for each in ranges if self._interval_at(each[0], reverse=False) is None]
             rows_max = min(rows_max, PAGE_ROWS_MAX)
@@ -258,7 +261,7 @@ class StoreReader:
     # ---- reads that can be left for later ----
 
     def read_now(self, read: Callable[[], T]) -> T:
-        """Call a function whose reads do not wait, if there is a fetcher; raises NotCachedError."""
+        """Call `read`, raising NotCachedError instead of waiting for the disk if there is a fetcher."""
         before, self.refuses_waits = self.refuses_waits, self.fetcher is not None
         try:
             return read()
@@ -266,7 +269,7 @@ class StoreReader:
             self.refuses_waits = before
 
     def read_or_fetch(self, read: Callable[[], T]) -> T | None:
-        """Do what `read_now` does for a caller that comes again by itself: None while threads fetch."""
+        """Call `read`, or on a cache miss start a prefetch and return None so that the caller retries."""
         try:
             return self.read_now(read)
         except NotCachedError as missed:
@@ -275,7 +278,10 @@ class StoreReader:
             return None
 
     def read_or_postpone(self, read: Callable[[], T]) -> T | None:
-        """For a slice of a long read: if it `may_postpone`, None may be returned once; see `postponed`."""
+        """Call `read`.
+
+        If `may_postpone` is set, a cache miss clears it, sets `postponed` and returns None.
+        """
         if not self.may_postpone:
             return read()
         try:
@@ -294,26 +300,29 @@ class StoreReader:
         return self._cold_until_ms > 0
 
     def _took(self, elapsed_ms: float, expected_ms: float) -> None:
-        """One slow read is put down to other threads and processes, unless the system has read a disk."""
+        """Mark the store as cold after two slow reads in a row, or after one that did access the disk.
+
+        A single slow read without disk access is blamed on other threads and processes.
+        """
         was_slow, self._was_slow = self._was_slow, elapsed_ms > SLOW_MS + expected_ms
         if self._was_slow and self.fetcher is not None and (self.fetcher.has_read_disk() or was_slow):
             self.note_wait(elapsed_ms)
 
     def note_wait(self, elapsed_ms: float = 0.0) -> None:
-        """A read has waited for the disk, or would have."""
+        """Mark the store as cold, because a read waited for the disk or would have."""
         if self.fetcher is not None:
             cold_ms = min(max(COLD_FACTOR * elapsed_ms, COLD_MS_MIN), COLD_MS_MAX)
             self._cold_until_ms = max(self._cold_until_ms, self.fetcher.now_ms() + cold_ms)
 
     def weigh(self, values: Sequence[bytes | None]) -> int:
-        """Return the bytes of values that were read together, and remember how large they are."""
+        """Return the total size of a batch of values, and update the estimated value size."""
         size = sum(map(len, filter(None, values)))
         self.value_bytes = max(size // len(values), self.value_bytes // 2, 1)
         return size
 
     @property
     def chunk_keys(self) -> int:
-        """How many keys to read with one call."""
+        """The number of keys to read from the store per call, given the size of recent values."""
         return max(1, min(CHUNK_KEYS_MAX, CHUNK_BYTES // self.value_bytes))
 
     # ---- what threads have fetched ----
@@ -321,14 +330,14 @@ class StoreReader:
     def keep(
         self, epoch: int, values: Iterable[tuple[bytes, bytes | None]], pages: Iterable[Interval]
     ) -> None:
-        """Take what a thread has read; `epoch` is that of before its read."""
+        """Keep prefetched data, unless the store has changed since `epoch`, when the fetch began."""
         if epoch == self.epoch:
             self._values.update(values)
             for each in pages:
                 self._intervals.setdefault(_slot_of(each.low), []).append(each)
 
     def release(self, keys: Iterable[bytes], pages: Iterable[Interval]) -> None:
-        """Drop what was kept for a request that is done."""
+        """Drop the data that was prefetched for a finished request."""
         for key in keys:
             self._values.pop(key, None)
         for page in pages:
@@ -337,6 +346,6 @@ class StoreReader:
                 self._intervals[slot] = others
 
     def forget(self) -> None:
-        """The store has changed: drop all that was fetched, or is being fetched."""
+        """Invalidate all prefetched data, including fetches in flight, because the store has changed."""
         self.epoch += 1
         self._values, self._intervals = {}, {}

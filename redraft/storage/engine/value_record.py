@@ -25,6 +25,10 @@ value, and no id.  A lower-case letter, except those of strings, means that the 
 under the id, which no other collection of the group ever had.  That is all that engines know of types, in C
 too, so a new type only chooses free letters (`redraft.commands.data_type`).
 
+Whatever the settings, a packed record holds at most 4,096 members of 255 bytes each.  A collection is not
+packed again when it shrinks, nor is one created by release 0.1; DUMP and RESTORE pack it.  Unpacked hashes
+and sets are ordered by the CRC-32 of their members.
+
 `size` is the number of members, `bytes` the length of all their names and values; flags and more depend on
 the type.  Deadlines compare as bytes.  Every engine and every snapshot has the same records.  `payload`
 returns the string itself.
@@ -75,12 +79,12 @@ PACKED_TYPES: Final = {
     **dict(zip(ascii_uppercase.encode(), ascii_lowercase.encode(), strict=True)),
     PACKED_INTEGERS: SET,
 }
-"""The type of a packed collection by the first byte of its body."""
+"""Maps the type byte of a packed collection to that of its unpacked form."""
 
 _TYPES: Final = PACKED_TYPES | dict.fromkeys(EXPIRING_HASHES, HASH)
 
 SELF_CONTAINED: Final = STRINGS.union(PACKED_TYPES)
-"""The first bytes of the bodies that hold a whole value: the engine has no members for them."""
+"""The type bytes of records that contain their whole value, with no separately stored members."""
 
 MEMBER_BYTES: Final = 150
 """The memory of a member besides its name and value (measured on the engine `hash`)."""
@@ -88,13 +92,13 @@ MEMBER_BYTES: Final = 150
 _HEADER: Final = struct.Struct(">BBQQQ")
 HEADER_BYTES: Final = _HEADER.size
 pack_header: Final = _HEADER.pack
-"""(letter, flags, id, size, bytes) -> the header of a collection's body."""
+"""Encodes (letter, flags, id, size, bytes) as the header of a collection's body."""
 unpack_header: Final = _HEADER.unpack_from
-"""The body of a collection -> (letter, flags, id, size, bytes)."""
+"""Decodes a collection's header into (letter, flags, id, size, bytes)."""
 
 _PACKED_HEADER: Final = struct.Struct(">BH")
 packed_header: Final = _PACKED_HEADER.pack
-"""(letter, count) -> what precedes the entries of a packed collection."""
+"""Encodes (letter, count) as the header of a packed collection."""
 
 _SIZE_AND_BYTES: Final = struct.Struct(">QQ")
 _ID_AT: Final = 2
@@ -107,41 +111,40 @@ TIMES_BYTES: Final = _TIMES.size
 
 
 class HashTimes(NamedTuple):
-    """The end of the record of a hash with fields that expire."""
+    """The expiry times at the end of the record of a hash with expiring fields."""
 
     key_ms: int
-    """The deadline of the key, or NEVER."""
+    """The expiry time of the key itself, or NEVER."""
     next_ms: int
-    """The first deadline of a field after the horizon, or NEVER."""
+    """The earliest expiry time of any field after `horizon_ms`, or NEVER."""
     horizon_ms: int
-    """Fields with a deadline up to this one have expired, but are still stored; 0: there are none."""
+    """The time up to which fields have expired but are still stored, or 0 if there are no such fields."""
     shift_ms: int
-    """Is added to the stored deadlines of the fields, so that `shifted` need not touch them."""
+    """The offset added to every field's stored expiry time, so that `shifted` need not rewrite them."""
 
     def record(self, body: bytes) -> bytes:
         """Return the record with these times, given the rest of its body."""
-        # After a step of a removal it is not due at that clock, so it holds up neither other keys nor KEYS.
+        # Leftover expired fields are due just after the horizon, so they delay neither other keys nor KEYS.
         due_ms = min(self.key_ms, self.horizon_ms + 1 if self.horizon_ms else self.next_ms)
         return b"".join((b"T", due_ms.to_bytes(DEADLINE_BYTES, "big"), body, _TIMES.pack(*self)))
 
 
 def has_expiring_fields(record: bytes) -> bool:
-    """Whether a record is that of a hash with fields that expire."""
     return record[0] == EXPIRING and record[BODY_AT] in EXPIRING_HASHES
 
 
 def times_of(record: bytes) -> HashTimes:
-    """Return those of a hash with fields that expire."""
+    """Return the expiry times from the record of a hash with expiring fields."""
     return HashTimes._make(_TIMES.unpack_from(record, -TIMES_BYTES))
 
 
 def with_deadline(body: bytes, deadline_ms: int) -> bytes:
-    """Return a record of `body` that expires; `with_key_deadline` takes the record of any key."""
+    """Prefix a bare body with an expiry time.  Use `with_key_deadline` for a complete record."""
     return b"T" + deadline_ms.to_bytes(DEADLINE_BYTES, "big") + body
 
 
 def body_of(record: bytes) -> bytes:
-    """Return a record's body."""
+    """Return a record without its expiry prefix."""
     return record[BODY_AT:] if record[0] == EXPIRING else record
 
 
@@ -155,24 +158,24 @@ def deadline_of(record: bytes) -> int | None:
 
 
 def has_expired(record: bytes, now_ms: int) -> bool:
-    """Whether the deadline of a record's key has come."""
+    """Return whether a record's key has expired at `now_ms`, ignoring the expiry of its fields."""
     return (deadline_ms := deadline_of(record)) is not None and deadline_ms <= now_ms
 
 
 def due_of(record: bytes) -> int | None:
-    """Return the time that the expiry queue has for a record, or None."""
+    """Return the time under which a record is listed in the expiry queue, or None."""
     return int.from_bytes(record[1:BODY_AT], "big") if record[0] == EXPIRING else None
 
 
 def next_expiry_of(record: bytes) -> int:
-    """Return when a record's key expires, or the next of its fields; it may be NEVER."""
+    """Return the earliest time at which a record's key or one of its live fields expires, or NEVER."""
     if has_expiring_fields(record):
         return min(times_of(record)[:2])
     return int.from_bytes(record[1:BODY_AT], "big") if record[0] == EXPIRING else NEVER
 
 
 def with_key_deadline(record: bytes, deadline_ms: int | None) -> bytes:
-    """Return a record whose key has another deadline, or none."""
+    """Return a record with its key's expiry time replaced, or removed if `deadline_ms` is None."""
     if has_expiring_fields(record):
         times = times_of(record)._replace(key_ms=NEVER if deadline_ms is None else deadline_ms)
         return times.record(record[BODY_AT:-TIMES_BYTES])
@@ -180,7 +183,7 @@ def with_key_deadline(record: bytes, deadline_ms: int | None) -> bytes:
 
 
 def shifted(record: bytes, by_ms: int) -> bytes:
-    """Return a record with all its times on a clock that is so much ahead."""
+    """Return a record with the expiry times of its key and fields moved later by `by_ms`."""
 
     def moved(time_ms: int) -> int:
         return time_ms if time_ms == NEVER else max(0, min(_DEADLINE_MAX, time_ms + by_ms))
@@ -203,14 +206,12 @@ def with_body_of(record: bytes, body: bytes) -> bytes:
 
 
 def type_of(record: bytes) -> int:
-    """Return the first byte of a record's body; for any form of a collection, that of a plain large one."""
+    """Return a record's type byte, mapping packed and expiring collections to their plain type."""
     letter = record[BODY_AT] if record[0] == EXPIRING else record[0]
     return _TYPES.get(letter, letter)
 
 
 class CollectionHeader(NamedTuple):
-    """The header of a collection's body."""
-
     letter: int
     flags: int
     id: int
@@ -219,12 +220,12 @@ class CollectionHeader(NamedTuple):
 
 
 def collection_body(header: CollectionHeader, more: bytes = b"") -> bytes:
-    """Return the body of a collection."""
+    """Encode a collection's header, followed by the type-specific bytes `more`."""
     return _HEADER.pack(*header) + more
 
 
 def collection_of(body: bytes) -> tuple[CollectionHeader, bytes]:
-    """Return the header of a collection's body, and what the type adds to it."""
+    """Split a collection's body into its header and the type-specific bytes that follow."""
     return CollectionHeader(*_HEADER.unpack_from(body)), body[HEADER_BYTES:]
 
 
@@ -250,7 +251,7 @@ def with_id(record: bytes, number: int) -> bytes:
 
 
 def memory_bytes(record: bytes) -> int:
-    """Return the memory that a record and the members of its collection take."""
+    """Return the estimated memory use of a record and of any separately stored members."""
     at = BODY_AT if record[0] == EXPIRING else 0
     if record[at] in SELF_CONTAINED:
         return len(record)
@@ -259,7 +260,6 @@ def memory_bytes(record: bytes) -> int:
 
 
 def string_body(payload: bytes) -> bytes:
-    """Return the body of a string."""
     return b"$%d\r\n%b\r\n" % (len(payload), payload)
 
 
@@ -274,7 +274,6 @@ def computed_body(payload: bytes) -> bytes:
 
 
 def integer_body(number: int) -> bytes:
-    """Return the body of a string that is a 64-bit integer."""
     return b":%d\r\n" % number
 
 

@@ -6,13 +6,14 @@ requests, whatever their engines and machines.
 
 1. A command asks the budget before it does or builds anything large.  If it is refused, it is undone.
 2. A transaction that writes is admitted as a whole (`redraft.replica.state.rehearsal`).  After that its
-   writes are refused only if it overdraws its steps by as many again, which no rehearsed transaction does.
+   writes are refused only if it overdraws its steps by a second full allowance, which no rehearsed
+   transaction does.
 3. The requests of a batch share BATCH_STEPS.  Once these are spent the others are postponed, so that every
    request begins with all its steps, and other clients get their turn.
-4. What the requests of an entry have built is no longer available to its later ones.
+4. Memory that a request adds to the data is no longer available to later requests of the same entry.
 
-Commands in C count members exactly as `visit` does, and leave to their handlers whatever might be refused.
-A handler must therefore not call `spend` in a case that C executes too.
+Commands in C count members exactly as `visit` does, and leave to their handlers whatever might be refused.  A
+handler must therefore not call `spend` in a case that C executes too.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from redraft.base.resp import CommandError
 
 UNLIMITED: Final = 1 << 62
 BYTES_PER_STEP: Final = 16
-"""Building or searching this many bytes is one step."""
+"""The number of bytes that a command can build or search for one step of its work budget."""
 LOADED_MEMBER_BYTES: Final = 100
-"""A member that a command has read takes this much memory, besides two copies of its bytes."""
+"""The memory overhead of a member that a command has read, in addition to two copies of its bytes."""
 
 EXCEEDED: Final = b"exceeds the request budget"
 TOO_MUCH_WORK: Final = b"ERR This request %b for work; not executed. Send less at a time" % EXCEEDED
@@ -42,7 +43,7 @@ def too_much_memory(bytes_max: int) -> bytes:
 
 
 class Budget:
-    """What the current request may still use.  Its methods raise CommandError beyond that."""
+    """The work and memory that the current request may still use.  Exceeding either raises CommandError."""
 
     __slots__ = (
         "_bytes_max", "batch_end", "bytes_left", "counts_bytes", "is_waived", "member_steps", "refusal",
@@ -53,13 +54,13 @@ class Budget:
         self.steps_left = steps
         self.bytes_left = self._bytes_max = bytes_max
         self.batch_end = -UNLIMITED
-        """No further request of the batch begins once `steps_left` is below this."""
+        """The value of `steps_left` below which the batch's remaining requests are postponed."""
         self.member_steps = 1
         """The steps that the current command takes for each member that it visits."""
         self.counts_bytes = False
-        """Whether long members take more steps.  They don't for the commands that C may execute."""
+        """Whether long members cost extra steps, which is never so for commands that may run in C."""
         self.is_waived = False
-        """Whether the current command is a write of an admitted transaction."""
+        """Whether the limits are relaxed, because the command is a write in an admitted transaction."""
         self.refusal = b""
         """The error of the last command that was refused."""
 
@@ -68,15 +69,15 @@ class Budget:
         self.steps_left, self.batch_end = REQUEST_STEPS_MAX + BATCH_STEPS, REQUEST_STEPS_MAX
 
     def shorten_batch(self, steps: int) -> None:
-        """Count steps for the batch, but not for the current request."""
+        """Charge `steps` of work to the batch, but not to the current request."""
         self.batch_end += steps
 
     def visit(self, members: int, member_bytes: int = 0, /) -> None:
-        """Count members of some average size.  A command on a single member need not call this."""
+        """Charge for visiting members of average size `member_bytes`.  A single member may go uncharged."""
         self.spend(members * (self.member_steps + self.counts_bytes * member_bytes // (2 * BYTES_PER_STEP)))
 
     def spend(self, steps: int) -> None:
-        """Count steps that a command is about to take."""
+        """Charge for work that a command is about to do, or raise CommandError if over budget."""
         if steps and steps > self.steps_left + self.is_waived * REQUEST_STEPS_MAX:
             self._refuse(TOO_MUCH_WORK)
         self.steps_left -= steps
@@ -92,7 +93,7 @@ class Budget:
         self.spend(size // BYTES_PER_STEP)
 
     def keep(self, size: int) -> None:
-        """Note that a command has added `size` bytes to the data.  This is never refused."""
+        """Charge for `size` bytes that a command has added to the data.  This never raises."""
         self.bytes_left -= max(0, min(size, self.bytes_left - REQUEST_MEMORY_BYTES_MIN))
         self.steps_left -= min(size // BYTES_PER_STEP, BATCH_STEPS + 1)
 

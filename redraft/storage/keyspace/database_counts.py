@@ -1,9 +1,9 @@
-"""How many keys the databases other than 0 have in each slot; database 0 has the rest.
+"""Counts the keys of each database per slot, except for database 0, whose count is the remainder.
 
 Hashes with fields that expire are counted for every database.
 
-The counts match the engine's contents, also in slots that are being imported.  They are part of snapshots
-and checkpoints, so that a start reads no keys.  No count is 0, and no database is empty.
+The counts match the engine's contents, also in slots that are being imported.  They are part of snapshots and
+checkpoints, so that startup need not read any keys.  Zero counts and empty databases are omitted.
 """
 
 from __future__ import annotations
@@ -15,29 +15,27 @@ from redraft.base.databases import database_of
 from redraft.storage.engine.value_record import deadline_of
 
 BySlot = dict[int, dict[int, int]]
-"""By database, then by slot."""
+"""Maps a database number to its count in each slot."""
 
 
 class DatabaseCounts:
-    """Those of one keyspace."""
-
     __slots__ = ("expiring", "keys", "only_fields", "with_fields")
 
     def __init__(self) -> None:
         self.keys: BySlot = {}
         self.expiring: BySlot = {}
-        """The keys in the expiry queue."""
+        """The counts of keys that are in the expiry queue."""
         self.with_fields: BySlot = {}
-        """The hashes with fields that expire."""
+        """The counts of hashes with expiring fields."""
         self.only_fields: BySlot = {}
-        """Those of them whose key does not expire."""
+        """The counts of hashes that have expiring fields but no expiry time of their own."""
 
     @property
     def _all(self) -> tuple[BySlot, ...]:
         return self.keys, self.expiring, self.with_fields, self.only_fields
 
     def add(self, slot: int, key: bytes, keys: int, expiring: int) -> None:
-        """Change the counts of a stored key's database."""
+        """Add the deltas `keys` and `expiring` to the counts of the database that `key` belongs to."""
         if database := database_of(key):
             if keys:
                 _add(self.keys, database, slot, keys)
@@ -45,13 +43,13 @@ class DatabaseCounts:
                 _add(self.expiring, database, slot, expiring)
 
     def add_hash(self, slot: int, key: bytes, record: bytes, change: int) -> None:
-        """A hash with fields that expire was stored (1) or deleted (-1)."""
+        """Count a hash with expiring fields as stored (`change` is 1) or deleted (-1)."""
         _add(self.with_fields, database_of(key), slot, change)
         if deadline_of(record) is None:
             _add(self.only_fields, database_of(key), slot, change)
 
     def drop_slots(self, slots: Sequence[int]) -> None:
-        """All keys of these slots were deleted."""
+        """Remove the counts of slots whose keys have all been deleted."""
         for counts in self._all:
             for database, by_slot in list(counts.items()):
                 for slot in by_slot.keys() & slots:
@@ -74,7 +72,7 @@ class DatabaseCounts:
 
 
 def totals(counts: BySlot, without: Collection[int]) -> Counter[int]:
-    """Return counts by database, for all slots but some."""
+    """Sum the counts of each database over all slots except those in `without`."""
     return Counter(
         {
             database: sum(by_slot.values()) - sum([by_slot.get(slot, 0) for slot in without])

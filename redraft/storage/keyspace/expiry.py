@@ -1,8 +1,8 @@
-"""Finds and removes the keys and hash fields whose time has come.
+"""Finds and removes expired keys and hash fields.
 
 Only log entries remove them (docs/internals/rules.md, "Time"), in the order of the engine's expiry queue, so
-all replicas remove the same ones.  A read that meets one raises `ExpiredKeyError`, and is repeated after such
-an entry.  `Keyspace.find` applies this rule to the keys that a command names.
+all replicas remove the same ones.  A read that finds an expired key raises `ExpiredKeyError`, and is retried
+after such an entry.  `Keyspace.find` applies this rule to the keys that a command names.
 
 An entry hides all expired fields of a hash, but removes only some.  Later entries remove the rest.
 """
@@ -15,13 +15,13 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 
 
 def is_expired(keyspace: Keyspace, slot: int, key: bytes, now_ms: int) -> bool:
-    """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
+    """Return whether a key or one of its fields has expired, so that a read must wait for a log entry."""
     record = keyspace.engine.get(slot, key)
     return record is not None and next_expiry_of(record) <= now_ms
 
 
 def is_alive(keyspace: Keyspace, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
-    """Whether a stored key lasts beyond a time.  A listing needs no entry to leave out one that doesn't."""
+    """Return whether a stored key still exists at `now_ms`.  Listings skip other keys without a log entry."""
     if next_expiry_of(record) > now_ms:
         return True
     if has_expired(record, now_ms):
@@ -40,10 +40,10 @@ def expire_all(keyspace: Keyspace) -> None:
 
 
 def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
-    """Delete keys and fields whose deadline is not after `cutoff_ms`, the earliest first.
+    """Delete keys and fields that expire at or before `cutoff_ms`, the earliest first.
 
-    Returns the work done, at most about `limit`: one for each key, and for each hash and field.  It is called
-    for an entry of its own, never while a command runs.
+    Returns the work done, at most about `limit`: one for each key, and for each hash and field.  This runs in
+    a log entry of its own, never during a command.
     """
     assert not keyspace.journal
     work = 0
@@ -75,7 +75,7 @@ def _first_due(keyspace: Keyspace) -> tuple[int, int, bytes] | None:
 
 
 def _expire_fields(keyspace: Keyspace, slot: int, key: bytes, limit: int) -> int | None:
-    """Remove fields of a key that is due and return their number, or None if the key itself has expired."""
+    """Remove a hash's expired fields and return their number, or None if the key itself has expired."""
     record = keyspace.engine.get(slot, key) if keyspace.databases.with_fields else None
     if record is None or has_expired(record, keyspace.now_ms):
         return None

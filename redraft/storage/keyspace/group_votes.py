@@ -1,6 +1,6 @@
-"""What a group keeps of the transactions over several groups: its votes, and the keys that they lock.
+"""A group's state in transactions that span groups: its votes, their locks, and the queue for locks.
 
-Replicated state, changed by entries only (`redraft.replica.state.group_transactions`).
+This state is replicated, and only log entries change it (`redraft.replica.state.group_transactions`).
 """
 
 from __future__ import annotations
@@ -15,48 +15,48 @@ import msgspec
 from redraft.base.configuration.entry_settings import EntrySettings
 
 CLAIM_MS: Final = 1000
-"""How long a transaction that waits for keys keeps its place in the queue, unless it renews it."""
+"""How long a transaction keeps its place in the lock queue without renewing it."""
 
 
 PART_BYTES: Final = 1024 * 1024
-"""A part of the votes in a snapshot."""
+"""The approximate size of each snapshot block of transaction votes."""
 
 
 class Phase(IntEnum):
-    """How far a transaction is in this group."""
+    """The state of a cross-group transaction in one participating group."""
 
     PREPARED = 0
-    """It has voted yes; the keys are locked."""
+    """The group has voted yes, and holds the transaction's locks."""
     COMMITTED = 1
     REFUSED = 2
-    """It was asked before it had voted."""
+    """The group was asked for its vote before it had prepared, so its vote is no."""
     LOCKED = 3
-    """The keys are locked, and it has not voted."""
+    """The group holds the transaction's locks, but has not voted yet."""
 
 
 LOCKING: Final = (Phase.PREPARED, Phase.LOCKED)
-"""From here until its end a transaction has its keys locked."""
+"""The phases in which a transaction holds locks."""
 
 
 class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
-    """What one group has to do for one client's transaction (the term is XA's)."""
+    """One group's part of a client's transaction.  The term comes from XA."""
 
     slots: list[int]
     keys: list[bytes]
-    """Those that it reads, writes or watches; `slots` has theirs."""
+    """The keys that the branch reads, writes or watches, which lie in `slots`."""
     requests: list[bytes]
     resp3: tuple[int, ...] = ()
     """The positions of the requests whose replies are in RESP3."""
     whole_slots: bool = False
-    """Whether it concerns all keys of the slots."""
+    """Whether the branch locks all keys of its slots."""
     watched: tuple[tuple[bytes, int], ...] = ()
-    """Keys, and the index after which no entry may have changed each."""
+    """The (key, index) pairs of WATCH.  No log entry after that index may have changed the key."""
     absent: tuple[bytes, ...] = ()
-    """Keys that must not exist."""
+    """The keys that must not exist for the transaction to commit."""
 
 
 def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes] | None]:
-    """Return the slots and the keys that branches lock, perhaps repeated; None: all keys of the slots."""
+    """Return the slots and keys that branches lock, with duplicates.  Keys of None mean whole slots."""
     slots: list[int] = []
     keys: list[bytes] = []
     whole_slots = False
@@ -68,59 +68,59 @@ def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes] | None]
 
 
 class Vote(msgspec.Struct, array_like=True):
-    """What a group keeps of a transaction."""
+    """A group's record of a cross-group transaction, with its phase, locks and commands."""
 
     phase: Phase
     slots: list[int] = []
     keys: list[bytes] | None = []
-    """Locked until COMMIT or ABORT; None: all keys of the slots."""
+    """The keys that stay locked until COMMIT or ABORT, or None for all keys of `slots`."""
     groups: list[int] = []
     branches: list[Branch] = []
     left_out: list[int] = []
     """The positions of the branches for which the vote is no; their keys are not locked."""
     clock_ms: int = 0
-    """The time of the vote, at which the commands are executed: nothing expires in between."""
+    """The time of the vote.  The commands execute as of this time, so nothing expires before COMMIT."""
     reply: bytes = b""
-    """To COMMIT."""
+    """The group's saved reply to COMMIT."""
     terms: tuple[int, int, EntrySettings] | None = None
-    """COMMIT uses this semantics version, clock offset and settings.  A yes has them from release 0.4 on."""
+    """The semantics version, clock offset and settings that COMMIT uses.  Yes votes have them since 0.4."""
 
 
 class Claim(msgspec.Struct, array_like=True):
-    """A place in the queue for keys that others have locked."""
+    """A transaction's place in the queue for keys that other transactions have locked."""
 
     slots: list[int]
     keys: list[bytes] | None
-    """None: all keys of the slots."""
+    """The keys that the transaction waits for, or None for all keys of `slots`."""
     until_ms: int
-    """On the group's clock."""
+    """The time on the group's clock at which the place in the lock queue expires."""
 
 
 class TransactionId(NamedTuple):
-    """The node that began a transaction, the incarnation of its process, and a number that it gave."""
+    """Identifies a transaction by its coordinating node, that node's incarnation and a serial number."""
 
     origin: int
     incarnation: int
     number: int
 
     def encode(self) -> bytes:
-        """Return it as the word in a request."""
+        """Format the transaction id as a request argument."""
         return b"%d.%d.%d" % self
 
     @staticmethod
-    @lru_cache(maxsize=256)  # Every step in every group names it again.
+    @lru_cache(maxsize=256)  # Every step in every group repeats the id.
     def decode(word: bytes) -> TransactionId:
-        """Read what `encode` returned; raises ValueError."""
+        """Parse a transaction id from a request argument, or raise ValueError."""
         origin, incarnation, number = map(int, word.split(b"."))
         return TransactionId(origin, incarnation, number)
 
 
 NOBODY: Final = 0
-"""The origin of the claims that keep slots free; no node has this id."""
+"""The node id, used by no real node, of lock queue entries that only keep transactions off some slots."""
 
 
 class GroupVotes:
-    """The transactions of one group: part of its replicated state."""
+    """The votes and locks of the cross-group transactions in one group, as replicated state."""
 
     __slots__ = (
         "_locked_keys",
@@ -140,39 +140,39 @@ class GroupVotes:
     def __init__(self) -> None:
         self.votes: dict[TransactionId, Vote] = {}
         self.claims: dict[TransactionId, Claim] = {}
-        """The first one is the next to lock its keys."""
+        """The queue of transactions waiting for locks, in the order in which they will get them."""
         self.commits = 0
-        """How many transactions the group has executed."""
+        """The number of cross-group transactions that the group has executed."""
         self.releases = 0
-        """How often keys were unlocked here, or a queue has moved on.  Not part of the replicated state."""
+        """Counts how often keys were unlocked or the lock queue advanced.  It is not replicated."""
         self.contended_until_ms = 0
-        """Commands may wait for locks until this time of the group.  Not part of the replicated state."""
+        """The group time until which commands may be waiting for locks.  It is not replicated."""
         self.new_votes: dict[int, Vote] = {}
-        """The last yes for each coordinator, until the node takes it.  Not part of the replicated state."""
+        """The latest yes vote for each coordinator, until the node collects it.  It is not replicated."""
         self.locked: set[int] = set()
         """The slots with locked keys."""
         self._shared: dict[int, int] = {}
-        """By slot, the transactions with locks in it besides the first one."""
+        """Maps each slot in which several transactions hold locks to their number minus one."""
         self._shared_keys: dict[bytes, int] = {}
-        """The same by key (`redraft.replica.state.shared_locks`)."""
+        """Maps each key with a shared lock to its number of holders minus one (see `shared_locks`)."""
         self.has_ended: Callable[[int, int], bool] = lambda _origin, _incarnation: False
-        """Whether a node's process has ended, as far as the group knows: its steps are not executed."""
+        """Returns whether a (node, incarnation) is known to have exited, so that its steps must not run."""
         self._locked_keys: set[bytes] = set()
         self._locked_whole: set[int] = set()
 
     @property
     def is_used(self) -> bool:
-        """Whether there is anything for a snapshot or a digest."""
+        """Whether there is any transaction state to include in a snapshot or digest."""
         return bool(self.votes or self.claims or self.commits)
 
     def locks(self, slots: Collection[int], keys: Iterable[bytes] | None) -> bool:
-        """Whether any of these keys is locked; None: all keys of the slots."""
+        """Return whether any of `keys` is locked, or any key of `slots` if `keys` is None."""
         if keys is None:
             return not self.locked.isdisjoint(slots)
         return not (self._locked_keys.isdisjoint(keys) and self._locked_whole.isdisjoint(slots))
 
     def holders(self, slots: Collection[int], keys: Collection[bytes] | None) -> list[Vote]:
-        """Return the yes votes that keep any of these keys locked; None: all keys of the slots."""
+        """Return the yes votes that lock any of `keys`, or any key of `slots` if `keys` is None."""
         if not self.locks(slots, keys):
             return []
         wanted_slots, wanted_keys = frozenset(slots), frozenset(keys or ())
@@ -185,12 +185,13 @@ class GroupVotes:
         ]
 
     def set(self, transaction_id: TransactionId, vote: Vote) -> None:
-        """Keep a vote, in place of an earlier one."""
+        """Store or replace a transaction's vote, and acquire its locks if its phase holds any."""
         if transaction_id in self.votes:
             self.remove(transaction_id)
         self.votes[transaction_id] = vote
         if vote.phase in LOCKING:
-            self.releases += self.claims.pop(transaction_id, None) is not None  # the next may share its keys
+            # Leaving the queue counts as a release, since the next waiter may be able to share the locks.
+            self.releases += self.claims.pop(transaction_id, None) is not None
             self._lock(vote)
 
     def remove(self, transaction_id: TransactionId) -> Vote | None:
@@ -232,18 +233,18 @@ class GroupVotes:
     def claim(
         self, transaction_id: TransactionId, slots: list[int], keys: list[bytes] | None, now_ms: int
     ) -> None:
-        """Let a transaction wait for keys, behind all others that do; it may renew its claim."""
+        """Add a transaction to the end of the lock queue, or renew the place that it already has."""
         self.drop_old_claims(now_ms)
         self.claims[transaction_id] = Claim(slots, keys, now_ms + CLAIM_MS)
 
     def keep_free(self, slots: list[int], until_ms: int) -> None:
-        """Let no transaction lock keys of these slots for a moment: a migration or other commands wait."""
-        name = TransactionId(NOBODY, slots[0], len(slots))  # others may wait for other slots
+        """Keep transactions from locking `slots` until `until_ms`, so a migration or command gets a turn."""
+        name = TransactionId(NOBODY, slots[0], len(slots))  # Requests for other slots need their own ids.
         self.claims.pop(name, None)
         self.claims = {name: Claim(slots, None, until_ms), **self.claims}
 
     def drop_old_claims(self, now_ms: int) -> None:
-        """Forget the claims that nobody has renewed."""
+        """Remove the expired entries from the lock queue."""
         if self.claims:
             self.claims = {name: claim for name, claim in self.claims.items() if claim.until_ms > now_ms}
 
@@ -254,7 +255,7 @@ class GroupVotes:
         keys: Collection[bytes] | None,
         now_ms: int,
     ) -> bool:
-        """Whether others are to lock some of these keys first."""
+        """Return whether a transaction must wait for an earlier one in the queue that wants the same keys."""
         if not self.claims:
             return False
         wanted_slots, wanted_keys = set(slots), set(keys or ())
@@ -270,15 +271,15 @@ class GroupVotes:
                 return True
         return False
 
-    # ---- all of them ----
+    # ---- the whole state ----
 
     def concern(self, slots: Iterable[int]) -> bool:
-        """Whether a yes is kept for any of these slots: their group must go on to exist."""
+        """Return whether a stored vote involves any of `slots`, so that their group must not be removed."""
         kept = {slot for vote in self.votes.values() for slot in vote.slots}
         return not kept.isdisjoint(slots)
 
     def end_origin(self, origin: int, incarnation: int) -> None:
-        """A node's processes before `incarnation` have ended: their PREPAREs are not executed any more."""
+        """Forget the refused transactions of a node's earlier incarnations, which can no longer prepare."""
         over = [
             each
             for each, vote in self.votes.items()
@@ -288,11 +289,11 @@ class GroupVotes:
             del self.votes[each]
 
     def encode(self) -> bytes:
-        """Return the form for digests: equal states have equal bytes."""
+        """Serialize the state deterministically, for digests."""
         return b"".join(self.parts())
 
     def parts(self) -> Iterator[bytes]:
-        """Yield the form for snapshots, in parts that are not much longer than the longest vote."""
+        """Serialize the state for a snapshot, in parts of about `PART_BYTES` plus one vote."""
         votes: list[tuple[TransactionId, object]] = []
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
@@ -305,7 +306,7 @@ class GroupVotes:
         yield msgspec.msgpack.encode((votes, list(self.claims.items()), self.commits))
 
     def load(self, part: bytes) -> None:
-        """Add one of the `parts`; raises msgspec.MsgspecError."""
+        """Load one snapshot block of votes, or raise msgspec.MsgspecError."""
         votes, claims, self.commits = msgspec.msgpack.decode(part, type=_Stored)
         for transaction_id, vote in votes:
             self.set(TransactionId(*transaction_id), vote)

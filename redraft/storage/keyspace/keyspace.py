@@ -3,7 +3,7 @@
 Invariants:
 
 - `key_count`, `expiring_count` and `data_bytes` (keys, records and members) match the engine's contents.
-  `weights` has the last two by slot.
+  `weights` breaks the last two down by slot.
 - Every expiring record is in the expiry queue, at the time when it is due.  That includes the hashes with
   fields that expire, and so does `expiring_count`.
 - `journal` holds the old values of what the current command has written.  `dropped` holds the collections
@@ -11,8 +11,8 @@ Invariants:
 - The engine holds the members of exactly those collections that its records refer to.
 - `slots` are the owned slots, ascending.  Keys that a slot migration has imported but not yet handed over
   (`redraft.replica.state.migration.imported_keys`) count in `data_bytes` only, and no command sees them.
-- `modified` has, by slot, the index of the last entry that changed the slot, 0 for none; it is None before
-  the first write.  `recent_writes` has the same by key.  Both are replicated state, for `has_changed`.
+- `modified` maps each slot to the index of the last entry that changed it, or 0; it is None before the first
+  write.  `recent_writes` does the same for keys.  Both are replicated state, for `has_changed`.
 - `index` is the entry being applied, or the last one applied.
 
 No command sees an expired key or field (`redraft.storage.keyspace.expiry`).  The keyspace reads no clock: its
@@ -61,28 +61,28 @@ from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 
 KEY_BYTES: Final = 136
-"""Memory per key besides the bytes of key and record: two bytes objects and a dict entry (measured)."""
+"""The estimated memory overhead of a key, measured as two bytes objects and a dict entry."""
 
 DEADLINE_BYTES: Final = 80
-"""Memory per deadline besides the bytes in the record: its entry in the expiry queue (measured)."""
+"""The estimated memory of a key's entry in the expiry queue."""
 
 NAMED_KEYS_MAX: Final = 1000
-"""Up to this many keys, FLUSHALL records a change of each.  Beyond it, it marks their whole slots."""
+"""The most keys that FLUSHALL marks as changed one by one.  With more, it marks their whole slots."""
 
 NO_SINGLE_SLOT: Final = (-1, -2)
-"""What the native scan reports instead of a slot: no keys, or keys in different slots."""
+"""The pseudo slots that the native scan reports for a request with no keys, or keys in several slots."""
 
 NO_SLOTS: Final = SlotSet()
 
 Counts = tuple[int, int, int]
-"""(key_count, expiring_count, data_bytes)"""
+"""The totals of a keyspace: (key_count, expiring_count, data_bytes)."""
 
 
 class ExpiredKeyError(Exception):
-    """A read met an expired key: it may be repeated after an entry has removed the key.
+    """A read found an expired key, and must be retried after a log entry has removed the key.
 
-    The repeated read uses the first one's clock, or that entry's.  With a later clock it might meet another
-    expired key each time.
+    The retry uses the time of the first attempt or of that entry.  With a later time, it might find another
+    expired key on every attempt.
     """
 
     def __init__(self, deadline_ms: int) -> None:
@@ -133,7 +133,10 @@ class Keyspace:
     )  # fmt: skip
 
     open_expiring_hash: ClassVar[Callable[[Keyspace, int, bytes, int, bytes], ExpiringHash]]
-    """Takes a keyspace, a slot, a key, its type and its record.  The type of hashes sets it."""
+    """Opens a hash with expiring fields, given (keyspace, slot, key, type, record).
+
+    The hash type sets it.
+    """
 
     def __init__(
         self,
@@ -146,51 +149,56 @@ class Keyspace:
         self.engine = engine
         self.slots: Sequence[int] = sorted(slots)
         self.ownership: SlotOwnership | None = None
-        """Set by `set_ownership`; None: the group has not taken part in a slot migration."""
+        """The group's slot migration state, or None if it has never taken part in a migration."""
         self._split_off_bytes: int | None = 0
-        """The memory that a new group shares and counts until its split ends; None: not computed yet."""
+        """The memory shared with a split's new group, which accounts for it, or None until computed."""
         self.transactions = GroupVotes()
-        """Those over several groups."""
+        """The votes and locks of transactions that span groups."""
         self.foreign = NO_SLOTS
-        """Slots that are not owned, or frozen.  Empty without `ownership`: requests are for owned slots."""
+        """The slots that the group does not own, or has frozen for a migration.
+
+        The set is empty without `ownership`, because requests then arrive only for owned slots.
+        """
         self.guarded: SlotSet | None = None
-        """A batch with a request for one of these slots goes through `slot_guard`: `foreign` ones, those with
-        locked or reserved keys, and `NO_SINGLE_SLOT`.  None if there are none."""
+        """The slots whose requests `slot_guard` must check, or None if there are none.
+
+        They are the `foreign` slots, those with locked or reserved keys, and `NO_SINGLE_SLOT`.
+        """
         self.reserved: Reservations | None = None
-        """Those of the last entry with commands; set by `reserve`."""
+        """The keys reserved for blocked clients, as of the last log entry with commands."""
         self.importing: frozenset[int] = frozenset()
-        """Slots whose keys a migration is importing."""
+        """The slots whose keys a migration is importing."""
         self.tracker: WriteObserver | None = None
         self.interceptor: Callable[..., bytes] | None = None
-        """Calls the handlers, beside a `tracker`; never in a node (`redraft.tools.backup.propagation`)."""
+        """A wrapper around command handlers, used with a `tracker` only by `tools.backup.propagation`."""
         self.readers: list[MemberObserver] = []
-        """Long reads that are under way (`redraft.commands.collections.member_reader`)."""
+        """The long reads in progress, which observe writes (`commands.collections.member_reader`)."""
         self.emptied = 0
-        """How often keys were deleted by whole slots, which `readers` are not told."""
+        """Counts deletions of whole slots, which are not reported to the long reads in `readers`."""
         self.changes: ChangeObserver | None = None
         self.settings = DEFAULT_SETTINGS
-        """Those of the last entry with commands."""
+        """The settings that the last log entry with commands carried."""
         self.hits = self.misses = 0
-        """Keys that reads have found here, and not found."""
+        """The numbers of successful and failed key lookups by reads on this replica."""
         self.now_ms = 0
         self.writing = False
         self.expired_keys = 0
-        """Part of the replicated state: those removed by `expire_due`, and with `counts_expired` all."""
+        """The replicated count of keys removed by active expiry, and with `counts_expired` by commands."""
         self.expired_fields = 0
-        """Part of the replicated state: the expired fields of hashes that were removed."""
+        """The replicated count of expired hash fields that have been removed."""
         self.counts_expired = False
         """Whether `expired_keys` also counts the keys that commands find expired."""
         self.budget = Budget()
         self.index = 0
         self.digest_requested = False
-        """The last entry requests a digest of the state: it must be started before the next entry."""
+        """Whether the last entry requested a digest of the state, which must start before the next entry."""
         self.modified: SlotNumbers | None = None
         self.recent_writes = RecentWrites()
         self.collections_made = 0
         """The last collection id that this group has assigned."""
         self.journal: Journal = []
         self.dropped: list[tuple[int, int]] = []
-        """(slot, id) of collections whose record was replaced or deleted."""
+        """The (slot, id) of each collection whose record was replaced or deleted, until it is freed."""
         self.databases = DatabaseCounts()
         self.weights = weights or SlotWeights(known=counts is None or not any(counts))
         self.expiry_queue = engine.expiry_queue
@@ -198,17 +206,17 @@ class Keyspace:
             self._count()
         else:
             self.key_count, self.expiring_count, self.data_bytes = counts
-        if not self.slots:  # a group created later: it gets all its slots by migrations
+        if not self.slots:  # A group created after bootstrap gets its slots through migrations.
             self.set_ownership(SlotOwnership(()))
 
     @property
     def counts(self) -> Counts:
-        """The counts, for a new keyspace over the same engine."""
+        """The totals that let a new keyspace use the same engine without recounting its keys."""
         return self.key_count, self.expiring_count, self.data_bytes
 
     @property
     def counts_by_database(self) -> dict[int, tuple[int, int]]:
-        """The keys of the owned slots, and those with a deadline."""
+        """Maps each database to its numbers of keys and of expiring keys in the owned slots."""
         databases = self.databases
         keys, expiring, only_fields = (
             totals(each, self.importing)
@@ -224,7 +232,7 @@ class Keyspace:
 
     @property
     def used_bytes(self) -> int:
-        """The estimated memory that the keys take; for a disk engine, what is not on disk yet."""
+        """The estimated memory use of the keys.  A disk engine counts only its memtable."""
         if self.engine.on_disk:
             return self.engine.dirty_bytes
         if self._split_off_bytes is None:
@@ -257,14 +265,14 @@ class Keyspace:
         self.expiry_queue.pause_slots({*self.importing, *ownership.frozen, *self.transactions.locked})
 
     def keys_locked(self, slots: Collection[int]) -> None:
-        """A transaction has locked keys of these slots, which are served."""
+        """Guard served slots and pause their expiry, because a transaction has locked keys in them."""
         if self.guarded is None:
             self.guarded = SlotSet(NO_SINGLE_SLOT)
         self.guarded.update(slots)
         self.expiry_queue.pause(slots)
 
     def keys_unlocked(self, slots: Collection[int]) -> None:
-        """A transaction has unlocked keys of these slots; others may have locked keys there, too."""
+        """Stop guarding those of `slots` that have no locks left, and resume their expiry."""
         locked = self.transactions.locked
         free = [slot for slot in slots if slot not in locked]
         self._stop_guarding(free)
@@ -280,7 +288,7 @@ class Keyspace:
             self.guarded.update(reserved.slots)
 
     def is_reserved(self, keys: Iterable[bytes]) -> bool:
-        """Whether one of these keys has an element that is kept for a blocked client."""
+        """Return whether any of `keys` has an element that is reserved for a blocked client."""
         return self.reserved is not None and self.reserved.holds_any(keys)
 
     @property
@@ -288,7 +296,7 @@ class Keyspace:
         return self.reserved.slots if self.reserved is not None else frozenset()
 
     def _stop_guarding(self, slots: Collection[int]) -> None:
-        """These slots are served, and have no locked keys."""
+        """Remove served, unlocked slots from `guarded`, unless they contain reserved keys."""
         if self.ownership is None and not self.transactions.locked and self.reserved is None:
             self.guarded = None
         elif self.guarded is not None:
@@ -296,16 +304,16 @@ class Keyspace:
             self.guarded.update(self._reserved_slots)
 
     def is_withheld(self, slot: int, key: bytes) -> bool:
-        """Whether a key is not served, locked or reserved."""
+        """Return whether a key is locked, reserved for a blocked client, or in an unserved slot."""
         return slot in self.foreign or self.transactions.locks((slot,), (key,)) or self.is_reserved((key,))
 
     def serves(self, slot: int) -> bool:
-        """Whether commands on a slot may be executed, unless a transaction has locked their keys."""
+        """Return whether the group owns a slot and has not frozen it.  Its keys may still be locked."""
         return slot not in self.foreign
 
     @property
     def served(self) -> Sequence[int]:
-        """Owned slots that are not frozen."""
+        """The owned slots that no migration has frozen."""
         frozen = self.ownership.frozen if self.ownership is not None else None
         return [slot for slot in self.slots if slot not in frozen] if frozen else self.slots
 
@@ -349,7 +357,7 @@ class Keyspace:
 
     def _weighed(self, slots: Sequence[int], keys: int) -> Weight:
         """Return how many keys of owned slots have a deadline, and the bytes of all their keys."""
-        if 2 * keys <= self.key_count:  # read the smaller part
+        if 2 * keys <= self.key_count:  # Scan these slots or the others, whichever have fewer keys.
             return self._weigh(slots)
         others = set(self.slots).difference(slots)
         expiring, size = self._weigh(others)
@@ -383,7 +391,7 @@ class Keyspace:
     # ---- keys ----
 
     def find(self, slot: int, key: bytes) -> bytes | None:
-        """Return the record of a key, None if it does not exist; raises ExpiredKeyError in a read."""
+        """Return a key's record, or None.  A write removes expired data; a read raises ExpiredKeyError."""
         record = self.engine.get(slot, key)
         if record is None or record[0] != EXPIRING:
             return record
@@ -406,7 +414,7 @@ class Keyspace:
             self.journal.append((slot, key, self._swap(slot, key, record)))
 
     def note_members(self, slot: int, key: bytes, record: bytes) -> None:
-        """Note that members of a collection have changed, and its record has not."""
+        """Journal a key as written when its collection's members changed but its record did not."""
         self.journal.append((slot, key, record))
 
     def put_collection(self, slot: int, key: bytes, record: bytes, old: bytes, grown: int) -> None:
@@ -419,7 +427,7 @@ class Keyspace:
         self.count_bytes(slot, grown)
 
     def count_bytes(self, slot: int, change: int) -> None:
-        """Add to the size of a slot's keys."""
+        """Add `change` to the data size of a slot and of the whole keyspace."""
         self.data_bytes += change
         self.weights.sizes[slot] += change
 
@@ -451,22 +459,22 @@ class Keyspace:
         return self.modified
 
     def modified_slots(self) -> dict[int, int]:
-        """Return `modified` of the slots that were changed, in their order."""
+        """Return the index of the last entry that changed each slot, omitting unchanged slots."""
         return self.modified.nonzero() if self.modified is not None else {}
 
     def raise_precision(self, precision: Precision) -> None:
-        """Tell written keys apart better from now on; earlier entries may have changed any key of a slot."""
+        """Track writes more precisely from now on.  Earlier writes count for all keys of their slot."""
         last = max(self.modified_slots().values(), default=0)
         is_release_0_2 = precision is Precision.BUCKET
         self.recent_writes = RecentWrites(precision, self.index if last and is_release_0_2 else last)
         if precision is Precision.KEY and self.ownership is not None:
-            # `commit_unseen` has marked nothing so far, and a migration may be resumed from before now.
+            # `commit_unseen` has not marked any slot yet, and a migration may resume from an earlier index.
             for migration in self.ownership.outgoing.values():
                 for slot in migration.slots:
                     self.open_modified()[slot] = self.index
 
     def has_changed(self, slot: int, key: bytes, index: int) -> bool:
-        """Whether an entry after `index` has changed a key; `recent_writes` says when a yes may be wrong."""
+        """Return whether an entry after `index` changed a key.  `recent_writes` explains false positives."""
         modified = self.modified
         return (
             modified is not None
@@ -475,12 +483,12 @@ class Keyspace:
         )
 
     def notify(self, event: bytes, key: bytes) -> None:
-        """Add an event to those that follow from what the command writes."""
+        """Queue a keyspace event, in addition to those derived from the command's writes."""
         if self.changes is not None:
             self.changes.noted.append((event, key))
 
     def notify_flush(self) -> None:
-        """Let listeners take all keys for changed."""
+        """Tell listeners that any key may have changed."""
         if self.changes is not None:
             self.changes.on_flush()
 
@@ -489,7 +497,7 @@ class Keyspace:
             watcher.on_slots(slots)
 
     def commit_command(self, name: bytes = b"", words: Sequence[bytes] = ()) -> None:
-        """End a command: keep what it has written."""
+        """Make the current command's writes final, and report them to observers and to WATCH."""
         if self.changes is not None:
             self.changes.on_commit(name, words)
         if self.tracker is not None:
@@ -498,7 +506,7 @@ class Keyspace:
             reader.on_write(self.journal)
         modified, written, index = self.open_modified(), self.recent_writes.current, self.index
         for target, key, old in self.journal:
-            if type(target) is int:  # each changed collection has such an entry for its key
+            if type(target) is int:  # Skip member writes, since their key is journaled too.
                 modified[target] = index
                 written.put(key, index)
                 if old and old[0] == EXPIRING and self.counts_expired:
@@ -506,7 +514,7 @@ class Keyspace:
         self.journal.clear()
 
     def commit_unseen(self) -> None:
-        """Keep what a command has written, which no other command can see: WATCH does not count it."""
+        """Commit writes that no other command can observe, without counting them as changes for WATCH."""
         if self.tracker is not None:
             self.tracker.on_write(self.journal)
         # A migration that is resumed must know that the slot has changed.
@@ -518,7 +526,7 @@ class Keyspace:
         self.journal.clear()
 
     def undo_command(self) -> None:
-        """End a command: undo what it has written."""
+        """Roll back the current command's writes from the journal."""
         if self.changes is not None:
             self.changes.noted.clear()
         self.dropped.clear()
@@ -577,7 +585,7 @@ class Keyspace:
         number = collection_id(record)
         if number:
             self.dropped.pop()
-            if to_slot != slot:  # the engine stores members by slot and id
+            if to_slot != slot:  # The engine stores members by slot and id.
                 new_number = self.new_collection()
                 self.engine.move_members(slot, number, to_slot, new_number, memory_bytes(record))
                 record = with_id(record, new_number)
@@ -589,7 +597,10 @@ class Keyspace:
         self.put(to_slot, to_key, record)
 
     def rename_all(self, slot: int, names: Mapping[bytes, bytes]) -> None:
-        """Rename keys of a slot at once, each to a name that is free then; this cannot be undone."""
+        """Rename several keys of a slot simultaneously, which cannot be undone.
+
+        Each new name must be unused once all the old names are removed.
+        """
         records = {key: record for key in names if (record := self.find(slot, key)) is not None}
         dropped = len(self.dropped)
         for key in records:
@@ -601,7 +612,7 @@ class Keyspace:
             self.put(slot, names[key], record)
 
     def release(self, slot: int, key: bytes) -> None:
-        """Delete a key whose collection another key of the same slot has now."""
+        """Delete a key but keep its members, which now belong to another key in the same slot."""
         record = self._drop(slot, key)
         assert record is not None
         self.journal.append((slot, key, record))
@@ -621,17 +632,17 @@ class Keyspace:
         self.put(to_slot, to_key, record)
 
     def count_copy(self, record: bytes) -> None:
-        """Ask the budget for a copy of a collection.  Only an overlay has to read its members."""
+        """Charge the request budget for copying a collection.  Only an overlay has to read the members."""
         self.budget.visit(collection_size(record)[0])
         if isinstance(self.engine, OverlayEngine):
             self.budget.build(memory_bytes(record))
 
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Store members from a snapshot; the record of their collection counts them."""
+        """Store members from a snapshot.  Their size is accounted for by their collection's record."""
         self.engine.load_members(slot, number, names, values)
 
     def lazy_free(self) -> bool:
-        """Do a part of the deferred work; return whether there is more."""
+        """Free some of the memory of deleted data, and return whether more remains."""
         return self.engine.lazy_free()
 
     def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
@@ -639,7 +650,7 @@ class Keyspace:
         self.engine.load(slot, keys, records)
         is_owned = slot not in self.importing
         self.key_count += len(keys) * is_owned
-        if STRINGS.issuperset(map(itemgetter(0), records)):  # no members and no deadlines
+        if STRINGS.issuperset(map(itemgetter(0), records)):  # Plain strings have no members or expiry.
             self.count_bytes(slot, sum(map(len, keys)) + sum(map(len, records)))
             return
         self.count_bytes(slot, sum(map(len, keys)) + sum(map(memory_bytes, records)))
@@ -654,10 +665,10 @@ class Keyspace:
             self.expiry_queue.load(expiring)
 
     def expire_fields(self, slot: int, key: bytes, record: bytes, limit: int) -> int:
-        """Hide the expired fields of a hash, which has some, and remove about `limit`; return how many.
+        """Hide all expired fields of a hash, remove about `limit` of them, and return how many.
 
-        The current command must not have written the key, and has to open the hash again.  The removal is no
-        part of that command, and is not undone with it.
+        The hash must have expired fields.  The current command must not have written the key, and has to open
+        the hash again.  The removal is not part of that command, and is not undone with it.
         """
         of_command = self.journal, self.dropped
         self.journal, self.dropped = [], []

@@ -1,4 +1,4 @@
-"""What a keyspace needs of those that watch or guard its keys; the layers above implement these."""
+"""The interfaces through which higher layers observe or guard a keyspace."""
 
 from __future__ import annotations
 
@@ -9,35 +9,37 @@ from redraft.base.changes import Author, KeyEvent
 from redraft.storage.keyspace.group_votes import Vote
 
 Journal = list[tuple[Any, Any, Any]]
-"""In the order of the writes: (slot, key, old record), (members, name, old value), or for members that were
-written together (members, list of names, list of old values or None if all are new).
+"""A command's undo log, in the order of its writes.
+
+An item is (slot, key, old record) or (members, name, old value).  For members written in bulk, it is
+(members, list of names, list of old values or None if all are new).
 """
 
 
 class WriteObserver(Protocol):
-    """Receives all changes while a slot migration copies keys: `WriteHistory`."""
+    """Receives all changes while a slot migration copies keys.  `WriteHistory` implements it."""
 
     @property
     def slots(self) -> Collection[int]:
-        """Those whose changes it needs; commands in C do not report the others."""
+        """The slots that the observer watches.  Commands in C do not report changes to other slots."""
 
     def on_write(self, journal: Journal) -> None:
-        """Keys and members were written."""
+        """Record the keys and members that a command has written."""
 
     def on_key_deleted(self, slot: int, key: bytes) -> None:
-        """A key was deleted."""
+        """Record the deletion of a key outside of any command."""
 
     def on_fields_expired(self, slot: int, key: bytes, fields: list[bytes], journal: Journal, /) -> None:
-        """Expired fields of a hash were removed by these writes, which belong to no command."""
+        """Record the writes that removed expired hash fields, which belong to no command."""
 
     def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
-        """A collection has new contents, of `size` members."""
+        """Record that a collection has entirely new contents, with `size` members."""
 
     def on_collection_dropped(self, slot: int, number: int) -> None:
-        """A collection was deleted."""
+        """Record that a collection's members were deleted."""
 
     def on_slot_emptied(self, slot: int) -> None:
-        """All keys of a slot were deleted."""
+        """Record that all keys of a slot were deleted."""
 
 
 class MemberObserver(Protocol):
@@ -45,23 +47,23 @@ class MemberObserver(Protocol):
 
     @property
     def slots(self) -> Collection[int]:
-        """Those whose changes it needs."""
+        """The slots whose changes the long read needs to see."""
 
     def on_write(self, journal: Journal) -> None:
-        """Keys and members were written."""
+        """Receive the old values of keys and members that were just written."""
 
 
 class KeyWatcher(Protocol):
-    """Learns which keys a cache has to read again: `redraft.replica.key_watch`."""
+    """Receives the keys that a cache must invalidate.  `redraft.replica.key_watch` implements it."""
 
     def on_keys(self, keys: list[bytes]) -> None:
-        """Keys were written or removed."""
+        """Invalidate keys that were written or removed."""
 
     def on_slots(self, slots: Collection[int]) -> None:
-        """Slots were emptied, or the group has started or stopped serving them."""
+        """Invalidate slots that were emptied, or that the group has started or stopped serving."""
 
     def on_transaction(self, vote: Vote) -> None:
-        """The group has executed its part of a transaction over several groups."""
+        """Note that the group has executed its part of a cross-group transaction."""
 
 
 class ChangeObserver(Protocol):
@@ -73,35 +75,35 @@ class ChangeObserver(Protocol):
     has_listeners: bool
 
     def expect_writes(self, classes: str) -> None:
-        """Commands follow for which these classes of events are wanted."""
+        """Select the classes of keyspace events to record for the commands that follow."""
 
     def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
-        """A command has written what is in the journal."""
+        """Record the changes and events of a finished command from the keyspace's journal."""
 
     def on_removed(self, event: bytes, key: bytes) -> None:
-        """A key has expired or was evicted."""
+        """Record that a key has expired or was evicted."""
 
     def on_fields_expired(self, key: bytes, *, is_deleted: bool) -> None:
-        """Fields of a hash have expired, perhaps its last ones."""
+        """Record that hash fields have expired.  `is_deleted` means that no field was left."""
 
     def on_flush(self) -> None:
-        """Any key may have changed."""
+        """Record that any key may have changed."""
 
     def take_events(self) -> list[KeyEvent]:
-        """Return the events so far, and forget the rest."""
+        """Return the keyspace events so far, and discard the other recorded changes."""
 
     def end_change(self, index: int, author: Author | None = None) -> None:
-        """The entry with this index has ended, or the request of an author."""
+        """Close the changes of log entry `index`, or of one request by `author` within that entry."""
 
 
 class ExpiringHash(Protocol):
     """A hash with fields that expire: `redraft.commands.hashes.expiring_fields`."""
 
     def has_fields_at(self, now_ms: int) -> bool:
-        """Whether a field lasts beyond a time."""
+        """Return whether any field is still unexpired at `now_ms`."""
 
     def load_expired(self, now_ms: int, limit: int) -> int:
-        """Read what `remove_expired` will; return the number of fields."""
+        """Preload the fields that `remove_expired` will read, and return their number."""
 
     def remove_expired(self, now_ms: int, limit: int) -> list[bytes]:
         """Hide all fields that have expired, and remove about `limit` of them, which are returned.
@@ -119,7 +121,7 @@ class Reservations(Protocol):
     def __contains__(self, key: bytes) -> bool: ...
 
     def is_met(self, condition: Any) -> bool:
-        """Whether there is something for a blocked client that waits for this."""
+        """Return whether the data that a blocked client is waiting for is available."""
 
     def holds_any(self, keys: Iterable[bytes]) -> bool:
-        """Whether one of these keys has something for a blocked client now."""
+        """Return whether any of `keys` currently contains data reserved for a blocked client."""

@@ -1,12 +1,13 @@
 """The last entry that wrote each of a group's recently written keys, for `Keyspace.has_changed`.
 
-Writes go into the current generation, a table by the key's 64-bit hash.  After the entry that fills it, it
-becomes the previous generation, and the one before is forgotten.
+Writes go into the current generation, a table indexed by the key's 64-bit hash.  When an entry leaves that
+table full, it replaces the previous generation, which is forgotten.
 
-Always true:
+Invariants:
 
 - No change is missed: for the time before `forgotten_index`, every key counts as changed.
-- The answer is exact, up to equal hashes, while fewer than `recent_keys` other keys were written since.
+- The answer is exact, except for hash collisions, while fewer than `recent_keys` other keys were written
+  since.
 - This is replicated state.  It depends only on the set of keys that each entry writes, not on their order or
   on repetitions, in which engines differ.
 
@@ -22,34 +23,37 @@ from typing import Final
 from redraft.accel.key_indexes import BUCKET_SHIFT, DUMPED, KeyIndexes
 
 RECENT_KEYS: Final = 100_000
-"""Fill a generation, which then takes 2 MiB."""
+"""The number of written keys that fill one generation of WATCH history, which then takes 2 MiB."""
 SMALL_GROUP_RECENT_KEYS: Final = 25_000
 SMALL_GROUP_SLOTS: Final = 2048
-"""A group with fewer slots is small.  A node may have hundreds of those, but only eight others."""
+"""A group with fewer slots than this keeps a shorter write history.
+
+A node may host hundreds of such groups, but at most eight larger ones.
+"""
 
 KEY_BYTES: Final = 21
-"""The memory for a key in a full generation."""
+"""The memory per key in a full table of recent writes."""
 
 Generations = tuple[int, bytes, bytes]
-"""The last index of the previous generation, and the dumps of that and of the current one."""
+"""The saved write history: (last index of the previous generation, its dump, the current one's dump)."""
 
 
 class Precision(IntEnum):
-    """What keys are told apart by."""
+    """The granularity at which writes are tracked for WATCH."""
 
     SLOT = 0
     BUCKET = 1
-    """16,384 buckets in a single generation.  A change of a whole slot is one of all keys."""
+    """Keys are hashed into 16,384 buckets in one generation.  A change to a whole slot marks all keys."""
     KEY = 2
 
 
 def recent_keys(slots: int) -> int:
-    """Return how many keys a group with so many slots remembers at least."""
+    """Return the minimum number of recently written keys that a group with `slots` slots remembers."""
     return SMALL_GROUP_RECENT_KEYS if slots < SMALL_GROUP_SLOTS else RECENT_KEYS
 
 
 class RecentWrites:
-    """One group's.  Python and C put each written key into `current`, with the entry's index."""
+    """A group's write history.  Both Python and C add each written key to `current`, with its log index."""
 
     __slots__ = ("_previous", "_previous_index", "current", "forgotten_index", "precision")
 
@@ -62,11 +66,11 @@ class RecentWrites:
 
     @property
     def memory_bytes(self) -> int:
-        """About how much memory it takes."""
+        """The approximate memory use of both generations of the write history."""
         return (len(self._previous) + max(len(self._previous), len(self.current))) * KEY_BYTES
 
     def has_changed(self, slot: int, key: bytes, index: int) -> bool:
-        """Whether an entry after `index` may have changed a key, given that one has changed its slot."""
+        """Return whether a key may have changed after entry `index`, given that its slot has changed."""
         if self.precision is Precision.SLOT or index < self.forgotten_index or self.current.get(key) > index:
             return True
         if self.precision is Precision.BUCKET:
@@ -75,7 +79,7 @@ class RecentWrites:
         return max(self.current.get(whole), self._previous.get(whole), self._previous.get(key)) > index
 
     def put_slots(self, slots: Iterable[int], index: int) -> None:
-        """An entry may have changed any key of these slots; each takes the room of one key."""
+        """Mark all keys of `slots` as changed by entry `index`.  Each slot takes the space of one key."""
         for slot in slots:
             if self.precision is Precision.KEY:
                 self.current.put(_name_of(slot), index)
@@ -83,19 +87,19 @@ class RecentWrites:
                 self.forgotten_index = index
 
     def end_entry(self, index: int, slots: int) -> None:
-        """Begin a new generation if the current one is full; the group has so many slots."""
+        """Start a new generation if the current one is full.  `slots` is the group's number of slots."""
         count, full = len(self.current), recent_keys(slots)
         if count < full or self.precision is not Precision.KEY:
             return
         if count < 2 * RECENT_KEYS:
             self.forgotten_index = max(self.forgotten_index, self._previous_index)
             self._previous = self.current
-        else:  # this entry alone has written more keys than have to be remembered
+        else:  # This entry alone wrote more keys than need to be remembered.
             self.forgotten_index, self._previous = index, KeyIndexes()
         self._previous_index, self.current = index, KeyIndexes(expected=full)
 
     def dump(self) -> tuple[dict[int, int] | None, int, Generations | None]:
-        """Return the state: the indexes by bucket, `forgotten_index`, the generations; None if not in use."""
+        """Return (indexes by bucket, `forgotten_index`, generations), with None for an unused part."""
         if self.precision is Precision.SLOT:
             return None, 0, None
         current = self.current.dump()
@@ -105,7 +109,7 @@ class RecentWrites:
         return buckets, self.forgotten_index, None
 
     def load(self, buckets: dict[int, int] | None, forgotten_index: int, newer: Generations | None) -> None:
-        """Take over what `dump` has returned."""
+        """Restore the write history from the result of `dump`."""
         self.forgotten_index = forgotten_index
         if newer is not None:
             self.precision, self._previous_index = Precision.KEY, newer[0]
@@ -116,5 +120,5 @@ class RecentWrites:
 
 
 def _name_of(slot: int) -> bytes:
-    """Stands for all keys of a slot.  A real key of this name could only cause a false alarm."""
+    """Return the pseudo key for a whole slot.  A real key of this name only causes a false positive."""
     return b"\xffredraft slot %d" % slot

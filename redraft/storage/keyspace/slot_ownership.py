@@ -46,12 +46,12 @@ class OutgoingMigration(msgspec.Struct):
     slots: list[int]
     target: int
     attempt: int
-    """Each leader that copies the slots starts a new attempt."""
+    """The current attempt to copy the slots.  Each new leader starts another attempt."""
     index: int
-    """The entry that started it."""
+    """The index of the log entry that started the migration."""
     frozen: bool = False
     split: SplitPoint | None = None
-    """For a split in place (`redraft.replica.state.splits`): the slots are frozen for good."""
+    """The starting point if this is a split in place (`replica.state.splits`), whose slots never unfreeze."""
 
 
 class IncomingMigration(msgspec.Struct):
@@ -61,15 +61,15 @@ class IncomingMigration(msgspec.Struct):
     attempt: int
     index: int
     number: int = 0
-    """Number of the last import applied in this attempt."""
+    """The sequence number of the last import that was applied in the current attempt."""
     counts: dict[int, list[int]] = {}
-    """[keys with a deadline, bytes] of the imported keys, for each slot that has or had some."""
+    """Maps each slot that has received keys to [number of expiring keys, total bytes]."""
     progress: bytes = b""
-    """How far the copy is with the last import, for the source's next leader."""
+    """The position of the copy after the last import, from which the source's next leader resumes."""
 
 
 class ImportDecision(msgspec.Struct, frozen=True, array_like=True):
-    """The target's decision about a migration; for an accepted one also the counts of imported keys."""
+    """The target group's decision about a migration, with the totals of the imported keys if accepted."""
 
     accepted: bool
     keys: int = 0
@@ -88,7 +88,7 @@ class _StoredIncoming(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Stored(msgspec.Struct, array_like=True, frozen=True):
-    """The form in snapshots and digests.  Everything is sorted, so that equal states have equal bytes."""
+    """The slot ownership in snapshots and digests, sorted so that equal states have equal bytes."""
 
     owned: Ranges
     outgoing: list[tuple[int, Ranges, int, int, int, bool]]
@@ -101,7 +101,7 @@ class _Stored(msgspec.Struct, array_like=True, frozen=True):
 
 
 def _trimmed(stored: _Stored | _StoredIncoming) -> Any:
-    """Return the fields, without the last one if that is empty: then the bytes are those of release 0.2."""
+    """Return a struct's fields, omitting an empty last field so that the encoding matches release 0.2."""
     fields = astuple(stored)
     return fields if fields[-1] else fields[:-1]
 
@@ -118,35 +118,34 @@ class SlotOwnership:
         self.decided: dict[int, ImportDecision] = {}
         self.closed: set[int] = set()
         self.closed_below = 0
-        """All migrations with lower ids are over."""
+        """The id below which all migrations are over."""
         self.clock_ms = 0
-        """Later entries have at least this clock: accepted keys have already been read at that time."""
+        """A lower bound on the clock of later entries, since imported keys were already read at that time."""
 
     @property
     def frozen(self) -> frozenset[int]:
-        """Owned slots that are not served, because a migration has frozen them."""
+        """The owned slots that are not served, because a migration has frozen them."""
         return frozenset().union(
             *[migration.slots for migration in self.outgoing.values() if migration.frozen]
         )
 
     @property
     def importing(self) -> frozenset[int]:
-        """Slots that are not owned but may have imported keys."""
+        """The slots that are not owned but may have imported keys."""
         return frozenset().union(*[migration.slots for migration in self.incoming.values()])
 
     @property
     def unserved(self) -> SlotSet:
-        """All slots that are not served."""
+        """The slots that the group does not own, or has frozen for a migration."""
         unserved = SlotSet(self.owned).complement()
         unserved.update(self.frozen)
         return unserved
 
     def is_closed(self, migration: int) -> bool:
-        """Whether a migration is over."""
         return migration in self.closed or migration < self.closed_below
 
     def close(self, migration: int) -> None:
-        """Mark a migration as over."""
+        """Mark a migration as over, so that a late request cannot restart it."""
         if migration >= self.closed_below:
             self.closed.add(migration)
 
@@ -159,7 +158,7 @@ class SlotOwnership:
         self.closed = {each for each in self.closed if each >= self.closed_below}
 
     def encode(self) -> bytes:
-        """Return the form for snapshots."""
+        """Serialize the slot ownership for snapshots and digests."""
         outgoing = sorted(self.outgoing.items())
         incoming = [
             _StoredIncoming(
@@ -190,7 +189,7 @@ class SlotOwnership:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Read what `encode` returned; raises msgspec.MsgspecError."""
+        """Deserialize the slot ownership, or raise msgspec.MsgspecError."""
         stored = msgspec.msgpack.decode(data, type=_Stored)
         ownership = cls(sorted(slots_in(stored.owned)))
         for migration, slots, target, attempt, index, frozen in stored.outgoing:

@@ -1,7 +1,7 @@
 """The file system interface of the engines' directories, which the simulator replaces.
 
-It widens that of the log by what concerns whole directories, and by access that leaves the page cache to the
-clients.  All methods raise OSError.
+It extends the log's interface with operations on whole directories, and with I/O that does not displace the
+clients' data from the page cache.  All methods raise OSError.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Final, Protocol
 from redraft.storage.wal.file_system import FileSystem, OsFileSystem
 
 BLOCK_BYTES: Final = 4096
-"""O_DIRECT wants offsets and lengths that are multiples of this."""
+"""The alignment that O_DIRECT requires of offsets and lengths."""
 
 
 class FileTree(FileSystem, Protocol):
-    """A file system with directories in directories."""
+    """A file system interface that supports nested directories."""
 
     def children(self, directory: Path) -> list[str]:
         """Return the names of the files and directories in a directory, sorted; none if it is missing."""
@@ -34,10 +34,10 @@ class FileTree(FileSystem, Protocol):
         """Rename a directory atomically; it is durable when the new parent is synced."""
 
     def remove_tree(self, directory: Path) -> None:
-        """Remove a directory with all in it, if it exists; not atomically."""
+        """Remove a directory and its contents, if it exists.  This is not atomic."""
 
     def read_uncached(self, path: Path, length: int, offset: int) -> bytes:
-        """Read from a file, adding nothing to the page cache.  For one thread at a time."""
+        """Read from a file without adding to the page cache.  This is not thread-safe."""
 
     def uncache(self, fd: int) -> None:
         """Drop the synced pages of a file from the page cache."""
@@ -45,7 +45,7 @@ class FileTree(FileSystem, Protocol):
 
 @contextmanager
 def opened(files: FileSystem, path: Path) -> Iterator[int]:
-    """Open a file, and give the block its descriptor."""
+    """Open a file for reading, and yield its descriptor."""
     fd = files.open(path)
     try:
         yield fd
@@ -54,43 +54,38 @@ def opened(files: FileSystem, path: Path) -> Iterator[int]:
 
 
 def size_of(files: FileSystem, path: Path) -> int:
-    """Return the size of a file."""
     with opened(files, path) as fd:
         return files.size(fd)
 
 
 class OsFileTree(OsFileSystem):
-    """The operating system's.  Implements `FileTree`."""
+    """Implements `FileTree` with real system calls."""
 
     _buffer: mmap.mmap | None = None
-    """Aligned, as O_DIRECT needs it."""
+    """A reusable read buffer, page-aligned as O_DIRECT requires."""
 
     def children(self, directory: Path) -> list[str]:
-        """See `FileTree.children`."""
         try:
             return self.names(directory)
         except FileNotFoundError:
             return []
 
     def make_tree(self, directory: Path) -> None:
-        """See `FileTree.make_tree`."""
         directory.mkdir(parents=True, exist_ok=True)
 
     def move_tree(self, old: Path, new: Path) -> None:
-        """See `FileTree.move_tree`."""
         old.rename(new)
 
     def remove_tree(self, directory: Path) -> None:
-        """See `FileTree.remove_tree`."""
         with suppress(FileNotFoundError):
             shutil.rmtree(directory)
 
     def read_uncached(self, path: Path, length: int, offset: int) -> bytes:
-        """See `FileTree.read_uncached`.  O_DIRECT also leaves the pages that clients use where they are."""
+        """Read with O_DIRECT if possible, which unlike the fallback evicts no pages that clients use."""
         try:
             return self._read_direct(path, length, offset)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # of a file system without O_DIRECT
+            if error.errno != errno.EINVAL:  # EINVAL means that the file system lacks O_DIRECT.
                 raise
         with opened(self, path) as fd:
             data = self.read(fd, length, offset)
@@ -110,5 +105,4 @@ class OsFileTree(OsFileSystem):
         return self._buffer[skipped : min(count, skipped + length)]
 
     def uncache(self, fd: int) -> None:
-        """See `FileTree.uncache`."""
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)

@@ -32,8 +32,8 @@ class FileWriter:
         self._after_sync = after_sync
         self._is_aborted = False
         self.unwritten_bytes = 0
-        """The bytes that wait for the worker.  The caller should pause while there are many."""
-        # Only the worker changes these:
+        """The number of bytes queued for the worker.  The caller should pause while it is large."""
+        # Only the worker thread changes the attributes below.
         self.error: OSError | None = None
         self._unfinished: Path | None = None
         self._fd = -1
@@ -44,7 +44,7 @@ class FileWriter:
         self.path, self.size = path, 0
 
     def write(self, *pieces: bytes | memoryview, is_last: bool = False, then: Done = ignore) -> None:
-        """Append bytes to the current file, in one job.  The last ones give the file its final name."""
+        """Append `pieces` to the current file in one job.  `is_last` also syncs and renames the file."""
         count = sum(map(len, pieces))
 
         def written(error: OSError | None) -> None:

@@ -8,7 +8,7 @@
     SESSION   = msgpack of `SessionState`; a session with many replies has several
     MODIFIED  = msgpack of `ModifiedIndexes`; missing if nothing was ever written
     OWNERSHIP = `OwnershipState.state`; missing if the group never took part in a slot migration
-    TRANSACTIONS = `TransactionsState.state`; none if the group votes in none now, or several
+    TRANSACTIONS = `TransactionsState.state`; may repeat; missing if there is no transaction state
     DATABASE  = msgpack of `DatabaseState`; one for each database with keys, except 0
     FIELDS    = msgpack of `FieldExpiryState`; missing if no hash field has a deadline, and none has expired
     FOOTER    = msgpack of `Footer`
@@ -18,7 +18,7 @@ block before (0 for the first).  So a damaged, missing, duplicated or foreign bl
 valid footer vouches for the whole snapshot.  Snapshots do not depend on the engine: records have the format
 of `redraft.storage.engine.value_record`, in any order.  This module knows nothing of files.
 
-Between two engines that share a format of files, a snapshot may be those files instead.  They travel as
+Between two engines that share a file format, a snapshot may be those files instead.  They travel as
 
     file chunk = crc u32, bytes       the crc is the CRC-32C of: transfer id u64, offset u64, bytes
 """
@@ -39,9 +39,9 @@ from redraft.storage.engine.interface import Chunk
 MAGIC: Final = b"rdrsnap1"
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE, FIELDS = range(1, 11)
 BLOCK_BYTES: Final = 256 * 1024
-"""The size of a block, about; a larger record has a block of its own."""
+"""The target size of a snapshot block.  A larger record gets a block of its own."""
 PIECE_BYTES: Final = 2 << 20
-"""A larger block is encoded in pieces of this size."""
+"""The size of the pieces in which a very large block is encoded, to keep each step short."""
 BLOCK_BYTES_MAX: Final = (1 << 30) + (64 << 20)
 
 _BLOCK: Final = struct.Struct("<IIB3x")
@@ -61,7 +61,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     index: int
     term: int
     configuration: bytes
-    """The group's configuration as of that entry (`redraft.raft.configuration`)."""
+    """The group's configuration as of the snapshot's last entry (`redraft.raft.configuration`)."""
     clock_ms: int
     expired_keys: int
     collections_made: int = 0
@@ -81,7 +81,7 @@ class SessionState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ModifiedIndexes(msgspec.Struct, frozen=True, array_like=True):
-    """For each slot that was ever written to: the index of the last log entry that changed it.
+    """The write history for WATCH, with the index of the last log entry that changed each slot.
 
     The other fields are the state of `redraft.storage.keyspace.recent_writes`: buckets with semantics version
     5, generations from version 6 on.  Older releases ignore the fields that they do not know.
@@ -106,7 +106,7 @@ class TransactionsState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DatabaseState(msgspec.Struct, frozen=True, array_like=True):
-    """By slot, the number of a database's keys, and of those with a deadline."""
+    """A database's numbers of keys and of expiring keys in each slot."""
 
     database: int
     keys: dict[int, int]
@@ -114,7 +114,7 @@ class DatabaseState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FieldExpiryState(msgspec.Struct, frozen=True, array_like=True):
-    """The number of hash fields that have expired, and two counts of `storage.keyspace.database_counts`."""
+    """The number of expired hash fields, and the counts of hashes with expiring fields (`DatabaseCounts`)."""
 
     expired: int
     with_fields: dict[int, dict[int, int]]
@@ -154,12 +154,12 @@ _BLOCK_TYPES: Final = {kind: block_type for block_type, kind in (_PACKED | _OPAQ
 
 
 def seal_file_chunk(transfer_id: int, offset: int, data: bytes) -> bytes:
-    """Return bytes of a store's files with their checksum, which also covers where they belong."""
+    """Prefix a chunk of a store's files with a checksum that also covers its transfer id and offset."""
     return crc32c(data, crc32c(_PLACE.pack(transfer_id, offset))).to_bytes(4, "little") + data
 
 
 def unseal_file_chunk(transfer_id: int, offset: int, sealed: bytes) -> memoryview:
-    """Return the bytes that `seal_file_chunk` was given; raises SnapshotCorruptionError."""
+    """Verify and strip the checksum of a file chunk, or raise SnapshotCorruptionError."""
     data = memoryview(sealed)[4:]
     if crc32c(data, crc32c(_PLACE.pack(transfer_id, offset))).to_bytes(4, "little") != sealed[:4]:
         raise SnapshotCorruptionError(f"a checksum is wrong at offset {offset}")
@@ -193,7 +193,7 @@ class Encoder:
                 yield self._block(_BLOCK_TYPES[type(item)], msgspec.msgpack.encode(item))
 
     def chunk(self, chunk: Chunk) -> Iterator[bytes]:
-        """Yield the blocks of a chunk, in pieces."""
+        """Yield the encoded blocks for a chunk of keys or members.  A block may span several byte strings."""
         keys, records = chunk.keys, chunk.records
         count = len(keys)
         if count and sum(map(len, keys), sum(map(len, records))) <= BLOCK_BYTES:
@@ -221,7 +221,6 @@ class Encoder:
         yield self._session_block(state, replies)
 
     def footer(self) -> bytes:
-        """Return the footer."""
         return self._block(FOOTER, msgspec.msgpack.encode(Footer(self._keys, self._blocks)))
 
     def _session_block(self, state: SessionState, replies: dict[int, list[bytes]]) -> bytes:
@@ -239,10 +238,10 @@ class Encoder:
         if len(keys[0]) + len(records[0]) > PIECE_BYTES:
             return self._block_in_pieces(block_type, [head, *parts])
         checked = b"".join([_BLOCK.pack(0, len(head) + size, block_type)[4:], head, *parts])
-        return self._checksum(checked), checked  # apart, as joining them would copy the block
+        return self._checksum(checked), checked  # Joining the two would copy the block.
 
     def _block_in_pieces(self, block_type: int, parts: list[bytes]) -> Iterator[bytes]:
-        """Yield a large block; its checksum comes first, so there is an empty piece for each step of that."""
+        """Yield a large block in pieces, after an empty piece for each step of computing its checksum."""
         parts = [_BLOCK.pack(0, sum(map(len, parts)), block_type)[4:], *parts]
         pieces = [
             memoryview(part)[at : at + PIECE_BYTES]
@@ -261,7 +260,7 @@ class Encoder:
         return self._checksum(checked) + checked
 
     def _checksum(self, checked: bytes) -> bytes:
-        """Return the first field of the next block, given the others."""
+        """Return the chained checksum of the next block, given the rest of that block."""
         self._crc = crc32c(checked, self._crc)
         self._blocks += 1
         return self._crc.to_bytes(4, "little")

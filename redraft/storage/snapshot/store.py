@@ -29,7 +29,7 @@ from redraft.storage.wal.file_system import EXHAUSTED, FileSystem
 SUFFIX, SUFFIX_DAMAGED = ".snap", ".damaged"
 READ_BYTES: Final = 1 << 20
 SYNC_BYTES: Final = 4 << 20
-"""Bytes written between two syncs.  One large sync at the end would delay the log's syncs."""
+"""The number of snapshot bytes between two syncs.  One large final sync would delay the log's syncs."""
 
 log = logging.getLogger("redraft.snapshot")
 
@@ -43,22 +43,22 @@ class Snapshot(Struct, frozen=True):
 
     @property
     def index(self) -> int:
-        """The last log entry in the snapshot."""
+        """The index of the last log entry that the snapshot includes."""
         return self.header.index
 
 
 class SnapshotStore:
-    """Created at the start of a node, before its replicas.  `newest` is by group."""
+    """Tracks the newest snapshot file of each group.  A node creates it at startup, before its replicas."""
 
     def __init__(self, directory: Path, files: FileSystem, worker: Worker) -> None:
         """Find the newest snapshots and remove unfinished and outdated files; raises OSError."""
         self.directory = directory
         self.newest: dict[int, Snapshot] = {}
         self.damaged: dict[int, str] = {}
-        """Groups whose newest snapshot can't be read, with an error message that names the file."""
+        """Maps each group whose newest snapshot is unreadable to an error message that names the file."""
         self._files = files
         self.worker = worker
-        """Writes the files; also used for other work on the disk that must not block the node."""
+        """The worker that writes snapshot files, and does other disk I/O that must not block the node."""
         files.make_directory(directory)
         for name in sorted(files.names(directory)):
             if name.endswith(SUFFIX_NEW):
@@ -73,7 +73,7 @@ class SnapshotStore:
         return writer
 
     def add(self, header: Header, path: Path, size: int) -> bool:
-        """Make a finished file its group's snapshot and remove the old one; False if the old one is newer."""
+        """Replace a group's snapshot with a finished file, or return False if the file is no newer."""
         before = self.newest.get(header.group)
         if before is not None and before.index >= header.index:
             self.discard(header.group, path)
@@ -107,9 +107,9 @@ class SnapshotStore:
             self._remove(snapshot.path)
 
     def items(self, snapshot: Snapshot) -> Iterator[Item]:
-        """Yield the items of a snapshot; raises CorruptionError, which names the file, if it is not whole.
+        """Yield the items of a snapshot, or raise a CorruptionError that names the damaged file.
 
-        Raises StorageFailedError if it can't be read for lack of open files or memory: it may be whole.
+        A lack of file descriptors or memory raises StorageFailedError instead, since the file may be intact.
         """
         decoder, progress = Decoder(), ProgressLog(f"loading {snapshot.path.name}", snapshot.size, BYTES)
         try:
@@ -125,10 +125,9 @@ class SnapshotStore:
             raise CorruptionError(f"{snapshot.path} is damaged: {error}.") from error
 
     def _find(self, name: str) -> None:
-        """Read the header of a file at the start; the rest is verified when it is loaded.
+        """Register a snapshot file at startup, checking only its header until it is loaded.
 
-        Files come in the order of their indexes, so a later, valid one overrides the damage of an earlier
-        one.
+        Files are visited in index order, so a valid snapshot supersedes an older damaged one.
         """
         path = self.directory / name
         group = int(name.partition("-")[0])

@@ -21,14 +21,14 @@ Submit = Callable[[Job, Done], None]
 
 
 def ignore(_outcome: object) -> None:
-    """Take the place of a callback where nobody needs the outcome."""
+    """Do nothing, as the callback of a job whose outcome does not matter."""
 
 
 class Lane(IntEnum):
-    """Jobs of different lanes do not wait for each other."""
+    """A job queue with its own thread.  Jobs in different lanes do not wait for each other."""
 
     MAIN = 0
-    """All that writes to a store or closes it, and snapshot files."""
+    """The lane for all jobs that write to a store, close a store or write snapshot files."""
     SENDING = 1
     RECEIVING = 2
 
@@ -45,7 +45,7 @@ class Worker:
         self._threaded = threaded
         self._threads: dict[Lane, threading.Thread] = {}
         self._turn = 0
-        """The lane of the last `step`."""
+        """The lane whose job `step` ran last, for round-robin scheduling."""
         if threaded:
             self._start(Lane.MAIN)
 
@@ -79,7 +79,7 @@ class Worker:
             done(error)
 
     def step(self) -> bool:
-        """Run one job in this thread, the lanes in turn; return False if there is none."""
+        """Run one job in the calling thread, rotating among the lanes.  Return False if none is queued."""
         for _ in Lane:
             self._turn = (self._turn + 1) % len(Lane)
             if not self._jobs[self._turn].empty():

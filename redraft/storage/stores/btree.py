@@ -7,8 +7,9 @@ keys with the same first bytes are sorted when they are read.
     value         = crc u32 (of key and value), value
     of a long key = crc u32 (of key and the rest), key length u32, key, value
 
-LMDB maps the whole tree, and a tree can't outgrow its map.  Addresses are scarce on small machines and with
-many groups, so the map grows with the tree: between writes, while there are no views (`BTreeStore.recover`).
+LMDB maps the whole tree, and a tree can't outgrow its map.  Address space is scarce on small machines and
+with many groups, so the map grows with the tree: between writes, while there are no views
+(`BTreeStore.recover`).
 """
 
 from __future__ import annotations
@@ -42,30 +43,32 @@ from redraft.storage.stores.disk_store import (
 )
 
 PLAIN_BYTES_MAX: Final = 480
-"""The length of the longest key that is stored as it is."""
+"""The length of the longest key that LMDB stores verbatim.  Longer keys are shortened with a digest."""
 _DIGEST_BYTES: Final = 16
 _CRC: Final = struct.Struct(">I")
 _LENGTH: Final = struct.Struct(">I")
 MAP_BYTES_MIN: Final = 64 << 20
-"""The size of the smallest map."""
+"""The minimum size of LMDB's memory map."""
 MAP_FACTOR: Final = 8
-"""A new map is this many times as large as the tree.  One write may copy all pages; while there is a view, no
-page is used again, and the map can't grow."""
+"""The size of a new memory map, as a multiple of the tree's size.
+
+A single write may copy every page.  While a view is open, no page is reused and the map cannot grow.
+"""
 READERS_MAX: Final = 64
-"""Read transactions at once: of the node's thread, of views, and of the threads that prefetch."""
+"""The limit on concurrent LMDB read transactions, shared by the main thread, views and prefetching."""
 DELETED_KEYS_MAX: Final = 20_000
-"""Keys deleted by one `delete_ranges`."""
+"""The maximum number of keys that one `delete_ranges` call deletes."""
 
 DATA: Final = "data.mdb"
 NEW: Final = "new.mdb"
-"""A new tree that is not durable yet, or a compact copy that is not in use yet."""
+"""The file name of a new tree until it is durable, or of a compacted copy until it is used."""
 LOCK: Final = "lock.mdb"
 LOCK_BYTES: Final = 128 + 64 * READERS_MAX
-"""LMDB's table of readers: a header, and a cache line for each."""
+"""The size of LMDB's lock file, which holds a header and one cache line per reader."""
 SPARE_BYTES: Final = 16 << 20
-"""What a compact copy must leave free on the disk."""
+"""The disk space that must remain free after writing a compacted copy of the tree."""
 UNSYNCED: Final = "unsynced"
-"""A file that exists while a tree is loaded without syncs."""
+"""The name of the marker file that exists while a tree is bulk-loaded without syncs."""
 
 
 class BTreeStore:
@@ -85,7 +88,7 @@ class BTreeStore:
         self._path = path
         self._synced = True
         self._is_full = False
-        """Whether the last write needed a larger map."""
+        """Whether the last write failed because the memory map was too small."""
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
             self._create()
         self.discard_copy()
@@ -94,7 +97,7 @@ class BTreeStore:
         self._open()
 
     def _create(self) -> None:
-        """Create an empty tree, in the place of one whose load was interrupted, if there is one.
+        """Create an empty tree, replacing any tree whose bulk load was interrupted.
 
         LMDB does not sync a new tree, so the tree gets its name once it is durable.
         """
@@ -110,7 +113,7 @@ class BTreeStore:
             fsync_path(self._path)
 
     def _open(self, room_bytes: int = 0) -> None:
-        """Open the tree; its map has room for so many more bytes, and for more while there are addresses."""
+        """Open the tree with a map that fits `room_bytes` more, plus headroom if address space allows."""
         least = (self._path / DATA).stat().st_size + room_bytes
         map_bytes = max(MAP_BYTES_MIN, MAP_FACTOR * least)
         with _errors(self._path):
@@ -134,13 +137,12 @@ class BTreeStore:
         self._gate = ReadGate()
 
     def _is_tight(self, room_bytes: int) -> bool:
-        """Whether the next write may not find enough room in the map."""
+        """Return whether the memory map may be too small for a write of `room_bytes`."""
         return self._is_full or self._env.info()["map_size"] < MAP_FACTOR // 2 * (
             self.file_bytes + room_bytes
         )
 
     def get(self, key: bytes) -> bytes | None:
-        """See `DiskStore.get`."""
         try:
             with_crc = self._read.get(key if len(key) <= PLAIN_BYTES_MAX else _stored_key(key))
         except lmdb.Error as error:
@@ -151,14 +153,13 @@ class BTreeStore:
         return self._checked(key, with_crc)[1]
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `DiskStore.range`."""
         try:
             yield from _range(self._read, self._path, low, high, self._checked, reverse=reverse)
         except OSError as error:
             raise read_failure(self._path, error) from error
 
     def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:  # noqa: ARG002
-        """See `DiskStore.get_many`: py-lmdb touches the pages of a value without the interpreter's lock."""
+        """Read keys from any thread.  py-lmdb faults in a value's pages without holding the GIL."""
         with self._gate, _errors(self._path), self._env.begin() as txn:
             found = [txn.get(key if len(key) <= PLAIN_BYTES_MAX else _stored_key(key)) for key in keys]
         checked = self._checked
@@ -167,13 +168,11 @@ class BTreeStore:
         ]
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:  # noqa: ARG002
-        """See `DiskStore.read_page`."""
         low, high, reverse, rows_max, _is_bulk = request
         with self._gate, _errors(self._path), self._env.begin() as txn:
             return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
 
     def write(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.write`."""
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:
                 _write(txn, batch)
@@ -182,7 +181,7 @@ class BTreeStore:
             raise
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
-        """See `DiskStore.delete_ranges`: LMDB deletes key by key."""
+        """Delete a bounded number of keys one by one, because LMDB has no range deletion."""
         keys: list[bytes] = []
         done = 0
         with closing(self.view()) as view:
@@ -195,17 +194,17 @@ class BTreeStore:
         return done
 
     def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
-        """See `DiskStore.reclaim`: LMDB reuses free pages, and only `write_copy` shrinks its file."""
+        """Do nothing: LMDB reuses free pages, and only `write_copy` shrinks its file."""
         return True
 
     def copy_to(self, path: Path) -> None:
-        """See `DiskStore.copy_to`: LMDB changes its file in place, so all pages in use are copied."""
+        """Copy all pages in use.  Hard links would not work, because LMDB changes its file in place."""
         with new_directory(path) as partial:
             partial.mkdir()
             self._copy_pages(partial / DATA)
 
     def recover(self, room_bytes: int = 0) -> None:
-        """See `DiskStore.recover`: after a failed write of its root LMDB refuses any further transaction."""
+        """Reopen the tree if its map is too small, or if a failed root write has disabled LMDB."""
         try:
             self._env.begin().abort()
             reopen = self._is_tight(room_bytes)
@@ -243,10 +242,11 @@ class BTreeStore:
         fsync_path(target)
 
     def switch_to_copy(self) -> BinaryIO:
-        """Use the copy.  There must be no views, and no write since it was begun; a crash leaves either file.
+        """Replace the tree with its compacted copy.  A crash leaves one of the two intact.
 
-        Returns the old file, for a worker to close: freeing it takes long.
-        Raises OSError if nothing has changed, else StorageFailedError.
+        There must be no open views, and no writes since the copy began.  Returns the old file for a worker to
+        close, because freeing it is slow.  Raises OSError if nothing has changed, and StorageFailedError
+        otherwise.
         """
         old = (self._path / DATA).open("rb")
         self.close()
@@ -260,11 +260,11 @@ class BTreeStore:
         return old
 
     def discard_copy(self) -> None:
-        """Remove a copy that is not used, if there is one."""
+        """Remove any compacted copy of the tree that was not put to use."""
         (self._path / NEW).unlink(missing_ok=True)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.bulk_load`."""
+        """Write without syncing, under a marker file that gets the tree discarded after a crash."""
         if self._synced:
             self.close()
             (self._path / UNSYNCED).touch()
@@ -279,7 +279,6 @@ class BTreeStore:
         self.write(writes)
 
     def finish_bulk_load(self) -> None:
-        """See `DiskStore.finish_bulk_load`."""
         if not self._synced:
             with _errors(self._path):
                 self._env.sync(True)
@@ -290,24 +289,21 @@ class BTreeStore:
             self._open()
 
     def refresh(self) -> None:
-        """See `DiskStore.refresh`."""
         self._read.abort()
         with _errors(self._path):
             self._read = self._env.begin()
 
     def view(self) -> BTreeView:
-        """See `DiskStore.view`."""
         with _errors(self._path):
             return BTreeView(self._env.begin(), self._path, self._checked)
 
     def close(self) -> None:
-        """See `DiskStore.close`."""
         self._gate.close()
         self._read.abort()
         self._env.close()
 
     def _checked(self, key: bytes, with_crc: bytes) -> tuple[bytes, bytes]:
-        """Return the whole key and the value of a stored key; raises StoreCorruptionError."""
+        """Verify a stored row and return its full key and value, or raise StoreCorruptionError."""
         rest = with_crc[_CRC.size :]
         if len(key) > PLAIN_BYTES_MAX:
             (length,) = _LENGTH.unpack_from(rest) if len(rest) >= _LENGTH.size else (0,)
@@ -328,11 +324,9 @@ class BTreeView:
         self._checked = checked
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `StoreView.range`."""
         return _range(self._txn, self._path, low, high, self._checked, reverse=reverse)
 
     def close(self) -> None:
-        """See `StoreView.close`."""
         self._txn.abort()
 
 
@@ -356,7 +350,7 @@ def _range(
     txn: Any, path: Path, low: bytes, high: bytes, checked: Any, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys in [low, high); long keys with the same first bytes are sorted here."""
-    alike: list[tuple[bytes, bytes]] = []  # long keys with the same first bytes
+    alike: list[tuple[bytes, bytes]] = []  # This collects long keys with a common prefix.
     start = b""
     for stored, with_crc in _walk(txn, path, low, high, reverse=reverse):
         key, value = checked(stored, with_crc)

@@ -1,10 +1,10 @@
 """The interface of a key-value store on disk: ordered keys, from which `DiskEngine` makes an engine.
 
-One thread at a time writes to a store, a batch at once.  Another one may read meanwhile, and sees the state
-as of the last `refresh` or a newer one.  After a crash the store has every batch whose `write` returned, and
-all or nothing of the next.  The directory exists durably before the store is opened; its files are the
-store's own.  A store reports damage as `StoreCorruptionError` and never returns damaged data.  `get` and
-`range` raise StorageFailedError if they can't read; everything else raises OSError.
+One thread at a time writes to a store, in whole batches.  Another thread may read meanwhile, and sees the
+state as of the last `refresh` or a newer one.  After a crash the store has every batch whose `write`
+returned, and all or nothing of the next.  The directory exists durably before the store is opened; its files
+are the store's own.  A store reports damage as `StoreCorruptionError` and never returns damaged data.  `get`
+and `range` raise StorageFailedError if they can't read; everything else raises OSError.
 
 Any number of further threads may call `get_many` and `read_page` at any time, also while the store is closed.
 """
@@ -24,27 +24,27 @@ from redraft.base.files import fsync_path
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
 KeyRange = tuple[bytes, bytes]
-"""The keys in [low, high)."""
+"""A half-open range [low, high) of keys."""
 
 
 class PageRequest(NamedTuple):
-    """The first keys of [low, high) from one end: so many, or fewer if they have `PAGE_BYTES_MAX`."""
+    """A request for the first rows of [low, high), limited by `rows_max` and `PAGE_BYTES_MAX`."""
 
     low: bytes
     high: bytes
     reverse: bool
     rows_max: int
     is_bulk: bool = False
-    """They are read once, and must not displace what a store has cached."""
+    """Whether the rows are read only once, and so must not displace the store's cached data."""
 
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
-"""Keys with their values, and whether the range has no more."""
+"""The (key, value) rows of a range read, and whether they reach the end of the range."""
 PAGE_BYTES_MAX: Final = 1 << 20
 
 
 def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tuple[bytes, bytes]]) -> Page:
-    """Add rows to those that a page has so far, until it is full."""
+    """Append `rows` to the page `taken`, until the page is full or the rows run out."""
     size = sum(len(key) + len(value) for key, value in taken)
     for row in rows:
         taken.append(row)
@@ -59,9 +59,9 @@ class StoreCorruptionError(CorruptionError):
 
 
 PARTIAL_SUFFIX: Final = ".partial"
-"""Suffix of the directory in which a copy of a store is made."""
+"""The suffix of the directory in which a copy of a store is made."""
 IMMUTABLE_SUFFIXES: Final = (".sst", ".blob")
-"""Of files that never change, and whose names an open store never uses again."""
+"""The suffixes of store files that never change, and whose names an open store never reuses."""
 DAMAGE_NOTE: Final = "damaged"
 """A file in a store's directory that describes its damage; such a store must not be opened again."""
 
@@ -83,7 +83,7 @@ def damage_note(path: Path) -> str:
 
 
 def read_failure(path: Path, error: OSError) -> StorageFailedError:
-    """Return the error to raise when a store can't read what an entry needs: the node can't go on."""
+    """Return the fatal error for a store that cannot read the data that a log entry needs."""
     return StorageFailedError(f"Reading {path} failed: {error.strerror or error}; this node stops.")
 
 
@@ -136,43 +136,43 @@ class DiskStore(Protocol):
 
     @property
     def tells_waits(self) -> bool:
-        """Whether reads without `wait` raise BlockingIOError instead of waiting for the disk."""
+        """Whether reads with `wait=False` raise BlockingIOError instead of waiting for the disk."""
 
     def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
-        """Return the values of keys as of the last `write`; other threads run while it waits for the disk."""
+        """Return the values of `keys` as of the last `write`, releasing the GIL during disk reads."""
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
-        """Do the same for the first keys of a range."""
+        """Return a range's first rows as of the last `write`, releasing the GIL during disk reads."""
 
     def write(self, batch: Iterable[Write]) -> None:
         """Write a batch, whose keys are in order, atomically and durably.
 
-        Takes long, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
+        This is slow, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
         retry.
         """
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
-        """Delete ranges of keys durably, as a write; return how many of them, from the first on, are gone.
+        """Durably delete key ranges in order, like a write, and return how many are completely gone.
 
         The time of a call is bounded: a store that deletes key by key stops early, and the caller repeats the
-        call with the rest.  Runs in a worker.  After an OSError or a crash any of the keys may be left, or
-        go later, so nothing may be written to the ranges before a call has succeeded.
+        call with the rest.  Runs in a worker.  After an OSError or a crash any of the keys may remain, or
+        disappear later, so nothing may be written to the ranges before a call has succeeded.
         """
 
     def reclaim(self, *, anew: bool) -> bool:
-        """Give back the disk space of deleted keys in the background; return whether that has ended.
+        """Free the disk space of deleted keys in the background, and return whether that has finished.
 
-        `anew` includes all that was deleted until now; without it the call only asks.  Raises OSError if the
-        attempt has failed; the next call makes another.  The store forgets all this when it is closed.
+        `anew` starts a pass that covers all deletions so far; otherwise the call only polls.  Raises OSError
+        if the pass failed, and the next call then retries.  Closing the store abandons the pass.
         """
 
     @property
     def file_format(self) -> str:
-        """Stores with the same format open the files of each other's copies; "" if these are not sent."""
+        """A format name that stores must share to exchange their files, or "" if files are never sent."""
 
     @property
     def wants_heads(self) -> bool:
-        """Whether a second key for each long record costs little to write (`storage.engine.store_format`)."""
+        """Whether it is cheap to store a summary of each long record under a second key (`store_format`)."""
 
     @property
     def copies_by_links(self) -> bool:
@@ -187,10 +187,10 @@ class DiskStore(Protocol):
         """
 
     def recover(self, room_bytes: int = 0) -> None:
-        """Before a `write` of so many bytes: make the store usable, if it is not.  There must be no views.
+        """Make the store ready for a `write` of `room_bytes`.  No views may be open.
 
-        An earlier write may have failed, or the store has no room for this one.  Raises StorageFailedError if
-        the store can't be opened any more.
+        An earlier write may have failed, or the store may need to grow.  Raises StorageFailedError if the
+        store can't be opened any more.
         """
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
@@ -200,9 +200,9 @@ class DiskStore(Protocol):
         """
 
     def finish_bulk_load(self) -> None:
-        """Make the loaded data durable: the store is used from now on.
+        """Make the bulk-loaded data durable, after which the store is ready for use.
 
-        Runs in a worker, while nobody else uses the store.
+        This runs in a worker thread that has exclusive use of the store.
         """
 
     @property
@@ -220,22 +220,23 @@ class DiskStore(Protocol):
 
 
 class SentStore(DiskStore, Protocol):
-    """A store with a `file_format`."""
+    """A store whose files can be sent to another node as a snapshot."""
 
     def pause_compactions(self) -> None:
-        """A copy is about to be sent, and would keep the files that are replaced: avoid that for a while.
+        """Pause compactions while a copy is sent, since the copy would keep replaced files on disk.
 
         Runs in a worker, between writes.  The store ends the pause by itself before it falls behind.
         """
 
     def resume_compactions(self) -> None:
-        """Follows each `pause_compactions`, in the same way; the store may be closed by then."""
+        """End one `pause_compactions`.  This runs in a worker between writes, possibly after `close`."""
 
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
         """Read all keys and values of a closed store of this format; yield the bytes of each short step.
 
-        Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  With
-        `is_own` the copy is of this store: only damage to the files that they share counts, as this store's.
+        Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  `is_own`
+        means that the copy was made from this store.  Only damage to their shared files counts then, and it
+        marks this store as damaged.
         """
 
 

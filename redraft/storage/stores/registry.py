@@ -1,7 +1,7 @@
-"""The engines on disk, by the name that the setting `engine` has for them.
+"""Maps the values of the `engine` setting to the stores on disk.
 
-To add one: implement `redraft.storage.stores.disk_store.DiskStore` in a module beside `btree`, add a row
-here, and add the name to the choices of the setting.
+To add an engine: implement `redraft.storage.stores.disk_store.DiskStore` in a module beside `btree`, add a
+row here, and add the name to the choices of the setting.
 """
 
 from __future__ import annotations
@@ -14,10 +14,7 @@ from redraft.storage.stores.btree import BTreeStore
 from redraft.storage.stores.disk_store import DiskStore
 
 Pause = Callable[[], None]
-"""Releases the interpreter's lock for a moment.
-
-Called between the steps of libraries that hold it for long.
-"""
+"""A callback that briefly releases the GIL, called between library calls that hold it for a long time."""
 
 
 def _no_pause() -> None:

@@ -1,12 +1,12 @@
-"""The engine `rocksdb`: RocksDB, by way of rocksdict.
+"""The engine `rocksdb`: RocksDB, through the rocksdict binding.
 
 It runs without a write-ahead log: what is not in a checkpoint is still in the group's Raft log.  A batch is
 written to an SST file, which RocksDB then ingests.  That is atomic whatever fails meanwhile, and ten times as
 fast as writing through RocksDB's memtable.  RocksDB verifies the checksums of all it reads.
 
-rocksdict keeps the interpreter's lock while it finishes and ingests a file, so the syncs in there are made to
-release it (`redraft.accel.library_syncs`).  RocksDB holds none of the mutexes that reads need during them.
-Its iterators keep the lock too, so they only take what the page cache has (`redraft.accel.library_reads`).
+rocksdict holds the GIL while it finishes and ingests a file, so the syncs in there are made to release it
+(`redraft.accel.library_syncs`).  RocksDB holds none of the mutexes that reads need during them.  Its
+iterators hold the GIL too, so they read only from the page cache (`redraft.accel.library_reads`).
 """
 
 from __future__ import annotations
@@ -56,43 +56,43 @@ from redraft.storage.stores.file_allowance import OPEN_FILES, STORE_FILES_MIN
 from redraft.storage.stores.rocksdb_compaction import Compactions, set_compaction_options
 
 SLICE: Final = 500
-"""Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
+"""The number of keys written between two releases of the GIL, which takes about half a millisecond."""
 FILL_BYTES: Final = 8 << 20
-"""A bulk load flushes RocksDB's memtable each time it has written this much; four may wait."""
+"""The number of bytes after which a bulk load flushes RocksDB's memtable.  Four memtables may queue up."""
 BUFFER_BYTES: Final = 64 << 20
-"""After a full disk RocksDB continues by itself once this much is free."""
+"""The size of RocksDB's write buffer, and thus the free space at which it resumes after a full disk."""
 FILTER_BITS: Final = 10
-"""Bits per key of the Bloom filter.
-
-It avoids reading most files: a new key costs 5.7 us, without it 12.2.
-"""
+"""The Bloom filter's bits per key.  The filter cuts the lookup of a new key from 12.2 to 5.7 us."""
 CACHE_BYTES: Final = 64 << 20
 """The size of the block cache until a node's budget sets it."""
 INFO_LOG_BYTES_MAX: Final = 1 << 20
-"""RocksDB's own log of messages; it keeps two."""
+"""The size at which RocksDB rotates its diagnostic log, of which it keeps two files."""
 MANIFEST_BYTES_MAX: Final = 1 << 20
 """RocksDB begins a new manifest at this size.  It is the one file that `copy_to` does not link."""
 RANGES_MAX: Final = 16384
-"""Ranges deleted by one `delete_ranges`."""
+"""The maximum number of ranges that one `delete_ranges` call deletes."""
 LAYOUT: Final = 1
-"""Rises when an earlier release could not use a store: for its options, or the keys of `disk_engine`."""
+"""The store's layout version.  Raise it when earlier releases could not use its options or its keys."""
 READAHEAD_BYTES: Final = 256 << 10
-"""Of a view: files that are not in the page cache are read three times as fast."""
+"""The read-ahead of a view, which makes scanning uncached files three times as fast."""
 CLOSING_S: Final = 3600
-"""No compaction is paced while a store closes: it waits for its own, which may be queued behind others."""
+"""The longest time for which compactions run unthrottled while a store closes.
+
+Closing waits for the store's own compactions, which may be queued behind those of other stores.
+"""
 BATCH: Final = "batch.new"
-"""The file of a batch that is being written."""
+"""The name of the SST file to which a batch is written before RocksDB ingests it."""
 
 REFUSALS_MAX: Final = 256
-"""Of the reads for one page; then it is read with the interpreter's lock, however long that takes."""
+"""The number of non-blocking attempts to read a page of rows, before a read that blocks with the GIL."""
 AHEAD_BYTES_PER_ROW: Final = 128
-"""What is read ahead for a page, after a refused read."""
+"""The bytes to read ahead per requested row, after a range read has missed the page cache."""
 VERIFIED_ROWS: Final = 4000
-"""A step of `verify_copy` reads this many rows, or `PAGE_BYTES_MAX`."""
+"""The maximum number of rows that one step of `verify_copy` reads."""
 VERIFIED_CACHE_BYTES: Final = 1 << 20
-"""`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
+"""The size of `verify_copy`'s private cache.  The shared cache would serve the original's blocks instead."""
 _IO_ERRORS: Final = ("IO error", "Shutdown in progress", "(os error ")
-"""In RocksDB's messages, and in those of rocksdict about the file that it writes itself."""
+"""The substrings that identify an I/O error in a message from RocksDB or rocksdict."""
 
 _LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
 redirect_syncs(_LIBRARY)
@@ -100,18 +100,16 @@ _READS_ARE_REDIRECTED: Final = library_reads.redirect_reads(_LIBRARY)
 
 
 class BlockCache:
-    """The blocks of all stores of a process: data, indexes and filters."""
+    """The cache of data, index and filter blocks that all RocksDB stores of a process share."""
 
     def __init__(self) -> None:
         self.cache = Cache(CACHE_BYTES)
 
     @property
     def bytes(self) -> int:
-        """The memory in use."""
         return self.cache.get_usage()
 
     def limit(self, bytes_max: int) -> None:
-        """Set the capacity."""
         self.cache.set_capacity(bytes_max)
 
 
@@ -128,14 +126,15 @@ def _library_version() -> str:
 def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache) -> Options:
     options = Options(raw_mode=True)
     options.set_max_open_files(files_max)
-    options.set_table_cache_num_shard_bits(0)  # each of more shards would keep a file open beyond that
+    # Use one shard, because each further shard would keep a file open beyond the limit.
+    options.set_table_cache_num_shard_bits(0)
     options.set_write_buffer_size(BUFFER_BYTES)
     options.set_max_write_buffer_number(4)
     options.set_avoid_unnecessary_blocking_io(True)
-    options.set_max_file_opening_threads(1)  # Others would be awaited with the interpreter's lock.
+    options.set_max_file_opening_threads(1)  # Extra threads would be awaited while holding the GIL.
     options.set_paranoid_checks(True)
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
-    options.set_manifest_preallocation_size(0)  # 4 MiB of disk for each store by default
+    options.set_manifest_preallocation_size(0)  # The default takes 4 MiB of disk per store.
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
@@ -144,7 +143,7 @@ def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache)
     tables = BlockBasedOptions()
     tables.set_bloom_filter(FILTER_BITS, False)
     tables.set_block_cache(cache)
-    # Indexes and filters grow with the data.  In parts of 4 KiB they are cached and evicted like data.
+    # Indexes and filters grow with the data, so partition them into 4 KiB blocks that can be evicted.
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_index_type(BlockBasedIndexType.two_level_index_search())
     tables.set_partition_filters(True)
@@ -174,7 +173,7 @@ class RocksDBStore:
     def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
         """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.
 
-        `pause` is called between slices to release the interpreter's lock.
+        `pause` is called between slices to release the GIL.
         """
         self._pause = pause
         path.mkdir(parents=True, exist_ok=True)
@@ -183,7 +182,7 @@ class RocksDBStore:
         is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         self._filled = 0
         self._write_options = WriteOptions()
-        vars_of: Any = self._write_options  # the type stub declares it as a method
+        vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
         with _errors(path), unlocked_syncs(reads_too=True):
             # Without options for the column family rocksdict reads them from the store, but loses some.
@@ -200,11 +199,10 @@ class RocksDBStore:
 
     @property
     def file_format(self) -> str:
-        """See `DiskStore.file_format`.  Another RocksDB may lack a feature that these files use."""
+        """The format name, with the library version because other versions may not support these files."""
         return f"rocksdict {_library_version()}, layout {LAYOUT}"
 
     def get(self, key: bytes) -> bytes | None:
-        """See `DiskStore.get`."""
         try:
             with _errors(self._path):
                 value: bytes | None = self._db.get(key)
@@ -213,33 +211,31 @@ class RocksDBStore:
         return value
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `DiskStore.range`."""
         try:
             yield from _range(self._db.iter, self._path, low, high, reverse=reverse)
         except OSError as error:
             raise read_failure(self._path, error) from error
 
     def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
-        """See `DiskStore.get_many`: rocksdict releases the interpreter's lock for a list of keys."""
+        """Read keys from any thread.  rocksdict releases the GIL when it is given a list of keys."""
         values: list[bytes | None]
         with self._gate, _errors(self._path):
             get: Callable[[Any], Any] = self._db.get
             if wait or not self.tells_waits:
                 values = get(keys)
-            elif len(keys) == 1:  # half the cost of a list
+            elif len(keys) == 1:  # A single lookup costs half as much as a list of one.
                 values = [library_reads.without_waiting(get, keys[0])]
             else:
                 values = library_reads.without_waiting(get, keys)
         return values
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
-        """See `DiskStore.read_page`."""
         with self._gate, _errors(self._path):
             return _read_page(self._db, request, wait=wait, tells_waits=self.tells_waits)
 
     def write(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.write`."""
-        _library_version()  # The first call takes 30 ms, which the loop would spend on the first transfer.
+        # Cache the version now, or the event loop would spend 30 ms on it during the first transfer.
+        _library_version()
         path = self._path / BATCH
         with _errors(self._path), unlocked_syncs():
             self._compactions.delay_write()
@@ -272,11 +268,11 @@ class RocksDBStore:
         if last_deleted:
             self._compactions.note_deleted(first_deleted, last_deleted)
         writer.finish()
-        fsync_path(path)  # RocksDB only syncs its manifest
+        fsync_path(path)  # RocksDB only syncs its manifest.
         return True
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
-        """See `DiskStore.delete_ranges`: rocksdict can't put them into a file, so RocksDB flushes them."""
+        """Delete ranges through RocksDB's memtable, since rocksdict cannot put them in an SST file."""
         taken = ranges[:RANGES_MAX]
         with _errors(self._path):
             self._compactions.delay_write()
@@ -293,11 +289,9 @@ class RocksDBStore:
         return len(taken)
 
     def reclaim(self, *, anew: bool) -> bool:
-        """See `DiskStore.reclaim`."""
         return self._compactions.reclaim(anew=anew)
 
     def copy_to(self, path: Path) -> None:
-        """See `DiskStore.copy_to`."""
         with (
             new_directory(path) as partial,
             _errors(self._path),
@@ -307,16 +301,14 @@ class RocksDBStore:
             Checkpoint(self._db).create_checkpoint(str(partial))
 
     def pause_compactions(self) -> None:
-        """See `SentStore.pause_compactions`."""
         with _errors(self._path):
             self._compactions.pause()
 
     def resume_compactions(self) -> None:
-        """See `SentStore.resume_compactions`."""
         self._compactions.resume()
 
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
-        """See `SentStore.verify_copy`.  rocksdict has no call for it, but an iterator verifies each block."""
+        """Verify a copy's checksums by iterating over it, since rocksdict has no verification call."""
         blamed, access = self._path if is_own else path, AccessType.read_only()
         cache = Cache(VERIFIED_CACHE_BYTES)
         try:
@@ -338,14 +330,13 @@ class RocksDBStore:
                 yield count
         finally:
             steps.close()
-            with contextlib.suppress(Exception):  # it tries to flush
+            with contextlib.suppress(Exception):  # Closing tries to flush the read-only store.
                 db.close()
 
     def recover(self, room_bytes: int = 0) -> None:
-        """See `DiskStore.recover`: RocksDB continues by itself."""
+        """Do nothing, since RocksDB recovers from failed writes by itself."""
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
-        """See `DiskStore.bulk_load`."""
         with _errors(self._path):
             self._filled += self._put(batch)
             if self._filled > FILL_BYTES:
@@ -354,24 +345,22 @@ class RocksDBStore:
                 self._filled = 0
 
     def finish_bulk_load(self) -> None:
-        """See `DiskStore.finish_bulk_load`."""
         with _errors(self._path):
             self._db.flush(True)
         self._filled = 0
 
     def refresh(self) -> None:
-        """See `DiskStore.refresh`: reads always see all writes."""
+        """Do nothing, since RocksDB's reads always see all writes."""
 
     def view(self) -> RocksDBView:
-        """See `DiskStore.view`."""
-        options: Any = ReadOptions()  # its type stub lacks the argument of `fill_cache`
-        options.fill_cache(False)  # a view is read once, and would push out what clients use
+        options: Any = ReadOptions()  # The type stub lacks the argument of `fill_cache`.
+        options.fill_cache(False)  # A view is read once, and would evict blocks that clients use.
         options.set_readahead_size(READAHEAD_BYTES)
         with _errors(self._path):
             return RocksDBView(self._db.iter(options), self._path)
 
     def close(self) -> None:
-        """See `DiskStore.close`: an unfinished bulk load may be lost."""
+        """Close the store.  An unfinished bulk load may be lost."""
         self._gate.close()
         hurry_compactions(CLOSING_S)
         self._compactions.close()
@@ -397,8 +386,7 @@ class RocksDBStore:
 
 
 class RocksDBView:
-    """Implements `redraft.storage.stores.disk_store.StoreView` with an iterator, which shows the state at its
-    creation.
+    """Implements `StoreView` with a RocksDB iterator, which shows the state at its creation.
 
     rocksdict's snapshots do not help: iterators made from them show the newest state.
     """
@@ -410,11 +398,9 @@ class RocksDBView:
         self._path = path
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """See `StoreView.range`."""
         return _range(lambda: self._iterator, self._path, low, high, reverse=reverse)
 
     def close(self) -> None:
-        """See `StoreView.close`."""
         self._iterator = None
 
 
@@ -437,7 +423,7 @@ def _read_all(db: Rdict) -> Generator[int, None, None]:
 
 
 def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:
-    """Wait for the disk without the interpreter's lock, and then go on where the read was refused."""
+    """Read rows from the page cache.  With `wait`, fetch each miss without the GIL and then resume."""
     fill = functools.partial(_fill_page, db, request, [])
     if tells_waits and not wait:
         return library_reads.without_waiting(fill)
@@ -449,7 +435,7 @@ def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool
 
 
 def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
-    """Read on after the rows that there are; an iterator that has met an error yields no more."""
+    """Continue a page after its last row with a new iterator, since a failed iterator cannot resume."""
     low, high, reverse, rows_max, is_bulk = request
     if rows:
         low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
@@ -466,7 +452,7 @@ def _range(
 
 
 def _rows(iterator: Any, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys in [low, high).  Bounds are checked here: rocksdict frees its own ones too early."""
+    """Yield the rows in [low, high), checking the bounds here because rocksdict frees them too early."""
     if reverse:
         iterator.seek_for_prev(high)
         if iterator.valid() and iterator.key() == high:
@@ -487,7 +473,7 @@ class _errors:  # noqa: N801 - reads like a keyword
     """Translates RocksDB's exceptions to those of the store interface."""
 
     def __init__(self, path: Path, *, of_copy: bool = False) -> None:
-        """With `of_copy` every other exception is damage too: such files must not stop the node."""
+        """With `of_copy`, unknown errors count as damage too, since a bad copy must not stop the node."""
         self._path = path
         self._of_copy = of_copy
 

@@ -1,13 +1,16 @@
-"""How a RocksDB store is compacted, as far as RocksDB does not see to it.
+"""Tunes RocksDB's compactions, and runs the manual compactions that reclaim space.
 
 Compaction moves large values to *blob files* once, and from then on rewrites only their keys.  Overwritten
 values stay there as garbage.  RocksDB would move old blobs with every compaction, garbage or not, so that is
 switched on only for a *cleaning*: a compaction of the whole store, which empties the oldest blob files.
 
-One thread makes these compactions for all stores of a process, a step of each in turn.  It only waits for
-RocksDB's threads, without the interpreter's lock.  Nothing here changes what a store contains.
+One thread runs these compactions for all stores of a process, a step of each in turn.  It only waits for
+RocksDB's threads, without the GIL.  Nothing here changes what a store contains.
 
 All compactions write at the rate of the node's pacer, except while a store is close to delaying its writes.
+
+Shorter values stay in levels that are sized to fit the recent checkpoints.  Stores of releases 0.1 and 0.2
+open without conversion and gain blob files as they are compacted, and those releases can still read them.
 """
 
 from __future__ import annotations
@@ -29,71 +32,77 @@ from redraft.accel.library_syncs import hurry_compactions, unlocked_syncs
 from redraft.storage.stores.disk_store import KeyRange
 
 BLOB_BYTES_MIN: Final = 1000
-"""Smaller values stay with their keys: they compress better there, and a read costs one access less."""
+"""The size from which values go to blob files.
+
+Smaller values compress better with their keys, and need one disk access less.
+"""
 BLOB_FILE_BYTES: Final = 32 << 20
 COMPACTION_BYTES_MAX: Final = 256 << 20
-"""What one compaction below level 0 reads, and so the space that it needs."""
+"""The input limit of a compaction below level 0, and thus the extra disk space that it needs."""
 LEVEL_FACTOR: Final = 4
-"""Each level is so many times as large as the one above."""
+"""The size ratio between adjacent levels of the LSM tree."""
 LEVEL_0_FILES: Final = 8
-"""Batches that are compacted together.  Half as many in a store that is mostly blobs, for faster reads."""
+"""The number of level 0 files that trigger a compaction.
+
+It is halved in a store that is mostly blobs, for faster reads.
+"""
 LEVEL_BASE_BYTES: Final = 256 << 20
-"""The size of the first level below, until `RECENT_BATCHES // 4` batches were seen."""
+"""The initial size of the level below level 0, until enough batches have been written to tune it."""
 BATCH_BYTES_MIN: Final = 1 << 20
 RECENT_BATCHES: Final = 16
-"""The levels are fitted to the largest of so many batches."""
+"""The number of recent write batches whose maximum size determines the sizes of the levels."""
 
 DELETED_RANGES_MAX: Final = 8
-"""Ranges with deletions that are compacted one by one; more are taken as one."""
+"""The number of deleted key ranges that are compacted separately.  Any more are merged into one."""
 GARBAGE_SHARE: Final = 4
-"""Blob files are cleaned while their garbage is more than one of so many parts of the store."""
+"""Blob files are cleaned while their garbage exceeds 1/GARBAGE_SHARE of the store."""
 RECLAIMED_GARBAGE_SHARE: Final = 16
-"""The same after much was deleted."""
+"""After a large deletion, blob files are cleaned until garbage is 1/RECLAIMED_GARBAGE_SHARE of the store."""
 GARBAGE_BYTES_MIN: Final = 4 << 20
 CLEANED_SHARE: Final = 4
 CLEANED_BYTES_MIN: Final = 64 << 20
-"""A cleaning empties one of `CLEANED_SHARE` parts of the blob files, or at least so many bytes."""
+"""One garbage collection rewrites 1/CLEANED_SHARE of the blob files, but at least this many bytes."""
 BLOB_FILES_MIN: Final = 64
 BYTES_PER_BLOB_FILE: Final = 2 << 20
-"""Blob files beyond `BLOB_FILES_MIN` and one for so many bytes of the store are too many: all are cleaned."""
+"""A store may have `BLOB_FILES_MIN` blob files plus one per this many bytes, before all are rewritten."""
 SPARE_BYTES: Final = 64 << 20
-"""What a cleaning must leave free on the disk."""
+"""The disk space that must remain free while blob files are rewritten."""
 
 LEVEL_0_FILES_MAX: Final = 20
 PENDING_BATCHES_MAX: Final = 256
-"""What RocksDB has yet to compact may exceed the size of the levels by so many batches."""
+"""Writes are delayed once pending compactions exceed the size of the levels by this many batches."""
 DELAY_S: Final = 4.0
-"""A write waits so long if the debt is twice its limit, and in proportion to any other excess."""
+"""The delay of a write when compaction debt is twice its limit.  It is proportional to the excess."""
 DELAY_STEP_S: Final = 0.05
 PAUSED_WRITES_MAX: Final = 4
-"""A pause of RocksDB's own compactions ends after so many writes."""
+"""The number of writes after which paused automatic compactions resume."""
 PAUSED_DEBT_MAX: Final = 0.5
-"""With more debt none begins, so pauses in a row never delay a write."""
+"""The compaction debt above which compactions are not paused, so repeated pauses never delay a write."""
 PACED_DEBT_MAX: Final = 0.7
 HURRY_S: Final = 10
-"""After a write that finds more debt than `PACED_DEBT_MAX`, no compaction is paced for this long."""
+"""How long compactions run unthrottled after a write finds their debt above `PACED_DEBT_MAX`."""
 STALL_FILES: Final = 64
-"""Files in level 0 at which RocksDB delays a bulk load, which keeps the interpreter's lock meanwhile."""
+"""The number of level 0 files at which RocksDB slows down a bulk load, which holds the GIL as it waits."""
 _EVERYTHING: Final = (b"", b"\xff" * 16)
 
 log = logging.getLogger("redraft.node")
 
 
 def set_compaction_options(options: Options) -> None:
-    """Set the options that a store is opened with."""
     options.set_compression_type(DBCompressionType.lz4())
     options.set_enable_blob_files(True)
     options.set_min_blob_size(BLOB_BYTES_MIN)
     options.set_blob_file_size(BLOB_FILE_BYTES)
     options.set_blob_compression_type(DBCompressionType.lz4())
-    options.set_advise_random_on_open(False)  # only the kernel reads ahead in blob files
+    options.set_advise_random_on_open(False)  # Blob files get read-ahead only from the kernel.
     options.set_level_zero_file_num_compaction_trigger(LEVEL_0_FILES)
     options.set_level_zero_slowdown_writes_trigger(STALL_FILES)
     options.set_level_zero_stop_writes_trigger(2 * STALL_FILES)
     options.set_max_bytes_for_level_base(LEVEL_BASE_BYTES)
     options.set_max_bytes_for_level_multiplier(LEVEL_FACTOR)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
-    options.set_max_background_jobs(3)  # two compactions in the process, so that a cleaning stops no other
+    # Allow two compactions per process, so that cleaning blob files does not block the others.
+    options.set_max_background_jobs(3)
 
 
 class Space(NamedTuple):
@@ -106,26 +115,25 @@ class Space(NamedTuple):
 
     @property
     def total(self) -> int:
-        """The bytes of all files."""
         return self.tables + self.blobs
 
     def levels_for(self, batch_bytes: int) -> tuple[int, int]:
-        """Return how many batches of a size should be compacted together, and the size of the first level.
+        """Return the level 0 file count that should trigger a compaction, and the first level's size.
 
-        RocksDB also compacts level 0 when it is larger than the first level.  Of a batch of long values only
-        the keys arrive there, so that level should be as small as this allows: they are rewritten less often.
+        RocksDB also compacts level 0 when it is larger than the first level.  With long values, only the keys
+        reach the first level, so it should be as small as that rule allows, to rewrite them less often.
         """
         if self.blobs <= 2 * self.tables:
             return LEVEL_0_FILES, 2 * LEVEL_0_FILES * batch_bytes
         return LEVEL_0_FILES // 2, LEVEL_0_FILES // 2 * batch_bytes
 
     def share_to_clean(self, garbage_share: int) -> float:
-        """Return which share of the blob files, from the oldest on, should be cleaned now."""
+        """Return the fraction of the blob files, oldest first, to garbage-collect now."""
         if self.blob_files > BLOB_FILES_MIN + self.total // BYTES_PER_BLOB_FILE:
             return 1.0
         if self.garbage <= max(self.total // garbage_share, GARBAGE_BYTES_MIN):
             return 0.0
-        if not (self.blobs and self.blob_files):  # a compaction has ended while the numbers were read
+        if not (self.blobs and self.blob_files):  # A compaction ended while the numbers were read.
             return 0.0
         return min(max(1 / CLEANED_SHARE, CLEANED_BYTES_MIN / self.blobs, 1.5 / self.blob_files), 1.0)
 
@@ -139,12 +147,16 @@ class Compactions:
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
-        """A copy is opened with RocksDB's compactions paused, because a split closes it again at once."""
-        self._db = db.get_column_family("default")  # rocksdict can't close a handle that a thread is using
+        """`is_paused` is for a new copy, opened without compactions because a split closes it at once."""
+        # Use a separate handle, because rocksdict can't close a handle that another thread is using.
+        self._db = db.get_column_family("default")
         self._path = path
         self.changing = threading.Lock()
-        """Held during every call that changes the store and keeps the interpreter's lock.  A second such call
-        would wait in RocksDB for the first, which waits for the interpreter's lock after each sync."""
+        """Serializes the calls that change the store while holding the GIL.
+
+        Two such calls would deadlock: the second waits in RocksDB for the first, which needs the GIL back
+        after each sync.
+        """
         self._batches: deque[int] = deque(maxlen=RECENT_BATCHES)
         self._levels = LEVEL_0_FILES, LEVEL_BASE_BYTES
         self._state = threading.Lock()
@@ -154,14 +166,14 @@ class Compactions:
         """The last unexpected error, which is logged once."""
         self._requested = self._reclaimed = 0
         self._deleted: list[KeyRange] = []
-        """Where keys were deleted since space was last reclaimed.  If that is not known, it is everywhere."""
+        """The key ranges deleted since space was last reclaimed.  An empty list means the whole store."""
         self._steps: Iterator[None] = iter(())
         self._running = threading.Lock()
-        """Held during a step."""
+        """The lock held during a manual compaction, so that `close` can wait for it."""
         self._closed = threading.Event()
         self._pauses = 0
         self._paused_writes: int | None = 0 if is_paused else None
-        """Those since RocksDB's own compactions were switched off; None while they are on."""
+        """The number of writes since automatic compactions were paused, or None while they are enabled."""
         if is_paused and self.debt > PAUSED_DEBT_MAX:
             self._end_pause()
 
@@ -170,7 +182,7 @@ class Compactions:
 
     @property
     def space(self) -> Space:
-        """What the current files have."""
+        """The sizes of the store's live SST and blob files."""
         names = "live-sst-files-size", "live-blob-file-size", "live-blob-file-garbage-size", "num-blob-files"
         return Space(*map(self._number, names))
 
@@ -182,7 +194,7 @@ class Compactions:
 
     @property
     def debt(self) -> float:
-        """How far compaction is behind; 1 is the limit."""
+        """The compaction backlog as a fraction of its limit.  Writes are delayed above 1."""
         space = self.space
         is_cleaning = self._is_queued and self._reclaimed == self._requested
         return max(
@@ -193,14 +205,14 @@ class Compactions:
         )
 
     def hurry_if_behind(self) -> None:
-        """Suspend the pacing before the debt delays writes.  All stores share RocksDB's threads."""
+        """Stop throttling the compactions of all stores, which share threads, before debt delays writes."""
         if self.debt > PACED_DEBT_MAX:
             hurry_compactions(HURRY_S)
 
     def delay_write(self) -> None:
-        """Wait while compaction is behind: RocksDB ingests files at any rate.
+        """Wait while compaction is behind, because RocksDB applies no backpressure to ingested files.
 
-        The wait ends in any case, for compaction may be failing on a full disk, which the write then reports.
+        The wait is bounded, since compaction may be failing on a full disk, which the write then reports.
         """
         if self._paused_writes is not None:
             self._paused_writes += 1
@@ -212,7 +224,7 @@ class Compactions:
             waited_s += DELAY_STEP_S
 
     def note_deleted(self, low: bytes, high: bytes) -> None:
-        """Keys between two bounds were deleted."""
+        """Remember a key range that contains deletions, for the next `reclaim` to compact."""
         apart = []
         for other in self._deleted:
             if len(self._deleted) < DELETED_RANGES_MAX and (other[1] < low or high < other[0]):
@@ -222,7 +234,7 @@ class Compactions:
         self._deleted = [*apart, (low, high)]
 
     def written(self, batch_bytes: int) -> None:
-        """A batch was ingested: fit the levels to the batches, and clean if that is due."""
+        """Retune the level sizes after a batch was ingested, and collect blob garbage if that is due."""
         self._batches.append(batch_bytes)
         space = self.space
         if len(self._batches) >= RECENT_BATCHES // 4:
@@ -234,21 +246,22 @@ class Compactions:
             self._queue()
 
     def _set(self, **options: object) -> None:
-        # It fails if RocksDB can't write the options to a file, which is never read.  They apply anyway.
+        # The call fails if RocksDB can't write the options to a file, which is never read.  They apply
+        # anyway.
         with self.changing, unlocked_syncs(), contextlib.suppress(Exception):
             self._db.set_options({name: str(value) for name, value in options.items()})
 
     # ---- while a copy is sent ----
 
     def pause(self) -> None:
-        """See `SentStore.pause_compactions`."""
+        """Pause automatic compactions for a few writes, unless they are already behind."""
         self._pauses += 1
         if self._paused_writes is None and not self._closed.is_set() and self.debt <= PAUSED_DEBT_MAX:
             self._paused_writes = 0
             self._set(disable_auto_compactions="true")
 
     def resume(self) -> None:
-        """See `SentStore.resume_compactions`."""
+        """Undo one `pause`, and restart automatic compactions after the last."""
         self._pauses -= 1
         if not self._pauses and self._paused_writes is not None and not self._closed.is_set():
             self._end_pause()
@@ -260,7 +273,6 @@ class Compactions:
     # ---- in the background ----
 
     def reclaim(self, *, anew: bool) -> bool:
-        """See `DiskStore.reclaim`."""
         with self._state:
             self._requested += anew
             failed, self._failed = self._failed, False
@@ -282,16 +294,17 @@ class Compactions:
         _THREAD.add(self)
 
     def step(self) -> bool:
-        """Make one compaction; return whether another may follow.  Never raises: all stores share the thread.
+        """Run one compaction, and return whether another may follow.
 
-        After an error the next write or `reclaim` begins again.
+        This never raises, because all stores share the thread.  After an error, the next write or `reclaim`
+        starts over.
         """
         has_raised = False
         with self._running:
             try:
                 for _ in () if self._closed.is_set() else self._steps:
                     return True
-            except BaseException as error:  # a panic of rocksdict is no Exception
+            except BaseException as error:  # A panic in rocksdict is not an Exception.
                 has_raised = True
                 if repr(error) != self._failure and not self._closed.is_set():
                     log.exception("%s: a compaction failed, will retry", self._path)
@@ -306,7 +319,7 @@ class Compactions:
         for low, high in (deleted or [_EVERYTHING]) if reclaims else ():
             self._compact(low, high, BottommostLevelCompaction.skip())
             yield
-        for _ in range(CLEANED_SHARE + 1):  # by then every blob that was there has moved
+        for _ in range(CLEANED_SHARE + 1):  # These passes are enough to move every existing blob.
             if not self._clean(RECLAIMED_GARBAGE_SHARE if reclaims else GARBAGE_SHARE):
                 break
             yield
@@ -317,7 +330,7 @@ class Compactions:
                 self._reclaimed = request
 
     def _is_stopped(self) -> bool:
-        """Whether RocksDB has refused to compact, after a full disk; rocksdict does not report that."""
+        """Return whether a full disk has stopped RocksDB's compactions, which rocksdict does not report."""
         try:
             self._db.flush(True)
         except Exception:  # noqa: BLE001 - rocksdict has no class for its errors
@@ -325,7 +338,7 @@ class Compactions:
         return False
 
     def _clean(self, garbage_share: int) -> bool:
-        """Empty the oldest blob files; return False if there is no need, or no room."""
+        """Move the live values out of the oldest blob files.  Return False if there is no need or no room."""
         space = self.space
         share = space.share_to_clean(garbage_share)
         needed = share * (space.blobs - space.garbage) + min(space.tables, COMPACTION_BYTES_MAX) + SPARE_BYTES
@@ -345,7 +358,7 @@ class Compactions:
         self._db.compact_range(low, high, options)
 
     def close(self) -> None:
-        """Break off a compaction that is under way, and release the store."""
+        """Cancel any running compaction, and release the store."""
         if self._closed.is_set():
             return
         self._closed.set()
@@ -354,7 +367,7 @@ class Compactions:
                 self._db.cancel_all_background(False)
             self._running.acquire()
         self._steps = iter(())
-        with contextlib.suppress(Exception):  # the store's own handle follows
+        with contextlib.suppress(Exception):  # The store closes its own handle next.
             self._db.close()
         self._running.release()
 
@@ -367,14 +380,14 @@ def _free_bytes(path: Path) -> int:
 
 
 class _Thread:
-    """Makes the steps of all stores, in turn; it starts with the first."""
+    """Runs the manual compactions of all stores round-robin, in one thread that starts on first use."""
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[Compactions] = SimpleQueue()
         self._unstarted = threading.Lock()
 
     def add(self, compactions: Compactions) -> None:
-        """Make a store's steps, until it has none."""
+        """Schedule a store's compaction steps until none remain."""
         self._queue.put(compactions)
         if self._unstarted.acquire(blocking=False):
             threading.Thread(target=self._run, name="redraft-compactions", daemon=True).start()

@@ -16,14 +16,14 @@ from typing import Protocol
 from redraft.raft.entry import Entry
 
 ENTRY_OVERHEAD_BYTES = 200
-"""Memory for an entry in addition to its data: the struct, its numbers, the header of the bytes object."""
+"""The memory overhead of a cached entry: its struct, its integers and the header of its bytes object."""
 
 
 APPENDS_MAX = 1 << 15
-"""Limit of recorded appends.  Above it the oldest entries are evicted, however few bytes are cached.
+"""The number of tracked appends above which the oldest entries are evicted, whatever their size.
 
-Most of these appends may be compacted already: they are recorded until the oldest one, perhaps of an idle
-group, is evicted.
+Most of these appends may already be compacted.  They stay in the queue behind its oldest append, which may
+belong to an idle group.
 """
 
 
@@ -45,22 +45,22 @@ class EntryCache:
 
     def __init__(self, limit: int, next_sequence: int) -> None:
         self.bytes = 0
-        self.next_sequence = next_sequence  # of the pending batch
+        self.next_sequence = next_sequence  # This is the pending batch's sequence number.
         self._limit = limit
         self._logs: deque[CachedLog] = deque()
         self._last_indexes: deque[int] = deque()
-        """Index of the last entry of each append."""
+        """The index of the last entry of each append."""
         self._sequences: deque[int] = deque()
-        """Sequence of the batch that contains each append."""
+        """The sequence number of the batch that contains each append."""
         self._discarded: list[list[Entry]] = []
 
     def limit(self, bytes_max: int) -> None:
-        """Set the limit for the next `evict`."""
+        """Set the cache's size limit, which takes effect at the next `evict`."""
         self._limit = bytes_max
 
     @staticmethod
     def cost(count: int, data_bytes: int) -> int:
-        """Memory for `count` entries with `data_bytes` of data."""
+        """Return the memory use of `count` entries with a total of `data_bytes` of data."""
         return data_bytes + count * ENTRY_OVERHEAD_BYTES
 
     def appended(self, log: CachedLog, index: int, count: int, data_bytes: int) -> None:
@@ -71,7 +71,7 @@ class EntryCache:
         self._sequences.append(self.next_sequence)
 
     def truncated(self, log: CachedLog, index: int, count: int, data_bytes: int) -> None:
-        """Subtract entries truncated from `index` on.  New ones at these indexes are durable later."""
+        """Account for a truncation at `index`, and keep older appends from evicting the new entries."""
         self.bytes -= self.cost(count, data_bytes)
         appends = zip(self._logs, self._last_indexes, strict=True)
         self._last_indexes = deque(

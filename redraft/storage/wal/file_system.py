@@ -19,9 +19,9 @@ from redraft.accel.writer import FileWriter, PythonWriter, Writer, write_all
 EXHAUSTED: Final = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)
 )
-"""Errors of calls that changed nothing because something had run out: the same call may succeed later."""
+"""The errors of calls that ran out of a resource and changed nothing, so that a retry may succeed."""
 
-# From <linux/fs.h>; a request has the size of a long in it, although the flags are an int.
+# These come from <linux/fs.h>.  The request codes encode the size of a long, although the flags are an int.
 FS_IOC_GETFLAGS: Final = 0x8000_6601 | struct.calcsize("l") << 16
 FS_IOC_SETFLAGS: Final = 0x4000_6602 | struct.calcsize("l") << 16
 FS_NOCOW_FL: Final = 0x0080_0000
@@ -55,7 +55,7 @@ class FileSystem(Protocol):
         """Return `length` bytes, or fewer at the end of the file."""
 
     def prefetch(self, fd: int, length: int, offset: int) -> bool:
-        """Whether `read` would not wait for the disk; if it would, the bytes are read in the background."""
+        """Return whether a range is in the page cache, and start reading it in the background if not."""
 
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
         """Write all of `data`."""
@@ -82,53 +82,44 @@ class FileSystem(Protocol):
         """Return cryptographically random bytes."""
 
     def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
-        """Start the writer of batches.  `durable` and `chain` are sequence and checksum of the last batch."""
+        """Start the log writer after the batch with sequence number `durable` and checksum `chain`."""
 
 
 class OsFileSystem:
     """The operating system's file system."""
 
     def make_directory(self, directory: Path) -> None:
-        """Create `directory` durably if it is missing."""
         if not directory.is_dir():
             directory.mkdir(parents=True)
             self.sync_directory(directory.parent)
 
     def names(self, directory: Path) -> list[str]:
-        """Return the names in `directory`, sorted."""
         return sorted(os.listdir(directory))
 
     def create(self, path: Path) -> int:
-        """Create or truncate a file and open it for reading and writing."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o640)
 
     def open(self, path: Path) -> int:
-        """Open a file for reading."""
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
     def close(self, fd: int) -> None:
-        """Close a descriptor."""
         os.close(fd)
 
     def reserve(self, fd: int, size: int) -> None:
-        """Allocate `size` bytes, so that a full disk is noticed now."""
         _overwrite_in_place(fd)
         os.posix_fallocate(fd, 0, size)
 
     def size(self, fd: int) -> int:
-        """Return the file's size."""
         return os.fstat(fd).st_size
 
     def read(self, fd: int, length: int, offset: int) -> bytes:
-        """Return `length` bytes, or fewer at the end of the file."""
         data = os.pread(fd, length, offset)
         while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
             data += more
         return data
 
     def prefetch(self, fd: int, length: int, offset: int) -> bool:
-        """Whether `read` would not wait for the disk; if it would, the bytes are read in the background."""
-        if not hasattr(os, "RWF_NOWAIT"):  # a Python that was built with an old C library
+        if not hasattr(os, "RWF_NOWAIT"):  # Python was built with an old C library.
             return True
         cached = 0
         with suppress(BlockingIOError):
@@ -138,15 +129,12 @@ class OsFileSystem:
         return cached == length
 
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
-        """Write all of `data`."""
         write_all(os.pwrite, fd, data, offset)
 
     def sync(self, fd: int) -> None:
-        """Make the file's data durable."""
         os.fdatasync(fd)
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the names in the directory durable."""
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)
@@ -154,15 +142,12 @@ class OsFileSystem:
             os.close(fd)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename a file, replacing an existing one."""
         old.rename(new)
 
     def remove(self, path: Path) -> None:
-        """Remove a file."""
         path.unlink()
 
     def truncate(self, path: Path, size: int) -> None:
-        """Truncate a file to `size` durably."""
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
             os.ftruncate(fd, size)
@@ -171,16 +156,13 @@ class OsFileSystem:
             os.close(fd)
 
     def free_bytes(self, directory: Path) -> int:
-        """Return the free space of the file system for this user."""
         state = os.statvfs(directory)
         return state.f_bavail * state.f_frsize
 
     def random_bytes(self, count: int) -> bytes:
-        """Return cryptographically random bytes."""
         return os.urandom(count)
 
     def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
-        """Start the writer of batches.  `durable` and `chain` are sequence and checksum of the last batch."""
         if threaded:
             return FileWriter(event_fd, durable, chain)
         return PythonWriter(event_fd, durable, chain, threaded=False)
@@ -191,6 +173,6 @@ def _overwrite_in_place(fd: int) -> None:
 
     Otherwise btrfs needs new space for each write, however much was allocated for the file.
     """
-    with suppress(OSError):  # other file systems have no such flag
+    with suppress(OSError):  # Other file systems have no such flag.
         (flags,) = struct.unpack("I", fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(4)))
         fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("I", flags | FS_NOCOW_FL))

@@ -5,17 +5,18 @@ every group, a limited number per step, and copies those before the boundary to 
 writes an OLDEST record, which tells where the log starts from now on.  When that record is durable, the
 segments before that position are removed.
 
-Why a crash at any point is harmless (recovery is in `recovery` and `replay`):
+A crash at any point is harmless (recovery is in `recovery` and `replay`):
 - No file is removed before the OLDEST record is durable.  Until then copies only repeat what is in the log.
-- Every live record before the boundary was copied, or died, before the OLDEST record was written.  Batches
-  are read in sequence, so whenever the OLDEST record can be read, so can the copies.
+- Every live record before the boundary was copied, or became obsolete, before the OLDEST record was written.
+  Batches are read in sequence, so whenever the OLDEST record can be read, so can the copies.
 - Segments are removed only from the start of the log.  A record that invalidates another one, be it an
   overwriting entry, a compaction or a newer vote, is later in the log, so it is never removed first.
 
 A collection starts when the closed segments take more than LIVE_FACTOR times the live bytes.  So one pass
 over the log copies the live bytes once and frees at least as much.
 
-Nothing here waits.  The log calls `step`.
+The log calls `step` once per tick, and nothing here blocks.  Writes never wait for the collector either: if
+they outrun its largest steps, garbage accumulates until it catches up.
 """
 
 from __future__ import annotations
@@ -34,52 +35,56 @@ from redraft.storage.wal.segment_index import Segment, SegmentIndex
 LIVE_FACTOR = 2
 """Closed segments may take this many times the live bytes, plus half a segment."""
 CLOSED_MAX = 16
-"""Number of closed segments allowed, plus LIVE_FACTOR for each segment that the live bytes would fill.
+"""The number of closed segments that triggers a collection, since restarts leave small segments behind.
 
-Restarts leave small segments behind.
+It rises by LIVE_FACTOR for each segment that the live bytes would fill.
 """
 COLLECTION_PART = 8
-"""A collection covers one of so many parts of the closed segments, at least one segment.  This limits the
-additional disk space for copies."""
+"""A collection covers 1/COLLECTION_PART of the closed segments, but at least one segment.
+
+This limits the extra disk space for copies.
+"""
 ADDRESSES_MAX = 20_000
-"""Entries whose addresses one step checks, which takes a fraction of a millisecond."""
+"""The number of entry addresses that one collection step checks, in a fraction of a millisecond."""
 CHUNK = 2_000
 GROUP_COST = 50
-"""Cost of a group, in checked addresses."""
+"""The cost of visiting a group during a collection, expressed as a number of checked addresses."""
 ENTRY_COST = 1_500
-"""Cost of copying an entry, in bytes of data, in addition to its data."""
+"""The fixed cost of copying a log entry, expressed as bytes of data."""
 PACE_STEPS, PACE_MAX = 8, 4
-"""A step does its work once more for each 1/PACE_STEPS by which garbage exceeds the limit, up to PACE_MAX
-times."""
+"""A step's quota grows by its base amount for each 1/PACE_STEPS of excess log size, up to PACE_MAX times."""
 PREFETCH_STEPS_MAX = 25
-"""Steps that wait for records to reach the page cache, which may be too small to keep them."""
+"""The number of steps to wait for prefetched records, since a small page cache may never hold them."""
 CHECK_STEPS = 16
-"""Without a collection, only every so many-th step checks whether one is needed."""
+"""The number of idle steps between two checks of whether the log needs garbage collection."""
 
 
 class _Rewrite(NamedTuple):
-    """Copied entries whose copies are not durable yet."""
+    """A run of entries from index `low` that were copied from the `old` addresses to the `new` ones.
 
-    sequence: int  # of the batch with the copies
+    The copies can be used once batch `sequence` is durable.
+    """
+
+    sequence: int
     log: GroupLog
-    low: int  # first index
-    old: array[int]  # addresses of the originals
-    new: array[int]  # addresses of the copies
+    low: int
+    old: array[int]
+    new: array[int]
 
 
 class _Collection:
-    """The progress of a collection."""
+    """The progress of a garbage collection that copies the live records before the address `below`."""
 
     def __init__(self, below: int, groups: list[GroupLog], pace: int) -> None:
-        self.below = below  # the boundary address
+        self.below = below
         self.pace = pace
-        self.groups = groups  # still to be checked, the next one last
-        self.low = 0  # index to continue with in the next group
-        self.lowest_live = ADDRESS_MAX  # lowest address of a live record that was not copied
+        self.groups = groups  # The remaining groups are visited from the end of this list.
+        self.low = 0  # The current group is resumed at this index.
+        self.lowest_live = ADDRESS_MAX  # This is the lowest address of a live record left in place.
         self._prefetch_steps = 0
 
     def may_read(self, log: GroupLog, low: int, high: int) -> bool:
-        """Whether to read entries now: the node must not wait for the disk."""
+        """Return whether to read entries now, or to wait for their prefetch so that the node won't block."""
         if self._prefetch_steps < PREFETCH_STEPS_MAX and not log.prefetch(low, high):
             self._prefetch_steps += 1
             return False
@@ -109,16 +114,17 @@ class GarbageCollector:
         self._remove = remove
         self._collection: _Collection | None = None
         self._rewrites: deque[_Rewrite] = deque()
-        self._new_start: tuple[int, int] | None = None  # sequence of the OLDEST record, first segment to keep
+        # A pending OLDEST record is tracked as (its batch's sequence number, first segment to keep).
+        self._new_start: tuple[int, int] | None = None
         self._steps_to_check = 0
 
     @property
     def busy(self) -> bool:
-        """Whether a collection is in progress."""
+        """Whether a garbage collection is in progress."""
         return self._collection is not None or self._new_start is not None
 
     def on_durable(self, durable: int) -> None:
-        """Batches are durable: use the copies in them, or remove segments after an OLDEST record."""
+        """Switch to copies that are now durable, and remove old segments once their OLDEST record is."""
         rewrites = self._rewrites
         while rewrites and rewrites[0].sequence <= durable:
             done = rewrites.popleft()
@@ -157,7 +163,7 @@ class GarbageCollector:
                 work_left -= work
                 addresses_left -= collection.low - low
                 if collection.low < high and work_left > 0:
-                    break  # no room, or not read yet
+                    break  # The log is out of space, or the entries are still being prefetched.
             else:
                 collection.groups.pop()
                 collection.low = 0
@@ -169,7 +175,7 @@ class GarbageCollector:
 
     @property
     def live_bytes(self) -> int:
-        """Size of the live records in the log, including their headers."""
+        """The size of the live records in the log, including their headers."""
         return sum(log.live_bytes for log in self._groups.values())
 
     def _start(self, disk_full: bool) -> bool:
@@ -193,7 +199,7 @@ class GarbageCollector:
         return True
 
     def _pace(self, closed: Sequence[Segment], size: int, disk_full: bool) -> int:
-        """Return how urgent a collection is; 0 if none is needed."""
+        """Return the factor by which to scale a collection's steps, or 0 if no collection is needed."""
         segment_bytes = self._segment_bytes
         if not closed or (size <= segment_bytes // 4 and len(closed) <= CLOSED_MAX):
             return 0
@@ -212,7 +218,8 @@ class GarbageCollector:
     ) -> tuple[int, int]:
         """Copy the entries of [low, high) before the boundary.  Returns the next index and the work done.
 
-        Stops when the work reaches `work_max`, when there is no room, or at entries that are still on disk.
+        Stops when the work reaches `work_max`, when there is no room, or at entries that are not in the page
+        cache yet.
         """
         addresses = log.addresses(low, high)
         lowest = min(addresses)
@@ -236,15 +243,14 @@ class GarbageCollector:
             if not self._has_room(size) or not collection.may_read(log, low + begin, low + position):
                 return low + begin, work
             copies = log.copy(low + begin, low + position)
-            sequence = (
-                self._cache.next_sequence
-            )  # the copies are in this batch, or in an earlier one that was full
+            # The copies are in this batch, or in an earlier one that filled up.
+            sequence = self._cache.next_sequence
             self._rewrites.append(_Rewrite(sequence, log, low + begin, addresses[begin:position], copies))
             work += cost
         return low + position, work
 
     def _finish(self, collection: _Collection) -> None:
-        """Write where the log starts from now on.  That may be later than the boundary."""
+        """Write the OLDEST record with the log's new first segment, which may lie beyond the boundary."""
         newest = self._segments.newest
         lowest_live = collection.lowest_live
         oldest = newest if lowest_live == ADDRESS_MAX else self._segments.locate(lowest_live)[0]

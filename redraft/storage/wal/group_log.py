@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
 ADDRESS_MAX = 1 << 62
-"""Higher than any address."""
+"""A sentinel that is higher than any address in the log."""
 ALL_BYTES = 1 << 62
-"""The limit of a slice that needs none."""
+"""The `bytes_max` for reading entries without a size limit."""
 
 GAP_BYTES_MAX = 32 << 10
 """Two records with at most this many bytes of other groups between them are read together."""
@@ -85,17 +85,17 @@ class GroupLog:
         self._cache = cache
         self._segments = segments
         self._addresses = array("Q")
-        self._data_ends = array("Q")  # cumulative size of the data up to each entry
-        self._data_start = 0  # cumulative size up to first_index - 1
-        self._data_end = 0  # cumulative size up to the last entry
-        self._run_starts = [0]  # index where each term starts, from first_index - 1 on
+        self._data_ends = array("Q")  # Each entry has the cumulative data size through that entry.
+        self._data_start = 0  # This is the cumulative size through first_index - 1.
+        self._data_end = 0  # This is the cumulative size through the last entry.
+        self._run_starts = [0]  # Each run of equal terms starts at one of these indexes.
         self._run_terms = [0]
         self._configurations: list[int] = []
-        self._hard_state_address = NO_ADDRESS  # of its record
-        self._base_address = NO_ADDRESS  # of the last compaction or restore
+        self._hard_state_address = NO_ADDRESS
+        self._base_address = NO_ADDRESS  # The base is the last compaction or restore record.
         self._cached: list[Entry] = []
-        self._evicted = 0  # evicted entries at its start
-        self._cached_first = 1  # index of the first entry that is not evicted
+        self._evicted = 0  # This counts the evicted placeholders at the start of `_cached`.
+        self._cached_first = 1  # This is the index of the first entry that is still cached.
 
     def term(self, index: int) -> int:
         """Return an entry's term; 0 for index 0 and above last_index.  Raises CompactedError."""
@@ -144,7 +144,8 @@ class GroupLog:
     def compact(self, index: int) -> None:
         """Discard the entries up to `index`, which a durable snapshot covers; its term stays known.
 
-        In order with the appends.  Does nothing if they were compacted before.
+        The change becomes durable in order with the appends.  Nothing happens if the entries were compacted
+        before.
         """
         assert self.first_index - 1 <= index <= self.last_index, (
             f"group {self.group}: {index} is not in {self.first_index - 1}..{self.last_index}"
@@ -170,7 +171,8 @@ class GroupLog:
     def restore(self, index: int, term: int) -> None:
         """Replace the whole log by a snapshot that ends at (index, term); term and vote stay.
 
-        In order with the appends.  The log of a removed replica is emptied this way.
+        The change becomes durable in order with the appends.  The log of a removed replica is emptied this
+        way.
         """
         self._cache.truncated(self, 0, 0, 0)
         self._drop_cached(len(self._cached))
@@ -202,20 +204,17 @@ class GroupLog:
         return self._read(low, cached_first) + self._cached[gone : gone + stop - cached_first]
 
     def configurations(self) -> list[int]:
-        """Return the indexes of the CONFIGURATION entries present, ascending."""
         return self._configurations.copy()
 
     @property
     def bytes(self) -> int:
-        """Size of the data of all entries present."""
         return self._data_end - self._data_start
 
     def tail_index(self, bytes_min: int) -> int:
-        """The last index that is followed by at least `bytes_min` bytes of data; else first_index - 1."""
         return self.first_index - 1 + bisect_right(self._data_ends, self._data_end - bytes_min)
 
     def load(self, replayed: GroupReplay) -> None:
-        """Load the state that recovery read."""
+        """Initialize the group's log from the records that recovery replayed."""
         self.first_index, self.last_index = replayed.first_index, replayed.last_index
         self._cached_first = self.last_index + 1
         self._addresses = replayed.addresses
@@ -248,7 +247,7 @@ class GroupLog:
 
     @property
     def live_bytes(self) -> int:
-        """Size of the live records on disk: entries, term and vote, and the last compaction or restore."""
+        """The size of the live records: entries, term and vote, and the last compaction or restore."""
         marks = (self._hard_state_address != NO_ADDRESS) + (self._base_address != NO_ADDRESS)
         return self._data_end - self._data_start + RECORD_HEADER_BYTES * (len(self._addresses) + marks)
 
@@ -261,7 +260,7 @@ class GroupLog:
         return self._addresses[low - self.first_index : high - self.first_index]
 
     def prefetch(self, low: int, high: int) -> bool:
-        """Whether [low, high) can be read without waiting for the disk; if not, it can a little later."""
+        """Return whether the entries [low, high) are in memory, and start prefetching them if not."""
         extents = self._extents(low, max(low, min(high, self._cached_first)))
         cached = [self._segments.prefetch(segment, offset, length) for segment, offset, length, _ in extents]
         return all(cached)
@@ -289,10 +288,10 @@ class GroupLog:
                     self._addresses[position] = after
 
     def rewrite_state(self, below: int) -> int:
-        """Write term and vote, and the base, again if their records are below an address.
+        """Rewrite the group's hard state and snapshot position, if their records lie before `below`.
 
-        They are current, so their order with other records is right without a special rule.  Returns the
-        lowest address of these records afterwards.
+        Both are current, so they can be written as ordinary records.  Returns the lowest address of the two
+        records afterward.
         """
         if NO_ADDRESS < self._hard_state_address < below:
             self._hard_state_address = self._write_marker(TYPE_HARD_STATE, *self.hard_state)
@@ -305,7 +304,6 @@ class GroupLog:
     # ---- internal ----
 
     def _truncate(self, index: int) -> None:
-        """Truncate the log from `index` on."""
         assert index >= self.first_index, f"group {self.group}: {index} is compacted"
         keep = index - self.first_index
         cached_keep = self._evicted + max(index - self._cached_first, 0)
@@ -344,7 +342,7 @@ class GroupLog:
         return self._batch.add(header, b"", 0)
 
     def _extents(self, low: int, high: int) -> Iterator[tuple[Segment, int, int, list[int]]]:
-        """Yield the reads for [low, high): segment, offset, length, and where in that the records begin.
+        """Yield the reads for [low, high): segment, offset, length, and the records' relative offsets.
 
         Records close to each other are read together.
         """
@@ -360,7 +358,8 @@ class GroupLog:
             end = begin + 1
             expected = addresses[begin] + RECORD_HEADER_BYTES + lengths[begin]
             while end < count and addresses[end] < segment_end:
-                if not 0 <= addresses[end] - expected <= GAP_BYTES_MAX:  # a copy may be after later entries
+                # The gap may be negative, because a copied entry can lie after its successors.
+                if not 0 <= addresses[end] - expected <= GAP_BYTES_MAX:
                     break
                 expected = addresses[end] + RECORD_HEADER_BYTES + lengths[end]
                 end += 1

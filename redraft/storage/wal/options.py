@@ -14,21 +14,21 @@ class WalOptions:
     """Options of the write-ahead log.  Sizes are in bytes."""
 
     segment_bytes: int = 64 * MIB
-    """Size of a segment, which is preallocated, once the log is that large.  A larger batch extends it."""
+    """The full size of a preallocated log segment.  A batch that is even larger extends its segment."""
     first_segment_bytes: int = 4 * MIB
-    """Size of the segment that is created at startup.  Later ones are created in the background."""
+    """The size of the segment that is created at startup.  Later ones are created in the background."""
     reserve_bytes: int = MIB
-    """Space kept for terms, votes and leadership transfers when the disk is full."""
+    """The log space reserved for terms, votes and leadership transfers when the disk is full."""
     bulk_sync_bytes: int = 64 << 10
-    """While syncs are this large on average, new segments are not filled: that would double the writes."""
+    """The average sync size from which new segments are not zero-filled, since filling doubles the writes."""
     cache_bytes: int = 64 * MIB
-    """Memory for durable entries of all groups.  Older ones are read from disk."""
+    """The memory for caching the durable entries of all groups.  Older entries are read from disk."""
     read_bytes: int = 4 * MIB
-    """Size of a read during recovery."""
+    """The size of each read from the log during recovery."""
     retry_s: float = 1.0
-    """Interval at which the next segment is retried on a full disk."""
+    """The interval between attempts to create the next segment on a full disk."""
     threads: bool = True
-    """Write in threads.  Tests disable them and call `WriteAheadLog.step`."""
+    """Whether the log writes in background threads.  Tests disable them and call `WriteAheadLog.step`."""
 
     def __post_init__(self) -> None:
         if self.segment_bytes < 4 * self.reserve_bytes or self.first_segment_bytes < 2 * self.reserve_bytes:
@@ -40,6 +40,6 @@ class WalOptions:
             raise ConfigError("the size of a log segment must be a multiple of 4096")
 
     def next_segment_bytes(self, log_bytes: int) -> int:
-        """Return the size of the segment that follows those of `log_bytes`: it doubles a small log."""
+        """Return the size of the next segment, which doubles a small log of `log_bytes`."""
         size = max(log_bytes - log_bytes % 4096, self.first_segment_bytes, 4 * self.reserve_bytes)
         return min(size, self.segment_bytes)

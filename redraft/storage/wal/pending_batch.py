@@ -23,14 +23,17 @@ BATCH_BYTES_FULL = 1 << 30
 
 
 class PendingBatch:
-    """Records of all groups since the last flush."""
+    """The records of all groups since the last flush.
+
+    `start` is the batch's address in the log, and `size` is its length without the batch header.
+    """
 
     __slots__ = ("_buffers", "_count", "_full", "address", "size", "start")
 
     def __init__(self, start: int, full: Callable[[], None]) -> None:
-        self.start = start  # address of the batch
+        self.start = start
         self.address = start + BATCH_HEADER_BYTES
-        self.size = 0  # bytes after the header
+        self.size = 0
         self._full = full
         self._count = 0
         self._buffers: list[bytes] = [b""]
@@ -53,7 +56,7 @@ class PendingBatch:
         return address
 
     def groups(self) -> set[int]:
-        """Return the groups that have records in it."""
+        """Return the groups that have records in the pending batch."""
         groups, buffers = set(), iter(self._buffers[1:])
         for header in buffers:
             size, group = RECORD_HEADER.unpack(header)[2:4]
@@ -79,6 +82,6 @@ class PendingBatch:
 
 
 def encode_batch(sequence: int, records: bytes, count: int) -> bytearray:
-    """Encode a batch, without checksums, from the padded records of another one."""
+    """Encode a batch, without checksums, from records that are already encoded and padded."""
     assert len(records) % ALIGNMENT == 0
     return bytearray(BATCH_HEADER.pack(0, 0, sequence, 0, len(records), count, MAGIC) + records)

@@ -62,7 +62,7 @@ from redraft.storage.wal.segment_format import (
 )
 from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
-_OLDEST = TYPE_OLDEST << 8  # as in the `types` of a scan
+_OLDEST = TYPE_OLDEST << 8  # A scan's `types` column has the record type in its high byte.
 
 
 class Recovered(NamedTuple):
@@ -70,7 +70,7 @@ class Recovered(NamedTuple):
 
     header: SegmentHeader
     fd: int
-    sequence: int  # of the last batch, which is durable
+    sequence: int  # This is the number of the last batch, which is durable.
     chain: int
     groups: dict[int, GroupReplay]
 
@@ -80,14 +80,15 @@ class _UnconfirmedBatch(NamedTuple):
 
     sequence: int
     records: bytes
-    rows: list[tuple[int, int, int, int, int, int]]  # offset in the batch, length, group, type, term, index
-    address: int  # of the batch
+    # Each row is a record's (offset in the batch, length, group, type, term, index).
+    rows: list[tuple[int, int, int, int, int, int]]
+    address: int
 
 
 class _LogEnd(Struct):
     """The end of the valid log."""
 
-    position: int  # of the segment in the list
+    position: int  # This is the segment's position in the list of headers.
     offset: int
     failed_offset: int
     failed_group: int
@@ -111,11 +112,11 @@ class Recovery:
         self._headers: list[SegmentHeader] = []
         self._unconfirmed: deque[_UnconfirmedBatch] = deque()
         self._durable = 0
-        self._sequence = 1  # of the next batch
+        self._sequence = 1  # The next batch must have this sequence number.
         self._address = 0
         self._oldest_in_headers = 1
         self._oldest_in_records = 0
-        self._old_segments: list[int] = []  # numbers of segments before the start of the log
+        self._old_segments: list[int] = []  # These segments precede the start of the log.
 
     def run(self) -> Recovered:
         """Replay the log and create the segment in which it continues.
@@ -162,9 +163,9 @@ class Recovery:
             first -= 1
         sequence = oldest.oldest_sequence
         if headers[first].number != oldest.oldest:
-            # Earlier segments were removed, and the first of these may have been about to be.  A segment
-            # without batches, left by a start that wrote nothing, cannot be the first one.  See
-            # `_check_missing`.
+            # Earlier segments were removed, and the first remaining one may have been about to follow.  Skip
+            # segments without batches, left by a run that wrote nothing, since the log cannot start there.
+            # `_check_missing` verifies the result.
             while (sequence := self._first_sequence(headers[first])) == 0 and first + 1 < len(headers):
                 first += 1
             if not sequence:
@@ -191,7 +192,7 @@ class Recovery:
         return 0
 
     def _bound(self, position: int) -> int:
-        """Return the sequence number from which a later segment replaces this one; 0 if none does."""
+        """Return the sequence number from which later segments supersede the one at `position`, or 0."""
         return min((header.base for header in self._headers[position + 1 :] if header.base), default=0)
 
     # ---- replay ----
@@ -257,7 +258,8 @@ class Recovery:
             )
         )
         if _OLDEST in found.types:
-            self._oldest_in_records = max(row[4] for row in rows if row[3] == _OLDEST)  # they never decrease
+            # The segment numbers in OLDEST records never decrease.
+            self._oldest_in_records = max(row[4] for row in rows if row[3] == _OLDEST)
         durable_count = min(max(self._durable - first + 1, 0), len(found.batch_offsets))
         begin = 0
         if durable_count:

@@ -6,16 +6,16 @@ Records are passed to a `GroupReplay` one by one.  `finish` checks that they mak
 - A compaction discards the entries up to its index, a restore discards all.  Both set the group's *base*, the
   index and term of the last entry covered by a snapshot.
 - A copy repeats an entry that is, or was, earlier in the log.  It truncates nothing.
-- The last term and vote are valid.
+- The last hard state sets the term and vote, whatever other records follow it.
 
 Garbage collection removes the oldest segments after it has copied their live records to the end of the log.
 So the log may start in the middle of a group's history, with entries whose predecessors follow later as
 copies.  Until then these indexes are empty and the base may be unknown.  `finish` checks that nothing is
 missing in the end.
 
-Why removed records never reappear: the record that invalidates another one is later in the log, and segments
-are removed only from the start.  So it is read whenever the invalid record is.  And an entry is copied only
-while it is live.
+Removed records never reappear, because the record that invalidates another one is later in the log, and
+segments are removed only from the start.  So it is read whenever the invalid record is.  And an entry is
+copied only while it is live.
 
 Invariant: `addresses`, `lengths` and `terms` have one item for each index from `first_index` on.
 """
@@ -31,7 +31,7 @@ from redraft.raft.entry import EntryKind, HardState
 NO_ADDRESS = -1
 """The address of a record that was never written."""
 
-_EMPTY = (1 << 64) - 1  # the address of an entry that was not read yet
+_EMPTY = (1 << 64) - 1  # This address marks an entry that has not been read yet.
 _CONFIGURATION = int(EntryKind.CONFIGURATION)
 
 
@@ -67,19 +67,18 @@ class GroupReplay:
         self.lengths = array("I")
         self.terms = array("Q")
         self.configurations: list[int] = []
-        self.run_starts: list[
-            int
-        ] = []  # index where each term starts, from first_index - 1 on; set by `finish`
+        # `finish` sets these to the first index and the term of each run of equal terms.
+        self.run_starts: list[int] = []
         self.run_terms: list[int] = []
-        self._has_base = False  # whether a base was read; without one the group starts with entry 1
+        self._has_base = False  # Without a compaction or restore, the log must start at entry 1.
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry; 0 if there is none."""
+        """The index of the last entry replayed so far, or first_index - 1 if there is none."""
         return self.first_index + len(self.addresses) - 1
 
     def entry(self, address: int, length: int, kind: int, term: int, index: int) -> None:
-        """Replay an entry."""
+        """Replay an entry, replacing any entries at or after its index."""
         position = index - self.first_index
         if position != len(self.addresses):
             position = self._position_of(index)
@@ -91,7 +90,7 @@ class GroupReplay:
             self.configurations.append(index)
 
     def copy(self, address: int, length: int, kind: int, term: int, index: int) -> None:
-        """Replay the copy of an entry."""
+        """Replay a copy made by garbage collection, which fills or moves an entry but truncates nothing."""
         position = self._position_of(index)
         if position == len(self.addresses):
             self._append_empty(1)
@@ -140,7 +139,7 @@ class GroupReplay:
         self.run_starts, self.run_terms = starts, terms
 
     def _position_of(self, index: int) -> int:
-        """Return the position of an index.  Positions before it are added as empty if needed."""
+        """Return the array position of a log index, padding the arrays with empty entries if needed."""
         position = index - self.first_index
         if position < 0 and self._has_base:
             raise InvalidRecordError(f"entry {index} follows a compaction up to {self.first_index - 1}")

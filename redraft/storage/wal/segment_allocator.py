@@ -3,6 +3,9 @@
 There is at most one spare segment.  While there is no space for it, or too few open files or memory, `full`
 is set, and creation is retried every `retry_s`, and after space was freed.  Any other error is final
 (`failure`).  The eventfd signals each result.
+
+A small log doubles with each segment (`WalOptions.next_segment_bytes`), so a rarely used log stays small.
+Segment sizes are not part of the format.
 """
 
 from __future__ import annotations
@@ -27,7 +30,10 @@ from redraft.storage.wal.segment_format import (
 log = logging.getLogger("redraft.wal")
 
 UNFILLED_FREE_SEGMENTS_MIN = 16
-"""With less free space every segment is filled: the first write to a block may need room for metadata."""
+"""The free disk space, in segments, below which every new segment is zero-filled.
+
+The first write to an unfilled block may need space for file system metadata.
+"""
 
 
 class Spare(NamedTuple):
@@ -40,7 +46,7 @@ class Spare(NamedTuple):
 
 
 class SegmentAllocator:
-    """Call `request`, wait until `spare` is set, then call `take`.  Use it from one thread."""
+    """Prepares spare log segments.  From a single thread, call `request`, wait for `spare`, and `take` it."""
 
     def __init__(
         self, files: FileSystem, directory: Path, event_fd: int, *, retry_s: float, threaded: bool
@@ -57,7 +63,7 @@ class SegmentAllocator:
         self._removals: deque[Callable[[], None]] = deque()
         self._changed = threading.Condition()
         self._stopping = False
-        self._delayed = False  # a removal failed and is to be tried again
+        self._delayed = False  # This is set while a failed removal awaits its retry.
         self._thread = (
             threading.Thread(target=self._run, name="redraft-segment", daemon=True) if threaded else None
         )
@@ -73,7 +79,7 @@ class SegmentAllocator:
             self._changed.notify()
 
     def fill_spare(self) -> None:
-        """Fill the spare segment after all; `spare` is None until that is done."""
+        """Zero-fill a spare segment that was only allocated.  `spare` is None until that is done."""
         with self._changed:
             self._to_fill = self.take()
             self._changed.notify()
@@ -86,7 +92,7 @@ class SegmentAllocator:
             if self._files.free_bytes(self._directory) < size - spare.size + leave:
                 return False
             self._files.reserve(spare.fd, size)
-        except OSError:  # of a failing disk the writer will say more
+        except OSError:  # If the disk is failing, the writer will report it.
             return False
         self.spare = spare._replace(size=size, is_filled=False)
         return True
@@ -159,7 +165,8 @@ class SegmentAllocator:
         try:
             fill_segment(self._files, spare.fd, DATA_START, spare.size)
         except OSError as error:
-            if error.errno not in EXHAUSTED:  # else it is still all zeros, and only slower
+            # An unfilled segment still reads as zeros, and is only slower to sync.
+            if error.errno not in EXHAUSTED:
                 self.failure = error
         if self.failure is None:
             self._to_fill = None

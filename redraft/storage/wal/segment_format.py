@@ -34,16 +34,17 @@ MAGIC = b"redraft\n"
 VERSION = 1
 SUFFIX, SUFFIX_NEW = ".log", ".new"
 FILL_BYTES = 1 << 20
-"""Zeros between two syncs: a large sync would delay those of the log."""
+"""The bytes of zeros written to a new segment between syncs.  A large sync would delay the log's own."""
 FILL_WRITE_BYTES = 64 << 10
-"""Zeros in one write.  The kernel caches them as one unit, all of which each later write and sync visits."""
+"""The size of each write that zero-fills a segment.
+
+The kernel caches a write as one unit, and every later write or sync of that unit visits all of it.
+"""
 
 assert HEADER.size == HEADER_BYTES
 
 
 class SegmentHeader(NamedTuple):
-    """The header as described above."""
-
     number: int
     oldest: int
     oldest_sequence: int
@@ -52,14 +53,14 @@ class SegmentHeader(NamedTuple):
     seed: int
 
     def encode(self) -> bytes:
-        """Return the first block of the file."""
+        """Return the header with its checksum, padded to fill the segment's first block."""
         fields = HEADER.pack(MAGIC, 0, VERSION, *self)
         checksum = struct.pack("<I", crc32c(fields[12:]))
         return (fields[:8] + checksum + fields[12:]).ljust(DATA_START, b"\0")
 
     @classmethod
     def decode(cls, block: bytes, path: Path) -> SegmentHeader:
-        """Decode a first block.  Raises CorruptionError, or DirectoryError for another format version."""
+        """Decode a segment header.  Raises CorruptionError, or DirectoryError for an unknown version."""
         if len(block) < HEADER_BYTES:
             raise CorruptionError(f"{path} is damaged: it ends at offset {len(block)}, in its header")
         magic, crc, version, *fields = HEADER.unpack_from(block)
@@ -78,7 +79,6 @@ class SegmentHeader(NamedTuple):
 
 
 def segment_name(number: int, suffix: str = SUFFIX) -> str:
-    """Return the file name of a segment."""
     return f"{number:016d}{suffix}"
 
 

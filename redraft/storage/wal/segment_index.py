@@ -25,12 +25,15 @@ OPEN_READERS_MAX = 16
 
 
 class Segment(NamedTuple):
-    """One segment file."""
+    """A segment file, whose first batch is at log address `start`.
+
+    `size` is the size of the file, which is preallocated and may be truncated once it is full.
+    """
 
     number: int
     seed: int
-    start: int  # address of its first batch
-    size: int  # of the file; preallocated, and truncated once it is full
+    start: int
+    size: int
     first_sequence: int
 
 
@@ -42,10 +45,9 @@ class SegmentIndex:
         self._files = files
         self._segments: list[Segment] = []
         self._starts: list[int] = []
-        self._readers: OrderedDict[int, int] = OrderedDict()  # number -> fd
+        self._readers: OrderedDict[int, int] = OrderedDict()  # This maps segment numbers to descriptors.
 
     def add(self, segment: Segment) -> None:
-        """Add the newest segment."""
         assert not self._starts or (
             segment.start >= self._starts[-1] and segment.number > self._segments[-1].number
         )
@@ -83,7 +85,6 @@ class SegmentIndex:
 
     @property
     def oldest(self) -> Segment:
-        """The first segment of the log."""
         return self._segments[0]
 
     @property
@@ -93,7 +94,7 @@ class SegmentIndex:
 
     @property
     def total_bytes(self) -> int:
-        """Size of all segment files."""
+        """The total size of the segment files, not counting the spare."""
         return sum(segment.size for segment in self._segments)
 
     @property
@@ -102,7 +103,6 @@ class SegmentIndex:
         return self._segments[:-1]
 
     def path(self, segment: Segment) -> Path:
-        """Return the path of a segment."""
         return self.directory / segment_name(segment.number)
 
     def locate(self, address: int) -> tuple[Segment, int]:
@@ -111,7 +111,7 @@ class SegmentIndex:
         return segment, DATA_START + address - segment.start
 
     def end_of(self, segment: Segment) -> int:
-        """Return the address after a segment's last batch; for the newest one a higher value than any."""
+        """Return the address after a segment's last batch, or a huge value for the newest segment."""
         position = bisect_right(self._starts, segment.start)
         return self._starts[position] if position < len(self._starts) else 1 << 62
 
@@ -123,14 +123,13 @@ class SegmentIndex:
             raise StorageFailedError(f"reading {self.path(segment)} failed: {error.strerror}") from error
 
     def prefetch(self, segment: Segment, offset: int, length: int) -> bool:
-        """See `FileSystem.prefetch`."""
+        """Return whether a range of a segment is in the page cache, and start reading it if not."""
         try:
             return self._files.prefetch(self._reader(segment), length, offset)
-        except OSError:  # not every file system can tell, and `read` reports a real failure
+        except OSError:  # Not every file system can tell, and `read` reports real failures.
             return True
 
     def close(self) -> None:
-        """Close all descriptors."""
         for fd in self._readers.values():
             self._files.close(fd)
         self._readers.clear()
@@ -147,7 +146,7 @@ class SegmentIndex:
         except OSError as error:
             if error.errno not in EXHAUSTED or not self._readers:
                 raise
-            self._files.close(self._readers.popitem(last=False)[1])  # use its place among the open files
+            self._files.close(self._readers.popitem(last=False)[1])  # Free a descriptor and retry.
             fd = self._files.open(self.path(segment))
         self._readers[segment.number] = fd
         return fd

@@ -35,28 +35,31 @@ from redraft.storage.wal.segment_format import DATA_START, SUFFIX, SegmentHeader
 from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
 RECORD_ROOM_BYTES = 256
-"""Space for an entry in addition to its data, used by has_room: its header, a batch header, padding."""
+"""The log space assumed for an entry beyond its data: a record header, a batch header and padding."""
 COLLECT_BYTES = 1 << 20
-"""Limit of what one step of the garbage collection copies, unless a single entry is larger."""
+"""The bytes that one garbage collection step copies at its normal pace, unless an entry is larger."""
 FREED_ENTRIES_MAX = 2_000
-"""Discarded entries that are freed from memory in one step."""
+"""The number of compacted entries that one maintenance step frees from memory."""
 SEAL_IDLE_MS = 200.0
-"""After this long without a write, `seal` records that the whole log is durable."""
+"""The idle time after which an empty batch is written to record that the whole log is durable."""
 UNUSED_PART = 64
-"""A full segment is truncated to its used size if more than one of so many parts of it is unused."""
+"""A full segment is truncated if its unused tail exceeds 1/UNUSED_PART of the full segment size."""
 
 
 class _FullSegment(NamedTuple):
-    """A full segment whose last batches may not be durable yet."""
+    """A full segment that stays open until its last batch, `sequence`, is durable.
 
-    sequence: int  # of its last batch
+    `used` is the file offset after that batch.
+    """
+
+    sequence: int
     fd: int
     segment: Segment
-    used: int  # offset after its last batch
+    used: int
 
 
 class WriteAheadLog:
-    """The log; created by `WriteAheadLog.open`."""
+    """The log that all Raft groups of a node share.  Create it with `WriteAheadLog.open`."""
 
     def __init__(self, directory: Path, options: WalOptions, files: FileSystem) -> None:
         self._directory = directory
@@ -66,9 +69,8 @@ class WriteAheadLog:
         self._segments = SegmentIndex(files, directory)
         self._batch = PendingBatch(0, self._submit_pending)
         self._cache = EntryCache(options.cache_bytes, 1)
-        self._waiting: deque[tuple[int, bytearray]] = (
-            deque()
-        )  # (address, batch) that wait for the next segment
+        # These (address, batch) pairs wait for the next segment.
+        self._waiting: deque[tuple[int, bytearray]] = deque()
         self._waiting_bytes = 0
         self._full_segments: deque[_FullSegment] = deque()
         self._durable = 0
@@ -82,10 +84,10 @@ class WriteAheadLog:
         self._fd = recovered.fd
         self._newest = self._segments.newest
         self._sequence = self._durable = self._submitted = recovered.sequence
-        self._sealed = recovered.sequence  # the last batch that a later one records as durable
+        self._sealed = recovered.sequence  # No seal is needed while this is the last batch.
         self._cache.next_sequence = self._sequence + 1
         self._batch = self._move_batch(recovery.address)
-        self._end = recovery.address  # address after the last batch that has a segment
+        self._end = recovery.address  # The batches passed to the writer end at this address.
         self._event_fd = os.eventfd(0, os.EFD_CLOEXEC)
         self._writer = files.start_writer(self._event_fd, self._durable, recovered.chain, options.threads)
         self._allocator = SegmentAllocator(
@@ -101,10 +103,10 @@ class WriteAheadLog:
             self._remove,
         )
         self._written_ms = 0.0
-        self._written = 0  # sequence at that time
-        self._is_filled = True  # the newest segment
-        self._leaves_segment = False  # with the next batch, although there is room
-        self._syncs_before = 0  # when it was begun
+        self._written = 0  # This was the last sequence number at `_written_ms`.
+        self._is_filled = True  # This says whether the newest segment was zero-filled.
+        self._leaves_segment = False  # If set, the next batch starts a new segment even if it would fit.
+        self._syncs_before = 0  # This was the sync count when the newest segment began.
         self._request_segment(fill=True)
 
     @classmethod
@@ -126,7 +128,7 @@ class WriteAheadLog:
 
     @staticmethod
     def exists(directory: Path) -> bool:
-        """Whether `directory` has a log.  A node that was started before must have one."""
+        """Return whether `directory` has a log.  A node that was started before must have one."""
         return any(directory.glob("*" + SUFFIX))
 
     # ---- groups ----
@@ -139,7 +141,7 @@ class WriteAheadLog:
         return log
 
     def has_group(self, group: int) -> bool:
-        """Whether a group has a log; unlike `group`, this does not make an empty one."""
+        """Return whether a group has a log, without creating one as `group` would."""
         return group in self._groups
 
     def groups(self) -> list[int]:
@@ -172,7 +174,8 @@ class WriteAheadLog:
         Raises StorageFailedError once a write, an fdatasync or the creation of a segment has failed.
         """
         durable = self._writer.durable()
-        if durable < self._submitted or self._allocator.failure is not None:  # else nothing has failed
+        # If all batches are durable and the allocator is fine, nothing can have failed.
+        if durable < self._submitted or self._allocator.failure is not None:
             self._check()
         self._durable = durable
         if self._waiting:
@@ -189,26 +192,26 @@ class WriteAheadLog:
         return bool(self._waiting)
 
     def has_room(self, size: int) -> bool:
-        """Whether there is space for an entry of `size` bytes without using the reserve.
+        """Return whether there is space for an entry of `size` bytes without using the reserve.
 
         Check it before an entry is proposed or accepted.  False means that the disk is full (MISCONF).  Terms
-        and votes are saved without this check, for the reserve is kept for them.
+        and votes are saved without this check, because the reserve is kept for them.
         """
         return self._has_room(size, self._options.reserve_bytes)
 
     def has_reserved_room(self, size: int) -> bool:
-        """Whether there is space for an entry that unlocks keys; it leaves some to garbage collection."""
+        """Return whether an entry that releases locks fits, using a quarter of the full-disk reserve."""
         return self._has_room(size, self._options.reserve_bytes * 3 // 4)
 
     def free_bytes(self) -> int | None:
-        """Return the free space of the log's disk, None if it fails."""
+        """Return the free space of the log's disk, or None if it cannot be determined."""
         try:
             return self._files.free_bytes(self._directory)
         except OSError:
             return None
 
     def _has_spare_room(self, size: int) -> bool:
-        """Whether garbage collection, which frees space, may write `size` bytes: into half of the reserve."""
+        """Return whether garbage collection may write `size` bytes, using half of the full-disk reserve."""
         return not self._waiting and self._has_room(size, self._options.reserve_bytes // 2)
 
     def _has_room(self, size: int, reserve: int) -> bool:
@@ -221,15 +224,16 @@ class WriteAheadLog:
             return True
         full_size = self._options.segment_bytes
         if spare is not None and DATA_START + need <= full_size:
-            leave = need if self._end == newest.start else 0  # an empty segment is extended, not left
+            # An empty segment is extended rather than skipped, which needs free space too.
+            leave = need if self._end == newest.start else 0
             return any(
                 self._allocator.enlarge_spare(each, leave=leave) for each in (full_size, DATA_START + need)
             )
         if self._allocator.full:
             return False
-        try:  # the margin is the full size of a segment, as waiting batches may fill several smaller ones
+        try:  # Keep a full segment of margin, because waiting batches may fill several smaller segments.
             return self._files.free_bytes(self._directory) >= need + full_size
-        except OSError:  # a failing disk: the writer will say more
+        except OSError:  # If the disk is failing, the writer will report it.
             return False
 
     @property
@@ -256,7 +260,6 @@ class WriteAheadLog:
 
     @property
     def entry_cache(self) -> EntryCache:
-        """The cache of all groups' entries."""
         return self._cache
 
     def uncache(self, group: int, index: int) -> None:
@@ -280,7 +283,7 @@ class WriteAheadLog:
             self._written = self.seal()
 
     def _end_bulk(self) -> None:
-        """Return to filled segments once syncs are small again, as metadata makes those slow."""
+        """Switch back to zero-filled segments once syncs are small, since metadata writes slow them down."""
         spare = self._allocator.spare
         if (
             spare is None
@@ -294,7 +297,7 @@ class WriteAheadLog:
             self._allocator.fill_spare()
 
     def _is_bulk(self, size: int) -> bool:
-        """Whether the syncs of the newest segment are few for so many bytes."""
+        """Return whether `size` bytes over the newest segment's syncs average `bulk_sync_bytes` or more."""
         syncs = sum(self.sync_times().counts) - self._syncs_before
         return max(syncs, 1) * self._options.bulk_sync_bytes <= size
 
@@ -311,26 +314,26 @@ class WriteAheadLog:
 
     @property
     def sequence(self) -> int:
-        """Sequence number of the last batch passed to the writer."""
+        """The sequence number of the last flushed batch."""
         return self._sequence
 
     @property
     def durable_sequence(self) -> int:
-        """What `take_durable` returned last."""
+        """The sequence number of the last batch that `take_durable` has reported as durable."""
         return self._durable
 
     def sync_times(self) -> Histogram:
-        """Return how long the syncs took."""
+        """Return the histogram of the log's sync durations."""
         return self._writer.sync_times()
 
     @property
     def live_bytes(self) -> int:
-        """Size of all live records."""
+        """The total size of the log records that garbage collection must keep."""
         return self._garbage_collector.live_bytes
 
     @property
     def disk_bytes(self) -> int:
-        """Size of the log's files, including the spare segment."""
+        """The size of the log's files, including the spare segment."""
         spare = self._allocator.spare
         return self._segments.total_bytes + (spare.size if spare is not None else 0)
 
@@ -407,7 +410,7 @@ class WriteAheadLog:
         return True
 
     def _fit_spare(self, batch_bytes: int) -> bool:
-        """Enlarge a small spare segment for a batch that was accepted before it existed; False: wait."""
+        """Enlarge the spare segment if a batch needs it.  Return False if the batch must wait for that."""
         spare, options = self._allocator.spare, self._options
         if spare is None or min(DATA_START + batch_bytes, options.segment_bytes) <= spare.size:
             return True
@@ -442,12 +445,12 @@ class WriteAheadLog:
             self._allocator.truncate(self._directory / segment_name(number), full_segment.used)
             self._segments.resize(number, full_segment.used)
         else:
-            self._segments.resize(
-                number, max(size, full_segment.used)
-            )  # a batch larger than a segment extended it
+            # An oversized batch may have extended the file.
+            self._segments.resize(number, max(size, full_segment.used))
 
     def _remove(self, numbers: list[int]) -> None:
-        for number in reversed(numbers):  # newest first, so that a crash leaves no gap
+        # Remove the newest first, so that after a crash recovery ignores the leftovers before the gap.
+        for number in reversed(numbers):
             self._allocator.remove(self._directory / segment_name(number))
 
     def _request_segment(self, *, fill: bool) -> None:
