@@ -1,4 +1,4 @@
-"""Checks before an operator's change of the topology is proposed, which need to know which nodes are alive.
+"""Checks an operator's topology change against the nodes that are alive, before it is proposed.
 
 The node that receives the command knows which nodes it can reach.  That is one node's view at one moment, so
 these checks are advice for the operator: nothing in the state machine relies on them.  A change that passed
@@ -21,8 +21,8 @@ def objection(
 ) -> Refused | None:
     """Return why a command should not be proposed now, None if it may be.
 
-    That includes what the state machine would refuse by this node's topology, so the operator gets that
-    answer without a round through the log.
+    That includes what the state machine would refuse according to this node's topology, so the operator gets
+    that answer without a round through the log.
     """
     after, answer = apply(topology, command, topology.epoch + 1, release_0_3=release_0_3)
     if isinstance(answer, Refused):
@@ -53,7 +53,7 @@ def _dead_initial_voter(after: Topology, alive: Callable[[int], bool]) -> Refuse
 
 
 def _lost_majority(before: Topology, after: Topology, alive: Callable[[int], bool]) -> Refused | None:
-    """A change of voters needs a majority of the old ones and of the new ones (Raft §6)."""
+    """Refuse a change of voters unless majorities of both the old and new voters are alive (Raft §6)."""
     for at, new in edit_of(before.groups, after.groups, GROUP_ID).replaced:
         old = before.groups[at]
         if old.voters != new.voters:

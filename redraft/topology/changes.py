@@ -1,12 +1,15 @@
-"""The difference between two topologies, so that storing and following a change costs what it changes.
+"""Diffs between topologies, which make the cost of storing and following a change depend on its size.
 
     change = msgpack [rest, nodes, groups, migrations, has_other_users]
-    rest   = the new topology without these three lists, and without its users unless they are others
+    rest   = the new topology without these three lists, and without its users unless they changed
     nodes, groups, migrations = [[[position, record] ...], [position ...], [record ...]]
 
 The three parts of a list's edit are what is replaced, removed and appended; positions are those in the old
 list.  Changes are stored from the semantics of release 0.3 on: in the topology group's state, and in the data
 directory.
+
+The topology group keeps the full version under the key `topology`, and the changes under `topology-change:1`,
+`topology-change:2` and so on.  Snapshots and backups contain these keys.
 
 Invariants: `patched(before, [change_of(before, after)]) == after` for any two topologies.  Equal topologies
 give equal changes, whichever objects they share.
@@ -24,7 +27,7 @@ from msgspec.structs import replace
 from redraft.topology.records import GROUP_ID, NODE_ID, GroupRecord, MigrationRecord, NodeRecord, Topology
 
 CHANGES_MAX: Final = 1024
-"""Stored after a whole topology; then that is stored again.  Part of the semantics."""
+"""The number of diffs after which the full topology is stored again.  It is part of the semantics."""
 _COMPARED_AT_ONCE: Final = 256
 _MIGRATION_ID: Final = attrgetter("migration_id")
 
@@ -33,12 +36,12 @@ Other = TypeVar("Other")
 
 
 class Edit(msgspec.Struct, Generic[Record], frozen=True, array_like=True):
-    """What makes one list of records of another; false if they are equal."""
+    """The diff between two lists of records, which is falsy if the lists are equal."""
 
     replaced: list[tuple[int, Record]]
-    """By a record with the same id."""
+    """The (old position, new record) pairs of records that changed but kept their id."""
     removed: list[int]
-    """Ascending.  If the order of records has changed, some of these are appended again."""
+    """The old positions of removed records, ascending.  A reordered record is removed and appended."""
     appended: list[Record]
 
     def __bool__(self) -> bool:
@@ -46,7 +49,7 @@ class Edit(msgspec.Struct, Generic[Record], frozen=True, array_like=True):
 
     @property
     def written(self) -> list[Record]:
-        """The records that are new, or may be others than before."""
+        """The records that the edit replaces or appends, in their new form."""
         return [*(record for _at, record in self.replaced), *self.appended]
 
     def gone(self, before: Sequence[Record], id_of: Callable[[Record], int]) -> list[int]:
@@ -54,12 +57,12 @@ class Edit(msgspec.Struct, Generic[Record], frozen=True, array_like=True):
         return sorted({id_of(before[at]) for at in self.removed}.difference(map(id_of, self.appended)))
 
     def converted(self, convert: Callable[[Record], Other]) -> Edit[Other]:
-        """Return the same edit for a list that has something else in the place of each record."""
+        """Return the edit with `convert` applied to each of its records."""
         replaced = [(at, convert(record)) for at, record in self.replaced]
         return Edit(replaced, self.removed, list(map(convert, self.appended)))
 
     def apply(self, records: list[Record]) -> None:
-        """Turn the old list into the new one."""
+        """Apply the edit to the old list of records, in place."""
         for at, record in self.replaced:
             records[at] = record
         for at in reversed(self.removed):
@@ -68,7 +71,7 @@ class Edit(msgspec.Struct, Generic[Record], frozen=True, array_like=True):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """What makes one topology of another."""
+    """The diff between two topologies."""
 
     rest: Topology
     nodes: Edit[NodeRecord]
@@ -84,7 +87,7 @@ _decoder: Final = msgspec.msgpack.Decoder(Change)
 def edit_of(
     before: Sequence[Record], after: Sequence[Record], id_of: Callable[[Record], int]
 ) -> Edit[Record]:
-    """Return what makes one list of records of another.  A record that both share takes nanoseconds."""
+    """Return the diff between two lists of records.  A record object that they share costs nanoseconds."""
     edit: Edit[Record] = Edit([], [], [])
     if before is after:
         return edit
@@ -107,7 +110,7 @@ def edit_of(
 
 
 def change_of(before: Topology, after: Topology) -> Change:
-    """Return what makes one topology of another."""
+    """Return the diff that turns the topology `before` into `after`."""
     has_other_users = before.stored_acl != after.stored_acl
     users = after.stored_acl if has_other_users else msgspec.UNSET
     return Change(
@@ -120,7 +123,7 @@ def change_of(before: Topology, after: Topology) -> Change:
 
 
 def patched(topology: Topology, changes: Iterable[Change]) -> Topology:
-    """Return a topology after changes, each of which was made from the result of those before."""
+    """Return the result of applying consecutive diffs to a topology."""
     nodes, groups, migrations = list(topology.nodes), list(topology.groups), list(topology.migrations)
     rest, users = topology, topology.stored_acl
     for change in changes:
@@ -136,17 +139,16 @@ def patched(topology: Topology, changes: Iterable[Change]) -> Topology:
 
 
 def encode_change(change: Change) -> bytes:
-    """Return a change as bytes."""
     return _encoder.encode(change)
 
 
 def decode_change(encoded: bytes) -> Change:
-    """Read what `encode_change` returned; raises msgspec.MsgspecError for anything else."""
+    """Decode a topology diff, or raise msgspec.MsgspecError."""
     return _decoder.decode(encoded)
 
 
 class ChangeAllowance:
-    """How many changes may follow a stored topology: together they are never larger than it."""
+    """Limits the diffs stored after a full topology, so that together they never exceed its size."""
 
     __slots__ = ("_bytes_left", "count")
 
@@ -155,7 +157,7 @@ class ChangeAllowance:
         self.count = 0
 
     def take(self, change_bytes: int) -> bool:
-        """Count a change; False if the whole topology is to be stored instead."""
+        """Account for another diff, or return False if the full topology should be stored instead."""
         if self.count >= CHANGES_MAX or change_bytes > self._bytes_left:
             return False
         self.count += 1

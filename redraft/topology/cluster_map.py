@@ -49,7 +49,7 @@ class Member:
 class Group:
     """A Raft group: the slots it owns and its voters, the preferred leader first.
 
-    `initial` has the slots that it owned before its first entry, None while `slots` are still the same.
+    `initial` holds the slots that it owned before its first entry, None while `slots` are still the same.
     `primary` is the node that cluster clients are sent to while groups share a leader, and otherwise 0.
     """
 
@@ -61,14 +61,14 @@ class Group:
 
     @property
     def initial_slots(self) -> list[int]:
-        """Each slot that the group owned before its first entry: its state begins with these."""
+        """The slots that the group owned before its first log entry."""
         initial = self.slots if self.initial is None else self.initial
         return [slot for low, high in initial for slot in range(low, high + 1)]
 
 
 @dataclass(frozen=True)
 class ClusterMap:
-    """Members and groups at one epoch; `group_of_slot` has 16384 group ids."""
+    """The cluster's members and groups at one epoch.  `group_of_slot` maps each slot to its group id."""
 
     epoch: int
     cluster_id: str
@@ -77,14 +77,14 @@ class ClusterMap:
     group_of_slot: list[int] = field(repr=False)
 
     def member(self, node_id: int) -> Member:
-        """Return the member with that id; raises KeyError if there is none."""
+        """Return a member by id, or raise KeyError."""
         at = position_of(self.members, NODE_ID, node_id)
         if at < 0:
             raise KeyError(node_id)
         return self.members[at]
 
     def group(self, group_id: int) -> Group:
-        """Return the group with that id; raises KeyError if there is none."""
+        """Return a group by id, or raise KeyError."""
         at = position_of(self.groups, GROUP_ID, group_id)
         if at < 0:
             raise KeyError(group_id)

@@ -1,14 +1,15 @@
-"""Which nodes fail together, and so which nodes suit a group best.
+"""Ranks nodes for replica placement by the failure domains that they share with other replicas.
 
 A machine (`redraft.topology.machines`) is the narrowest failure domain, and the only strict one: a second
-replica there protects nothing, so a node never suits a group that another process of its machine has.
+replica there protects nothing, so a group never gets two replicas on one machine.
 
 Every prefix of a locality is a failure domain: `region=eu,zone=a` is in `region=eu` and in its zone.  A node
-without a locality shares no domain.  A placement has a cost for each two replicas in one domain, far more in
-a narrow domain than in a wide one, and the least of all if no replica is where leaders should be.
+without a locality shares no domain.  A placement has a cost for each pair of replicas in one domain, which is
+far higher in a narrow domain than in a wide one.  A still smaller cost applies if no replica is on a node
+that is preferred for leaders.
 
 Domains are nested, and each further replica in one costs more than the last.  So adding the cheapest node
-again and again gives a cheapest placement, and any other placement can be improved by moving one replica.
+repeatedly gives a cheapest placement, and any other placement can be improved by moving one replica.
 
 The topology's state machine depends on these choices: changing them needs a new semantics version.
 """
@@ -26,18 +27,22 @@ from redraft.topology.machines import by_machine
 from redraft.topology.records import NodeRecord
 
 TIER_FACTOR: Final = 32
-"""More than a group has pairs of replicas: one pair in a domain costs more than all in wider ones."""
+"""The cost ratio between adjacent tiers of failure domains.
+
+It exceeds the number of replica pairs in a group, so one pair in a narrow domain outweighs all pairs in wider
+domains.
+"""
 RANKINGS_KEPT: Final = 256
-"""There is one for each combination of localities that replicas are in."""
+"""The number of cached node rankings.  Each combination of replica localities needs its own ranking."""
 PLACEMENTS_KEPT: Final = 16_384
-"""Likewise, of the answers of `is_cheapest`."""
+"""The number of cached `is_cheapest` results, one for each combination of replica localities."""
 
 Places = tuple[tuple[str, ...], ...]
-"""The domains of some nodes, sorted."""
+"""The failure domains of each of several nodes, sorted so that they can serve as a cache key."""
 
 
 class FailureDomains:
-    """The members by machine and locality.  Without either, all nodes suit equally well."""
+    """Groups the members by machine and locality, to choose where replicas should go."""
 
     def __init__(self, nodes: Sequence[NodeRecord], preferred: frozenset[int]) -> None:
         self.preferred = preferred
@@ -48,10 +53,10 @@ class FailureDomains:
         }
         machines = [frozenset(node.node_id for node in each) for each in by_machine(nodes).values()]
         self.processes = {node: machine for machine in machines for node in machine}
-        """By node: all nodes on its machine."""
+        """Maps each node to all nodes on its machine, including itself."""
         self.has_shared_machines = len(machines) < len(nodes)
         self.are_alike = not (self.has_localities or self.has_shared_machines)
-        """Whether any node without a replica of a group suits it as well as any other."""
+        """Whether failure domains are irrelevant, because no node has a locality or shares a machine."""
         self._members: dict[str, list[int]] = {}
         for node, domains in self._domains.items():
             for domain in domains:
@@ -61,13 +66,13 @@ class FailureDomains:
         self._cheapest: dict[tuple[tuple[tuple[str, ...], bool], ...], bool] = {}
 
     def occupied(self, voters: Iterable[int]) -> frozenset[int]:
-        """Return these nodes, and all others on their machines."""
+        """Return `voters` and all other nodes on their machines."""
         if not self.has_shared_machines:
             return frozenset(voters)
         return frozenset[int]().union(*[self.processes[voter] for voter in voters])
 
     def best(self, candidates: Iterable[int], beside: Collection[int]) -> list[int]:
-        """Return the candidates that suit best beside these replicas, in their order."""
+        """Return, in their given order, the candidates that best spread a group with replicas `beside`."""
         taken = self.occupied(beside)
         free = [node for node in candidates if node not in taken]
         if not free or not self.has_localities:
@@ -76,19 +81,19 @@ class FailureDomains:
         return [node for node in free if node in rank]
 
     def extend(self, voters: tuple[int, ...], candidates: Sequence[int], count: int) -> tuple[int, ...]:
-        """Add candidates until there are `count` voters; of those that suit equally well, the first."""
+        """Add the best-placed candidates until there are `count` voters.  Ties go to the first."""
         while len(voters) < count and (best := self.best(candidates, voters)):
             voters = (*voters, best[0])
         return voters
 
     def substitutes(self, voters: Sequence[int], voter: int, *, or_equal: bool = False) -> frozenset[int]:
-        """Return the other nodes that would suit a group better than one of its voters."""
+        """Return the nodes that would improve a group's spread over failure domains by replacing `voter`."""
         others = [each for each in voters if each != voter]
         better, as_good = self._levels(self._places(others), self.preferred.isdisjoint(others))[voter]
         return (as_good if or_equal else better) - self.occupied(others) - {voter}
 
     def is_cheapest(self, voters: Sequence[int]) -> bool:
-        """Whether no locality at all would be better for one of these voters; quicker than `substitutes`."""
+        """Return whether no voter could move to a better locality.  This is faster than `substitutes`."""
         key = tuple([(self._domains[voter], voter in self.preferred) for voter in voters])
         if key not in self._cheapest:
             if len(self._cheapest) >= PLACEMENTS_KEPT:
@@ -99,19 +104,19 @@ class FailureDomains:
         return self._cheapest[key]
 
     def critical(self, voters: Sequence[int]) -> list[str]:
-        """Return the domains without which these voters have no majority."""
+        """Return the failure domains whose loss would leave `voters` without a majority."""
         counts = Counter(domain for voter in voters for domain in self._domains[voter])
         return [domain for domain, count in counts.items() if 2 * count >= len(voters)]
 
     def _ranks(self, beside: Collection[int]) -> list[frozenset[int]]:
-        """Return all nodes by what their localities would cost beside these, the cheapest first."""
+        """Group all nodes by the cost of adding them to the replicas `beside`, cheapest first."""
         return self._ranking(self._places(beside), self.preferred.isdisjoint(beside))
 
     def _places(self, nodes: Iterable[int]) -> Places:
         return tuple(sorted([self._domains[node] for node in nodes]))
 
     def _level(self, places: Places, lacks_leader: bool) -> dict[int, tuple[frozenset[int], frozenset[int]]]:
-        """Return by node those that would cost less, and those that would cost no more."""
+        """Map each node to the nodes with a lower placement cost, and to those with no higher cost."""
         levels: dict[int, tuple[frozenset[int], frozenset[int]]] = {}
         better: frozenset[int] = frozenset()
         for rank in self._ranking(places, lacks_leader):
@@ -137,5 +142,5 @@ class FailureDomains:
 
 @lru_cache(maxsize=4)
 def failure_domains(nodes: tuple[NodeRecord, ...], preferred: frozenset[int] = frozenset()) -> FailureDomains:
-    """Return the domains of these members, with the rankings that were computed for them before."""
+    """Return a cached `FailureDomains` for these members, so that its rankings are reused."""
     return FailureDomains(nodes, preferred)

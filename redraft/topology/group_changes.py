@@ -9,11 +9,11 @@
     DropGroup    marks a group without slots as dropping
     ForgetGroup  removes a dropping group that has no slots and no migration
 
-The log of a new group begins with its initial voters as the configuration.  Each of them creates its
-replica when it learns of the group (`redraft.node.hosting.hosted_replicas`); nothing is sent for that.  The
-state of the group begins without slots, and slots come by migrations only, so a replica that was created too
-late or in vain serves nothing.  A group that is split off in place has a `birth` instead: its initial voters
-are the parent's, and each makes the first state from its replica of the parent (docs/internals/splits.md).
+The log of a new group begins with its initial voters as the configuration.  Each of them creates its replica
+when it learns of the group (`redraft.node.hosting.hosted_replicas`); nothing is sent for that.  The state of
+the group begins without slots, and slots come by migrations only, so a replica that was created too late or
+needlessly serves nothing.  A group that is split off in place has a `birth` instead: its initial voters are
+the parent's, and each makes the first state from its replica of the parent (docs/internals/splits.md).
 
 Invariants: group ids are never reused; a dropping group is given no slots; a group that is forgotten has no
 slots and no migration.
@@ -42,13 +42,13 @@ from redraft.topology.slots import SlotRanges, ranges_of, slots_in
 
 
 class CreateGroup(msgspec.Struct, frozen=True, tag="create_group"):
-    """Create a group without slots on these nodes (none: the placement is computed).  Answer: its id."""
+    """Create a group without slots, and reply with its id.  Empty `voters` are chosen automatically."""
 
     voters: tuple[int, ...] = ()
 
 
 class SplitGroup(msgspec.Struct, frozen=True, tag="split_group"):
-    """Create a group and move slots of another to it (none: half of them).  Answer: the new group's id."""
+    """Move `slots` of a group, by default its upper half, to a new group, and reply with the new id."""
 
     group_id: int
     slots: SlotRanges = ()
@@ -56,14 +56,14 @@ class SplitGroup(msgspec.Struct, frozen=True, tag="split_group"):
 
 
 class SplitDecided(msgspec.Struct, frozen=True, tag="split_decided"):
-    """The parent's log has decided how a split is made.  From the semantics of release 0.3 on."""
+    """Record whether the parent group splits in place or by copying.  Requires release 0.3 semantics."""
 
     migration_id: int
     in_place: bool
 
 
 class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
-    """Record a split under the ids in its parent's log, unless it is known.  From release 0.3 on."""
+    """Record a split that only its parent's log knows, with the same ids.  Requires release 0.3 semantics."""
 
     migration_id: int
     slots: SlotRanges
@@ -72,7 +72,7 @@ class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
 
 
 class AssignSlots(msgspec.Struct, frozen=True, tag="assign_slots"):
-    """Set the slots of all groups, and forget the `ended` migrations.  From release 0.4 on."""
+    """Set the slots of all groups, and forget the `ended` migrations.  Requires release 0.4 semantics."""
 
     slots: dict[int, SlotRanges]
     ended: tuple[int, ...]
@@ -80,7 +80,7 @@ class AssignSlots(msgspec.Struct, frozen=True, tag="assign_slots"):
 
 
 class MergeGroups(msgspec.Struct, frozen=True, tag="merge_groups"):
-    """Move all slots of a group to another one, then drop it.  Answer: the migration's id."""
+    """Move all slots of a group to another, and then drop it.  The reply is the migration's id."""
 
     source: int
     target: int
@@ -93,7 +93,7 @@ class DropGroup(msgspec.Struct, frozen=True, tag="drop_group"):
 
 
 class ForgetGroup(msgspec.Struct, frozen=True, tag="forget_group"):
-    """Remove a dropping group, to which no request can be on its way any more."""
+    """Remove the record of a dropped group, once no request to it can still be in flight."""
 
     group_id: int
 
@@ -118,8 +118,8 @@ def apply_groups(
 ) -> tuple[Groups, int] | str:
     """Return the groups after a command and the answer to it, or the reason why it is refused.
 
-    `index` is that of the command's entry, `voters` the placement of a group that it creates;
-    `in_place` is how it splits one.
+    `index` is the index of the command's entry, `voters` the placement of a group that it creates; `in_place`
+    says whether a split avoids copying.
     """
     match command:
         case CreateGroup():
@@ -142,14 +142,14 @@ def apply_groups(
 
 
 def can_forget_group(group: GroupRecord, migrations: Sequence[MigrationRecord]) -> bool:
-    """Whether a dropping group has no slots and no migration; requests may still be on their way to it."""
+    """Return whether a dropping group has no slots or migrations left, ignoring requests in flight."""
     return group.dropping and not group.slots and not _migrations_of(group.group_id, migrations)
 
 
 def replace_lost_groups(known: Groups, lost: Sequence[int]) -> Groups:
     """Replace groups whose data is lost by new, empty ones that own the same slots.
 
-    Their migrations are cancelled; the new groups stand in them for the lost ones.
+    Their migrations are cancelled, and refer to the new groups from now on.
     """
     groups, next_id, replacements = [], known.next_id, dict[int, int]()
     for group in known.groups:
@@ -203,7 +203,7 @@ def _split(
 
 
 def _in_place(known: Groups, index: int) -> Groups:
-    """Let the split that was just begun be one in place: the group starts on its parent's nodes."""
+    """Turn the split that was just begun into a split in place, which starts on the parent's nodes."""
     child, migration = known.groups[-1], known.migrations[-1]
     parent = find_group(known.groups, migration.source)
     assert parent is not None
@@ -243,7 +243,7 @@ def _assign(known: Groups, command: AssignSlots) -> Groups:
 def _decide(known: Groups, command: SplitDecided) -> Groups:
     migration = next((each for each in known.migrations if each.migration_id == command.migration_id), None)
     if migration is None or not migration.in_place or migration.accepted:
-        return known  # late, or repeated
+        return known  # The report is stale or a duplicate.
     if command.in_place:
         accepted = MigrationAccepted(migration.migration_id)
         groups, migrations, _ = apply_migration(known.groups, known.migrations, accepted, 0)
@@ -301,7 +301,7 @@ def _drop(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | str:
 def _forget(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | str:
     group = find_group(known.groups, group_id)
     if group is None or not can_forget_group(group, known.migrations):
-        return known, index  # late, or repeated
+        return known, index  # The command is stale or a duplicate.
     at = position_of(known.groups, GROUP_ID, group_id)
     return known._replace(groups=known.groups[:at] + known.groups[at + 1 :]), index
 

@@ -1,4 +1,4 @@
-"""Which nodes are processes of one machine (`redraft server --processes`).
+"""Identifies the nodes that are processes of one machine (`redraft server --processes`).
 
 A machine is known by the hex id that its process 0 had when the others joined.  So a node that has named no
 machine is a machine of its own, and becomes process 0 of a larger one without a change of its record.  A
@@ -13,7 +13,7 @@ from redraft.topology.records import NodeRecord, Topology
 
 
 def by_machine(nodes: Iterable[NodeRecord]) -> dict[str, list[NodeRecord]]:
-    """Return nodes by their machines' ids, each list in the order of the processes' numbers."""
+    """Group nodes by machine id, and sort each machine's nodes by process number."""
     found: dict[str, list[NodeRecord]] = {}
     for node in nodes:
         found.setdefault(node.machine, []).append(node)
@@ -29,6 +29,6 @@ def machine_of(topology: Topology, node_id: int) -> str:
 
 
 def processes_of(topology: Topology, node_id: int) -> list[NodeRecord]:
-    """Return all members on a member's machine, itself included, by number; [] if there is no such member."""
+    """Return all members on a node's machine in process order, or [] if the node is not a member."""
     machine = machine_of(topology, node_id)
     return by_machine(node for node in topology.nodes if node.machine == machine).get(machine, [])

@@ -34,7 +34,8 @@ def build_map(
 
     Ports that a member has not announced are taken from `met`, the members by hex id as they introduced
     themselves.  With `before`, what is unchanged is the same object in both maps, which saves most of the
-    work: of ten thousand groups one or two have changed.  `has_met_others`: `met` has changed since.
+    work: of ten thousand groups one or two have changed.  `has_met_others` means that `met` has changed since
+    `before`.
     """
     if before is None or has_met_others or topology.nodes != before.topology.nodes:
         members = tuple(_member(node, met.get(node.hex_id)) for node in topology.nodes)
@@ -70,10 +71,11 @@ def _updated(topology: Topology, before: MappedTopology) -> tuple[tuple[Group, .
 
 
 def _group(topology: Topology, record: GroupRecord) -> Group:
-    """Put the shared leader first, if there is one.  The first voter of the placement remains the primary.
+    """Build a group's map entry, preferring the node that leads all groups, if there is such a node.
 
-    A group whose replicas move keeps its own leader, so that many nodes send snapshots at a time.  So does a
-    group with a single slot, which hardly any plain client uses.
+    The first voter of the placement remains the primary for cluster clients.  A group whose replicas are
+    moving keeps its own leader, so that many nodes can send snapshots at once.  So does a group with a single
+    slot, which non-cluster clients hardly use.
     """
     leader = topology.gathering.leader
     if leader is UNSET or record.reconfiguring:

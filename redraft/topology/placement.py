@@ -4,9 +4,9 @@ A placement is a group's wanted voters, the preferred leader first.  This module
 new cluster, of a new group, and after a node has joined or is removed.  The balancer improves them later
 (`redraft.node.balancer`).
 
-No placement has two nodes of one machine, so a group has `replication_factor` replicas or one on each.
+No placement has two nodes of one machine, so a group has `replication_factor` replicas or one per machine.
 
-Pure functions of node ids; ties go to the lowest id, so every node computes the same.
+All functions are pure and break ties deterministically, so every node computes the same result.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from redraft.topology.failure_domains import FailureDomains
 
 Placements = dict[int, tuple[int, ...]]
-"""By group id."""
+"""Maps each group id to its desired voters, with the preferred leader first."""
 
 
 def place_replicas(group_id: int, members: Sequence[int], replication_factor: int) -> tuple[int, ...]:
@@ -80,11 +80,11 @@ def replace_node(
 ) -> Placements:
     """Replace a node in all placements, each time by the node of `remaining` with the fewest replicas.
 
-    Nodes to `avoid` are taken only if there is no other.  Failure domains count before the number of
+    Nodes to `avoid` are taken only if there is no other.  Failure domains take priority over the number of
     replicas.
 
     A group with another replica on each remaining machine gets one replica less; no placement becomes empty.
-    Where `node_id` was the preferred leader, the voter preferred by the fewest groups becomes it.
+    Where `node_id` was the preferred leader, the voter preferred by the fewest groups takes that role.
     """
     assert remaining, "a cluster needs a node"
     load, leads = Counter(dict.fromkeys(remaining, 0)), Counter(dict.fromkeys(remaining, 0))

@@ -4,12 +4,12 @@ There is no plan that could be interrupted.  Whoever leads the group compares th
 the wanted one and takes the next step; if a step is lost, or the leader crashes, the next comparison finds
 the same step again.
 
-The group can commit all the way.  Missing nodes are added as learners, which don't vote.  Once they have
+The group can commit throughout.  Missing nodes are added as learners, which don't vote.  Once they have
 caught up, one joint change (Raft §6, thesis §4.3) makes the wanted voters the voters, and removes the others.
 The joint change waits until a majority of the new voters answers, because from its first entry on nothing is
 committed without them.
 
-Pure functions; must not know why a placement was chosen, or how a configuration is changed.
+These functions are pure, and must not know why a placement was chosen, or how a configuration is changed.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def next_step(
 
 
 def is_settled(configuration: Configuration, voters: Sequence[int], learners: Sequence[int] = ()) -> bool:
-    """Whether the configuration has exactly these voters and learners."""
+    """Return whether the configuration has exactly these voters and learners."""
     return (
         not configuration.outgoing
         and set(configuration.voters) == set(voters)
@@ -80,7 +80,7 @@ def reachable_voters(
     caught_up: Callable[[int], bool],
     answers: Callable[[int], bool],
 ) -> tuple[int, ...]:
-    """Return those of the wanted voters that vote already or could, for a group that must not wait.
+    """Return the desired voters that already vote or have caught up, for a group that cannot wait.
 
     Returns the present voters instead, if the incomplete set would survive fewer failures than they do.
     """

@@ -33,10 +33,10 @@ Record = TypeVar("Record")
 
 
 class NodeRecord(msgspec.Struct, frozen=True):
-    """A member of the cluster; its ports but for the client port are 0 until it has announced them.
+    """A member of the cluster.  All ports except the client port are 0 until it announces them.
 
-    `leaving`: it is being removed.  `draining`: it stays a member but should hold no replica, as far as other
-    nodes can take them (the balancer moves them: `redraft.node.balancer.replica_balance`).
+    A `leaving` node is being removed.  A `draining` node stays a member but should hold no replica, as far as
+    other nodes can take them (the balancer moves them: `redraft.node.balancer.replica_balance`).
     """
 
     node_id: int
@@ -50,10 +50,10 @@ class NodeRecord(msgspec.Struct, frozen=True):
     announced: AnnouncedAddress = NOT_ANNOUNCED
     draining: bool = False
     stored_locality: str | msgspec.UnsetType = field(name="locality", default=msgspec.UNSET)
-    """Not encoded unless there is one, so that releases without localities get the same bytes."""
+    """The node's locality, omitted if empty so that the encoding matches older releases."""
     stored_machine: str | msgspec.UnsetType = field(name="machine", default=msgspec.UNSET)
     stored_process: int | msgspec.UnsetType = field(name="process", default=msgspec.UNSET)
-    """Neither is encoded for a node that has named no other machine than its own."""
+    """The node's process number.  It and the machine id are omitted for a machine's first process."""
 
     @property
     def machine(self) -> str:
@@ -67,7 +67,7 @@ class NodeRecord(msgspec.Struct, frozen=True):
 
     @property
     def locality(self) -> str:
-        """Where the node stands (`redraft.base.locality`), "" if it has not said so."""
+        """The node's locality label (`redraft.base.locality`), or "" if it has none."""
         return self.stored_locality or ""
 
     @property
@@ -77,7 +77,7 @@ class NodeRecord(msgspec.Struct, frozen=True):
 
 
 class Birth(msgspec.Struct, frozen=True):
-    """The split in place that makes a group: its first state comes from the parent's, not from its log."""
+    """Identifies the split in place that created a group, whose initial state comes from its parent."""
 
     parent: int
     migration: int
@@ -87,11 +87,10 @@ class GroupRecord(msgspec.Struct, frozen=True):
     """A Raft group: the slots it owns and its placement.
 
     `voters` is the placement: the wanted voters, the preferred leader first.  `placed` is the epoch of the
-    last change of it that changed nodes, `settled` the newest `placed` that the group's committed
-    configuration was equal to.  (`settled_index`, `settled_term`) is the position in the group's log as of
-    which it was.
+    last change to that set of nodes, and `settled` is the latest such epoch whose placement the group has
+    committed.  It had done so as of (`settled_index`, `settled_term`) in its own log.
 
-    `dropping`: the group is removed once it owns no slots (`redraft.topology.group_changes`).
+    A `dropping` group is removed once it owns no slots (`redraft.topology.group_changes`).
     """
 
     group_id: int
@@ -107,11 +106,11 @@ class GroupRecord(msgspec.Struct, frozen=True):
     """The configuration that the group's log began with; () for groups of the initial configuration."""
     dropping: bool = False
     stored_birth: Birth | msgspec.UnsetType = field(name="birth", default=msgspec.UNSET)
-    """Not encoded for other groups, so that releases without such splits get the same bytes."""
+    """The split in place that created the group, omitted otherwise to match older releases' encoding."""
 
     @property
     def birth(self) -> Birth | None:
-        """The split in place that makes or has made the group, if any."""
+        """The split in place that creates or created the group, or None."""
         return None if self.stored_birth is msgspec.UNSET else self.stored_birth
 
     @property
@@ -134,30 +133,32 @@ class MigrationRecord(msgspec.Struct, frozen=True):
     target: int
     cancelled: bool = False
     accepted: bool = False
-    """The target group owns the slots."""
+    """Whether the target group has taken ownership of the slots."""
     stored_in_place: bool | msgspec.UnsetType = field(name="in_place", default=msgspec.UNSET)
-    """Not encoded unless it is true."""
+    """Whether the migration is a split in place.  The encoding omits it when false."""
 
     @property
     def in_place(self) -> bool:
-        """Whether it is a split that copies nothing (docs/internals/splits.md)."""
+        """Whether the migration is a split that copies nothing (docs/internals/splits.md)."""
         return self.stored_in_place is True
 
 
 class Gathering(msgspec.Struct, frozen=True):
-    """The layout that the controller has chosen (`redraft.node.balancer.layout`)."""
+    """The controller's choice to gather slots in one group or to spread them (`node.balancer.layout`)."""
 
     home: int = 0
     """The group in which slots are gathered; 0 while they are spread."""
     spreading: bool = False
-    """They are being spread again."""
+    """Whether previously gathered slots are being spread over the groups again."""
     changed_ms: int = 0
     """The Unix time at which gathering or spreading last began, or the leader followed its clients."""
     changes: int = 0
-    """How often slots were gathered or the leader has moved, less what calm times have taken back."""
+    """The number of times that slots were gathered or the shared leader moved, decayed in calm periods."""
     leader: int | msgspec.UnsetType = msgspec.UNSET
-    """The node that leads all groups that it has a replica of, from the semantics of release 0.4 on.  It is 0
-    while the groups return to their own leaders, and unset afterwards."""
+    """The node that leads every group of which it has a replica.  It requires release 0.4 semantics.
+
+    The value is 0 while the groups return to their own leaders, and unset afterward.
+    """
 
 
 class Topology(msgspec.Struct, frozen=True):
@@ -171,46 +172,43 @@ class Topology(msgspec.Struct, frozen=True):
     groups: tuple[GroupRecord, ...]
     migrations: tuple[MigrationRecord, ...] = field(name="moves", default=())
     next_group_id: int = 0
-    """0 only as encoded by versions in which groups could not be created: see `decode_topology`."""
+    """The id of the next new group.  Old encodings have 0, which `decode_topology` replaces."""
     next_migration_id: int = field(name="next_move_id", default=0)
-    """Above the ids of all migrations so far; one entry may begin several."""
+    """A lower bound on the next migration id.  The log index won't do, as an entry may begin several."""
     stored_acl: AclRecord | msgspec.UnsetType = field(name="acl", default=msgspec.UNSET)
-    """Not encoded until the users are first changed, so that releases without users get the same bytes."""
+    """The ACL users, omitted until first changed so that the encoding matches older releases."""
     settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
-    """What CONFIG SET has stored for all nodes; not encoded until then."""
+    """The cluster-wide settings from CONFIG SET, omitted from the encoding until one is set."""
     stored_gathering: Gathering | msgspec.UnsetType = field(name="gathering", default=msgspec.UNSET)
-    """Not encoded until it is first set, which needs release 0.3 on all nodes."""
+    """The controller's slot layout, omitted until first set, which needs release 0.3 on all nodes."""
 
     @property
     def gathering(self) -> Gathering:
-        """Whether slots are gathered."""
+        """The controller's slot layout, which by default spreads slots over all groups."""
         return Gathering() if self.stored_gathering is msgspec.UNSET else self.stored_gathering
 
     @property
     def acl(self) -> AclRecord:
-        """The users."""
+        """The ACL users, which initially are just the default user without a password."""
         return INITIAL_ACL if self.stored_acl is msgspec.UNSET else self.stored_acl
 
     def node(self, node_id: int) -> NodeRecord | None:
-        """Return the member with that id, None if there is none."""
         at = position_of(self.nodes, NODE_ID, node_id)
         return self.nodes[at] if at >= 0 else None
 
     def group(self, group_id: int) -> GroupRecord | None:
-        """Return the group with that id, None if there is none."""
         return find_group(self.groups, group_id)
 
     def migration(self, migration_id: int) -> MigrationRecord | None:
-        """Return the migration with that id, None if there is none."""
         return next((each for each in self.migrations if each.migration_id == migration_id), None)
 
     def was_removed(self, node_id: int) -> bool:
-        """Whether a member had that id and was removed; ids are never reused."""
+        """Return whether `node_id` belonged to a member that has been removed.  Ids are never reused."""
         return 0 < node_id < self.next_node_id and self.node(node_id) is None
 
 
 def position_of(records: Sequence[Record], id_of: Callable[[Record], int], number: int) -> int:
-    """Return where the record with an id is, -1 if there is none.
+    """Return the position of the record with id `number`, or -1 if there is none.
 
     Records are in the order of their ids, except for groups that `redraft recover` has replaced.
     """
@@ -224,13 +222,12 @@ def position_of(records: Sequence[Record], id_of: Callable[[Record], int], numbe
 
 
 def find_group(groups: Sequence[GroupRecord], group_id: int) -> GroupRecord | None:
-    """Return the group with that id, None if there is none."""
     at = position_of(groups, GROUP_ID, group_id)
     return groups[at] if at >= 0 else None
 
 
 def with_groups(groups: tuple[GroupRecord, ...], *changed: GroupRecord) -> tuple[GroupRecord, ...]:
-    """Return the groups with other records for some of them."""
+    """Return `groups` with the `changed` records in place of those with the same ids."""
     if not changed:
         return groups
     records = list(groups)
@@ -251,7 +248,7 @@ def encode_topology(topology: Topology) -> bytes:
 
 
 def decode_topology(encoded: bytes) -> Topology:
-    """Read what `encode_topology` returned; raises msgspec.MsgspecError for anything else."""
+    """Decode a topology, or raise msgspec.MsgspecError if it is invalid or has an unknown format."""
     topology = _decoder.decode(encoded)
     if topology.format != FORMAT:
         raise msgspec.ValidationError(f"topology of format {topology.format}, this version reads {FORMAT}")

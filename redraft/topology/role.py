@@ -1,6 +1,7 @@
 """The cluster's role as data: a primary, or a standby that only its owner may write to.
 
-The record is a key of the topology group, so a restore leaves it behind.  Its field names are a format.
+The record is a key of the topology group, so a restore leaves it behind.  Its field names are part of the
+stored format.
 """
 
 from __future__ import annotations
@@ -13,30 +14,29 @@ ROLE_KEY: Final = b"{06S}role"
 
 
 class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A committed version of the role.  Nodes also send it to each other as a message."""
+    """A committed version of the cluster's primary or standby role, which nodes also send to each other."""
 
     version: int = 0
-    """It counts all changes."""
+    """The number of changes to the cluster's role record."""
     epoch: int = 0
-    """It counts the changes of who may write."""
+    """The number of times that the right to write to the cluster has changed hands."""
     loads: int = 0
-    """It counts the times that loading has begun."""
+    """The number of times that the standby has begun to load its source's data."""
     is_standby: bool = False
     is_loading: bool = False
     owner: str = ""
     source: str = ""
     instant_ms: int = 0
-    """The standby has all writes of its source through this Unix time.  It is 0 until that is known."""
+    """The Unix time through which the standby has all writes of its source, or 0 if unknown."""
     held_ms: int = 0
-    """The clocks of a standby's groups don't advance beyond this Unix time."""
+    """The Unix time beyond which the clocks of a standby's groups do not advance."""
 
     @property
     def name(self) -> str:
-        """The role as users see it."""
         return "standby" if self.is_standby else "primary"
 
     def may_write(self, owner: str) -> bool:
-        """Whether a connection may write, given the owner that it has attached as, or ""."""
+        """Return whether a connection may write.  `owner` is the standby owner it attached as, or ""."""
         return owner == (self.owner if self.is_standby else "")
 
     def group_time_ms(self, wall_ms: float) -> float:

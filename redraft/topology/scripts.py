@@ -1,7 +1,7 @@
 """The commands of the topology group that change the cluster's scripts, libraries and search indexes.
 
 The client's node has compiled the scripts, so applying these needs no Lua (`redraft.replica.stored_scripts`).
-Field names are a format, as in `redraft.topology.records`.
+Field names are part of the stored format, as in `redraft.topology.records`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import msgspec
 
 
 class FunctionRecord(msgspec.Struct, frozen=True):
-    """A function, as its library has registered it."""
+    """A Lua function, as its library registered it."""
 
     name: bytes
     description: bytes | None
@@ -18,7 +18,7 @@ class FunctionRecord(msgspec.Struct, frozen=True):
 
 
 class LibraryRecord(msgspec.Struct, frozen=True):
-    """A library; `code` begins with its shebang."""
+    """A library of Lua functions, whose `code` begins with its shebang line."""
 
     name: bytes
     code: bytes

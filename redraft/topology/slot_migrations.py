@@ -8,7 +8,7 @@
 Invariants: each slot is owned by one group and is in one migration at most.  The slots of a migration are
 owned by the source until the target has accepted, and by the target from then on.
 
-The topology tells where a slot is to be asked for.  Whether a group owns a slot, its own log decides
+The topology only determines where requests are routed.  A group's own log decides whether it owns a slot
 (`redraft.storage.keyspace.slot_ownership`).
 """
 
@@ -27,7 +27,7 @@ from redraft.topology.slots import SLOTS, SlotRanges, format_ranges, merge_range
 
 
 class BeginMigration(msgspec.Struct, frozen=True, tag="move_slots"):
-    """Begin a migration of slots from one group to another.  Answer: its id."""
+    """Begin a migration of slots from one group to another, and reply with its id."""
 
     slots: SlotRanges
     source: int
@@ -41,13 +41,13 @@ class CancelMigration(msgspec.Struct, frozen=True, tag="cancel_move"):
 
 
 class MigrationAccepted(msgspec.Struct, frozen=True, tag="moved"):
-    """The target's log has accepted the slots of a migration."""
+    """Record that the target group has accepted a migration's slots, and now owns them."""
 
     migration_id: int = field(name="move_id")
 
 
 class EndMigration(msgspec.Struct, frozen=True, tag="end_move"):
-    """The source's log has finished a migration: forget it."""
+    """Forget a migration that the source group has finished."""
 
     migration_id: int = field(name="move_id")
 
@@ -90,7 +90,7 @@ def apply_migration(
         cancelled = replace(migration, cancelled=True)
         return MigrationChange(_keep_group(groups, migration.source), _with_migration(migrations, cancelled))
     if migration is None:
-        return MigrationChange(groups, migrations)  # a late or repeated report
+        return MigrationChange(groups, migrations)  # The report is stale or a duplicate.
     if isinstance(command, EndMigration):
         return MigrationChange(groups, tuple(each for each in migrations if each is not migration))
     if migration.accepted:
@@ -138,7 +138,7 @@ def no_such_group(groups: Sequence[GroupRecord], group_id: int) -> str:
 
 
 def _keep_group(groups: tuple[GroupRecord, ...], group_id: int) -> tuple[GroupRecord, ...]:
-    """Return the groups after a migration of this one was cancelled: if it was being merged, it stays."""
+    """Return the groups with `group_id` no longer being dropped, because its merge was cancelled."""
     group = find_group(groups, group_id)
     if group is None or not group.dropping:
         return groups

@@ -13,7 +13,7 @@ from itertools import pairwise
 SLOTS = 16384
 
 SlotRanges = tuple[tuple[int, int], ...]
-"""Slots as inclusive ranges, ascending."""
+"""A set of slots, as inclusive (first, last) ranges in ascending order."""
 
 
 def contiguous_ranges(groups: int) -> list[tuple[int, int]]:
@@ -25,7 +25,6 @@ def contiguous_ranges(groups: int) -> list[tuple[int, int]]:
 
 
 def slots_in(ranges: Iterable[tuple[int, int]]) -> set[int]:
-    """Return the slots in some ranges."""
     return {slot for low, high in ranges for slot in range(low, high + 1)}
 
 
@@ -59,7 +58,7 @@ def merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
 def subtract_ranges(
     ranges: Iterable[tuple[int, int]], removed: Iterable[tuple[int, int]]
 ) -> list[tuple[int, int]]:
-    """Return the part of `ranges` that is not in `removed`; costs time by ranges, not by slots."""
+    """Return the part of `ranges` that is not in `removed`, without visiting individual slots."""
     left: list[tuple[int, int]] = []
     holes = merge_ranges(removed)
     at = 0
@@ -73,7 +72,7 @@ def subtract_ranges(
                 left.append((begin, low - 1))
             begin = high + 1
             if begin > last:
-                break  # the hole may reach into the next range
+                break  # The removed range may reach into the next range.
             at += 1
         if begin <= last:
             left.append((begin, last))
@@ -89,7 +88,7 @@ def format_ranges(ranges: Iterable[tuple[int, int]]) -> str:
 
 
 def parse_ranges(text: str) -> SlotRanges:
-    """Read what `format_ranges` returns, or a user typed; raises ValueError for anything else."""
+    """Parse slot ranges that a user wrote, such as `0-99,200`, or raise ValueError."""
     ranges = []
     for part in text.split(","):
         low, dash, high = part.strip().partition("-")
@@ -101,12 +100,12 @@ def parse_ranges(text: str) -> SlotRanges:
 
 
 def encode_ranges(ranges: Iterable[tuple[int, int]]) -> bytes:
-    """Return ranges as requests between nodes name them: `0-99,200`, empty for none."""
+    """Encode slot ranges for a request between nodes, as in `0-99,200`."""
     return format_ranges(ranges).encode()
 
 
 def decode_ranges(text: bytes) -> list[tuple[int, int]]:
-    """Read what `encode_ranges` returned for ranges as `ranges_of` makes them; else raises ValueError."""
+    """Decode slot ranges, or raise ValueError unless they are valid, ascending and fully merged."""
     ranges = []
     for each in text.split(b",") if text else ():
         first, dash, last = each.partition(b"-")
@@ -119,7 +118,7 @@ def decode_ranges(text: bytes) -> list[tuple[int, int]]:
 
 @lru_cache(maxsize=64)
 def decode_slots(text: bytes) -> tuple[int, ...]:
-    """Return the slots of ranges that `decode_ranges` reads, ascending; raises ValueError for none."""
+    """Decode slot ranges into ascending slots, or raise ValueError if they are invalid or empty."""
     ranges = decode_ranges(text)
     if not ranges:
         raise ValueError(text)
@@ -130,7 +129,7 @@ def decode_slots(text: bytes) -> tuple[int, ...]:
 
 
 def owner_table(owned: Sequence[tuple[int, Iterable[tuple[int, int]]]]) -> list[int]:
-    """Return the group of each slot (0: none) from (group, ranges) pairs; ValueError for two owners."""
+    """Return each slot's group or 0, given (group, ranges) pairs.  Overlaps raise ValueError."""
     table = [0] * SLOTS
     _assign(table, owned)
     return table

@@ -4,15 +4,16 @@
 entries has the same topology.  `redraft.topology.records` has the topology itself.
 
 Invariants:
-- Node ids are never reused: an id below `next_node_id` that no member has belonged to a removed node.  The
+- Node ids are never reused: an id below `next_node_id` that is not in use belonged to a removed node.  The
   same holds for groups and `next_group_id`.
 - The placement of a group is never empty and never has a node that is leaving.  The group's actual Raft
   configuration follows it step by step (`redraft.topology.placement_steps`).
 - No placement, nor the wanted voters of the topology group, has two nodes of one machine.
 - A node is forgotten only after every group has settled without it.
 
-Must not know: Raft, clocks, which nodes are alive, who sent a command.  What the topology alone can't decide
-(is a majority alive?) is checked before a command is proposed (`redraft.topology.change_checks`).
+This module must not know about Raft, clocks, which nodes are alive or who sent a command.  What the topology
+alone can't decide (is a majority alive?) is checked before a command is proposed
+(`redraft.topology.change_checks`).
 """
 
 from __future__ import annotations
@@ -67,7 +68,10 @@ from redraft.topology.users import CONFLICT, ChangeUsers, change_users
 
 TOPOLOGY_GROUP: Final = 0
 TOPOLOGY_VOTERS_MAX: Final = 5
-"""More voters would make every change slower and survive no likelier failure; other nodes are learners."""
+"""The most voters in the topology group, whose other replicas are learners.
+
+More voters would slow every change, and would protect only against unlikely failures.
+"""
 TOPOLOGY_VOTERS_FEW: Final = 3
 VOTERS_MAX: Final = 7
 
@@ -76,7 +80,7 @@ VOTERS_MAX: Final = 7
 
 
 class Join(msgspec.Struct, frozen=True, tag="join", omit_defaults=True):
-    """Add a member.  Answer: its id, the same one if the node asks again.
+    """Add a member, and reply with its id, which stays the same if the node asks again.
 
     `machine` and `process` (`redraft.topology.machines`) need the semantics of release 0.3.
     """
@@ -92,7 +96,7 @@ class Join(msgspec.Struct, frozen=True, tag="join", omit_defaults=True):
 
 
 class Announce(msgspec.Struct, frozen=True, tag="announce"):
-    """Set a member's other ports and the address that clients are given for it."""
+    """Set a member's primary, replica and peer ports, and the address that clients are given for it."""
 
     node_id: int
     primary_port: int
@@ -102,7 +106,7 @@ class Announce(msgspec.Struct, frozen=True, tag="announce"):
 
 
 class SetLocality(msgspec.Struct, frozen=True, tag="set_locality"):
-    """Set where a member stands."""
+    """Set a member's locality label."""
 
     node_id: int
     locality: str
@@ -119,8 +123,8 @@ class SetAddress(msgspec.Struct, frozen=True, tag="set_address"):
 class Remove(msgspec.Struct, frozen=True, tag="remove"):
     """Take a member out of all placements; it is forgotten once its groups have settled elsewhere.
 
-    `avoid` are nodes that don't answer: they get its replicas only where no other node can.  `together`
-    are other members that go with it, and so get none (semantics of release 0.3).
+    `avoid` are nodes that don't answer: they get its replicas only where no other node can.  `together` are
+    other members that are removed at the same time, and so get no replicas (semantics of release 0.3).
     """
 
     node_id: int
@@ -131,7 +135,7 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
     """Set whether a member is drained: whether its replicas are to be moved to other nodes.
 
-    `together` are other members for which the same is set (semantics of release 0.3).
+    `together` are other members to which the change also applies (semantics of release 0.3).
     """
 
     node_id: int
@@ -146,7 +150,7 @@ class Forget(msgspec.Struct, frozen=True, tag="forget"):
 
 
 class Place(msgspec.Struct, frozen=True, tag="place"):
-    """Set a group's placement; `replacing`: also while the group still moves to an earlier one."""
+    """Set a group's desired voters.  `replacing` allows this while an earlier move is in progress."""
 
     group_id: int
     voters: tuple[int, ...]
@@ -154,10 +158,10 @@ class Place(msgspec.Struct, frozen=True, tag="place"):
 
 
 class Settled(msgspec.Struct, frozen=True, tag="settled"):
-    """A group's committed configuration is the placement of epoch `placed`, and has nobody else.
+    """Record that a group has committed exactly the placement of epoch `placed`.
 
-    That was so as of (index, term), a committed position in the group's log.  A node that has to drop its
-    replica can tell by it whether it has been added again since.
+    This was true at the committed position (index, term) of the group's log.  A node that is about to drop
+    its replica uses that position to tell whether it has since been added again.
     """
 
     group_id: int
@@ -170,8 +174,8 @@ class Recover(msgspec.Struct, frozen=True, tag="recover"):
     """Make one node the only member and the only voter of every group (`redraft recover`).
 
     Groups of which the node has no data are `lost` and replaced by empty ones
-    (`redraft.topology.group_changes.replace_lost_groups`).  `others` are further processes of its machine,
-    which stay too, each with the groups of which it is the only voter instead.
+    (`redraft.topology.group_changes.replace_lost_groups`).  `others` lists the other processes of its
+    machine, which also remain members, each with the groups whose only voter it becomes.
     """
 
     node_id: int
@@ -186,7 +190,7 @@ class ChangeSettings(msgspec.Struct, frozen=True, tag="change_settings"):
 
 
 class SetGathering(msgspec.Struct, frozen=True, tag="set_gathering"):
-    """Store the state of gathering; it moves nothing.  From the semantics of release 0.3 on."""
+    """Store the controller's slot layout, without moving anything.  Requires release 0.3 semantics."""
 
     gathering: Gathering
 
@@ -221,25 +225,25 @@ Command = (
 
 
 class Refused(NamedTuple):
-    """The answer to a command that changed nothing: a sentence with the reason and a way out."""
+    """The reply to a rejected topology command, with a sentence that gives the reason and a remedy."""
 
     reason: str
 
 
 Answer = int | Refused
-"""The id of what a command created (a node, a group or a migration), for others the topology's epoch."""
+"""A topology command's reply: the id of a new node, group or migration, else the epoch, or a refusal."""
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Command | ScriptCommand)
 
 
 def encode_command(command: Command | ScriptCommand) -> bytes:
-    """Return a command as bytes, as it is in an entry."""
+    """Encode a topology command for a log entry."""
     return _encoder.encode(command)
 
 
 def decode_command(encoded: bytes) -> Command | ScriptCommand:
-    """Read what `encode_command` returned; raises msgspec.MsgspecError for anything else."""
+    """Decode a topology command, or raise msgspec.MsgspecError."""
     command: Command | ScriptCommand = _decoder.decode(encoded)
     return command
 
@@ -269,7 +273,7 @@ def initial_topology(initial: ClusterMap, replication_factor: int) -> Topology:
 def topology_group_placement(topology: Topology) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Return (voters, learners) of the topology group: the first members of each failure domain vote.
 
-    One process of a machine votes at most.
+    At most one process per machine votes.
 
     Leaving nodes don't vote, and drained ones only where there are too few others.  In zones a, a, b, c three
     voters survive the loss of any zone and four do not, so three vote.
@@ -297,7 +301,8 @@ def apply(
 ) -> tuple[Topology, Answer]:
     """Return the topology after a command whose entry has this index, and the answer to the command.
 
-    `release_0_3`: the entry has the semantics of that release, with its limits and its splits in place.
+    `release_0_3` means that the entry has the semantics of that release, with its limits and its splits in
+    place.
     """
     match command:
         case Join():
@@ -404,7 +409,7 @@ def _announce(
 
 
 def _named_nodes(topology: Topology, command: Remove | Drain) -> list[NodeRecord] | Refused:
-    """Return the members that a command is for; all but the first may have been forgotten meanwhile."""
+    """Return the members that a command names, skipping those in `together` that were already removed."""
     node = topology.node(command.node_id)
     if node is None:
         return _unknown_node(topology, command.node_id)
@@ -474,7 +479,7 @@ def _forget(topology: Topology, command: Forget, index: int) -> tuple[Topology, 
 
 
 def can_forget_node(topology: Topology, node_id: int) -> bool:
-    """Whether a leaving node is in no group any more but the topology group."""
+    """Return whether a leaving node is certain to have no replicas outside the topology group."""
     node = topology.node(node_id)
     return (
         node is not None
@@ -540,7 +545,7 @@ def _check_undrained(topology: Topology, voters: set[int]) -> Refused | None:
 def _settle(topology: Topology, command: Settled, index: int) -> tuple[Topology, Answer]:
     group = topology.group(command.group_id)
     if group is None or not group.settled < command.placed <= group.placed:
-        return topology, topology.epoch  # a late or repeated report
+        return topology, topology.epoch  # The report is stale or a duplicate.
     settled = replace(group, settled=command.placed, settled_index=command.index, settled_term=command.term)
     return replace(topology, epoch=index, groups=with_groups(topology.groups, settled)), index
 
@@ -643,7 +648,7 @@ def _placements(topology: Topology) -> dict[int, tuple[int, ...]]:
 def _with_placements(
     groups: Sequence[GroupRecord], placements: dict[int, tuple[int, ...]], index: int
 ) -> tuple[GroupRecord, ...]:
-    """Return the groups with new placements; one with the same nodes in another order stays settled."""
+    """Return the groups with new placements.  Merely reordering a group's voters leaves it settled."""
     return tuple(
         _with_placement(group, placements.get(group.group_id, group.voters), index) for group in groups
     )

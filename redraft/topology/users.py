@@ -1,8 +1,9 @@
 """The cluster's users as data, and the command that changes them.
 
 The node that gets an ACL command works out the new records (`redraft.commands.acl`), and they replace the old
-ones if nobody has changed any meanwhile.  So no entry holds a password, and applying one does not depend on
-the commands that a release knows.  Field names are a format, as in `redraft.topology.records`.
+ones if no user has changed in the meantime.  So no entry holds a password, and applying one does not depend
+on the commands that a release knows.  Field names are part of the stored format, as in
+`redraft.topology.records`.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ CONFLICT: Final = "The users were changed meanwhile."
 
 
 class SelectorRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Commands, and the keys and channels that they may use."""
+    """An ACL selector: a set of allowed commands, and the keys and channels that they may use."""
 
     all_commands: bool = False
-    """Whether `commands` start from all commands, or from none."""
+    """Whether the ACL command rules start from all commands allowed, rather than from none."""
     commands: tuple[bytes, ...] = ()
-    """Rules such as `+@read` and `-config|set`, in lower case; later ones win."""
+    """The ACL command rules, such as `+@read` and `-config|set`, in lower case.  Later rules win."""
     all_keys: bool = False
     keys: tuple[tuple[bytes, int], ...] = ()
-    """Patterns, each with READ, WRITE or both."""
+    """The allowed key patterns, each with the permission READ, WRITE or both."""
     all_channels: bool = False
     channels: tuple[bytes, ...] = ()
 
@@ -39,12 +40,12 @@ class UserRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     enabled: bool = False
     nopass: bool = False
     password_hashes: tuple[bytes, ...] = ()
-    """SHA-256, in hex digits."""
+    """The SHA-256 hashes of the user's passwords, in hexadecimal."""
     sanitize_payload: bool = True
-    """Only shown: RESTORE checks every payload."""
+    """Redis's sanitize-payload flag, which is only displayed because RESTORE checks every payload."""
     selectors: tuple[SelectorRecord, ...] = (SelectorRecord(),)
     created: int = 0
-    """The version that added the user: it tells a user from a deleted one of the same name."""
+    """The ACL version that added the user, which distinguishes it from a deleted user of the same name."""
 
 
 EVERYTHING: Final = SelectorRecord(all_commands=True, all_keys=True, all_channels=True)
@@ -73,7 +74,7 @@ class ChangeUsers(msgspec.Struct, frozen=True, tag="change_users"):
 
 
 def change_users(acl: AclRecord, command: ChangeUsers) -> AclRecord:
-    """Return the next version."""
+    """Return the next version of the ACL, with the command's users added, replaced and deleted."""
     version = acl.version + 1
     users = {user.name: user for user in acl.users}
     for name in command.delete:
