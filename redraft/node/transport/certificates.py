@@ -1,7 +1,7 @@
-"""Loads certificates into TLS contexts, and says in a sentence why a TLS handshake has failed.
+"""Loads certificates into TLS contexts, and explains TLS failures in plain sentences.
 
-A certificate is tried before it is used, by a handshake of the node with itself: one that has expired, or
-that other nodes would refuse, never replaces one that works.
+The node tests a certificate before using it, by doing a handshake with itself.  A certificate that has
+expired, or that other nodes would reject, therefore never replaces a working one.
 """
 
 from __future__ import annotations
@@ -23,31 +23,31 @@ _FOREIGN: Final = "is not signed by a trusted CA: it belongs to another cluster,
 _WRONG_USE: Final = "is not meant for this use: connecting needs clientAuth, accepting needs serverAuth"
 _OUT_OF_DATE: Final = {9: "is not valid yet: check the clocks", 10: _EXPIRED}
 _VERIFY_ERRORS: Final = _OUT_OF_DATE | dict.fromkeys((2, 7, 18, 19, 20, 21), _FOREIGN) | {26: _WRONG_USE}
-"""What is wrong with the other side's certificate, by OpenSSL's X509_V_ERR number."""
+"""Maps OpenSSL's X509_V_ERR codes to descriptions of the problem with the other side's certificate."""
 _ALERTS: Final = {
     "CERTIFICATE_EXPIRED": _EXPIRED,
     "UNKNOWN_CA": _FOREIGN,
-    "DECRYPT_ERROR": _FOREIGN,  # the signature of another CA with the same name
+    "DECRYPT_ERROR": _FOREIGN,  # The signer is a different CA with the same name.
     "UNSUPPORTED_CERTIFICATE": _WRONG_USE,
     "BAD_CERTIFICATE": "was refused: it may be for another host name, or not valid yet",
     "CERTIFICATE_REQUIRED": "is missing, and the other side requires one",
 }
-"""What is wrong with this side's certificate, by the alert that the other side sends."""
+"""Maps the TLS alerts that the other side sends to descriptions of the problem with our certificate."""
 
 
 class TlsContexts(NamedTuple):
-    """A node's contexts; None for those that its settings do not provide for."""
+    """A node's TLS contexts.  A context is None if the settings don't enable it."""
 
     clients: ssl.SSLContext | None = None
     acceptor: ssl.SSLContext | None = None
-    """For nodes that connect to this one."""
+    """The TLS context for incoming connections from other nodes."""
     dialer: ssl.SSLContext | None = None
     expiry: Mapping[str, int] = {}
-    """The Unix time at which the certificates in use expire: `server`, `client`, and the first `ca`."""
+    """The Unix expiry times of the `server` and `client` certificates and the earliest-expiring `ca`."""
 
 
 def load_contexts(config: Config) -> TlsContexts:
-    """Read the files that the settings name; raises ConfigError."""
+    """Build TLS contexts from the configured certificate files.  Raises ConfigError."""
     if config.tls_cert_file is None:
         return TlsContexts()
     expiry = _expiry("server", [_check_dates(config, config.tls_cert_file)])
@@ -71,11 +71,12 @@ def _expiry(kind: str, certificates: Iterable[Mapping[str, object] | None]) -> d
 
 
 def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | None, passphrase: str) -> None:
-    """Let a context present a certificate, whose file has the key if none is given; raises ConfigError."""
+    """Load a certificate into a context.  Without `key`, its file must hold the key.  Raises ConfigError."""
     _check_readable(certificate, "The certificate file")
     _check_readable(key or certificate, "The key file")
     try:
-        context.load_cert_chain(certificate, key, passphrase)  # with None, OpenSSL would ask at the terminal
+        # The passphrase is never None, which would make OpenSSL prompt at the terminal.
+        context.load_cert_chain(certificate, key, passphrase)
     except (OSError, ValueError) as error:
         raise ConfigError(
             f"The certificate {certificate} can't be used with the key {key or certificate} "
@@ -85,7 +86,7 @@ def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | Non
 
 
 def load_authorities(context: ssl.SSLContext, file: Path | None, directory: Path | None = None) -> None:
-    """Let a context trust the CAs in a file, a directory or both; raises ConfigError."""
+    """Make a context trust the CAs in a file, a directory or both.  Raises ConfigError."""
     if file is not None:
         _check_readable(file, "The CA file")
     try:
@@ -97,7 +98,7 @@ def load_authorities(context: ssl.SSLContext, file: Path | None, directory: Path
 
 
 def explain(error: ssl.SSLError, *, own: str, other: str) -> str:
-    """Return why TLS has failed; `own` and `other` name the two sides."""
+    """Return a sentence that explains a TLS error.  `own` and `other` name the two sides."""
     if isinstance(error, ssl.SSLCertVerificationError):
         fault = _VERIFY_ERRORS.get(error.verify_code, f"is not valid: {error.verify_message.rstrip('.')}")
         return f"The certificate of {other} {fault}."
@@ -112,16 +113,17 @@ def explain(error: ssl.SSLError, *, own: str, other: str) -> str:
 
 
 def _context(config: Config, *, server_side: bool) -> ssl.SSLContext:
-    """Return a context for mutual TLS 1.3."""
+    """Return a context for mutual TLS 1.3.
+
+    Host names aren't checked, because nodes authenticate with the cluster secret (`handshake`).
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = (
-        False  # a node proves who it is by the secret (`redraft.node.transport.handshake`)
-    )
+    context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     if server_side:
-        context.num_tickets = 0  # a resumed session would skip the check of the certificate
+        context.num_tickets = 0  # A resumed session would skip certificate verification.
     if server_side or config.tls_client_cert_file is None:
         assert config.tls_cert_file is not None
         load_certificate(context, config.tls_cert_file, config.tls_key_file, config.tls_key_file_pass)
@@ -147,7 +149,10 @@ def _clients_context(config: Config) -> ssl.SSLContext:
 
 
 def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | None:
-    """Refuse a certificate that is not valid now, whoever has signed it; return its fields."""
+    """Raise ConfigError if a certificate is expired or not yet valid, regardless of its issuer.
+
+    Return the certificate's fields, or None if it fails verification for another reason.
+    """
     server = _context(config, server_side=True)
     server.verify_mode = ssl.CERT_NONE
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -156,7 +161,7 @@ def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | No
     load_authorities(client, certificate)
     try:
         return _handshake_in_memory(client, server)[0].getpeercert()
-    except ssl.SSLError as error:  # all else is for clients to judge
+    except ssl.SSLError as error:  # Leave any other problem for clients to judge.
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
             raise ConfigError(f"The certificate {certificate} {_OUT_OF_DATE[error.verify_code]}.") from None
         return None
@@ -174,7 +179,7 @@ def _handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> tupl
 
 def _check_readable(path: Path, what: str) -> None:
     try:
-        if not path.is_file():  # a pipe would block the node
+        if not path.is_file():  # Opening a pipe would block the node.
             raise ConfigError(f"{what} {path} does not exist, or is no regular file.")
         path.open("rb").close()
     except OSError as error:

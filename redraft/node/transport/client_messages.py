@@ -1,7 +1,7 @@
-"""Questions of a node about the clients and the front end of another one, and their answers.
+"""The questions that a node asks about another node's clients and front end, and their answers.
 
-A body is the fields as an array in MessagePack; a subject begins with its tag.  They are sent once the
-cluster uses the semantics version of release 0.3.
+Each body is a MessagePack array of the fields, and a question's subject starts with its tag.  Tags from 16 on
+are used among the processes of one machine.  These messages require the semantics version of release 0.3.
 """
 
 from __future__ import annotations
@@ -14,52 +14,61 @@ from redraft.base.checks import Check
 
 
 class Subscribed(msgspec.Struct, array_like=True, tag=1):
-    """The sender's subscribers, as (kind, name, count), where that has changed since the link was opened."""
+    """The sender's subscriber counts as (kind, name, count): all on a new link, and later only changes."""
 
     counts: list[tuple[int, bytes, int]]
     takes_all: bool
-    """Whether it wants every published message: more counts follow, or it serves a Redis replica."""
+    """Whether the sender wants all messages, because its list is incomplete or it serves a Redis replica."""
 
 
 class ClientCommand(msgspec.Struct, array_like=True, tag=2):
-    """The receiver should do its own part of a command that covers a machine or the cluster."""
+    """Asks the receiver to run its part of a machine-wide or cluster-wide command.
+
+    The command is a subcommand of CLIENT or SLOWLOG, or CONFIG RESETSTAT.
+    """
 
     words: list[bytes]
 
 
 class Invalidate(msgspec.Struct, array_like=True, tag=3):
-    """A client of the sender redirects these invalidations to one of the receiver; None is all keys."""
+    """Tracking invalidations that are redirected to a client of the receiver.  None means all keys."""
 
     client: int
     invalidations: list[list[bytes] | None]
 
 
 class CatchUp(msgspec.Struct, array_like=True, tag=4):
-    """Published messages that the receiver has not got, as (age in ms, is for a shard, channel, text)."""
+    """Published messages that the receiver missed, as (age in ms, is sharded, channel, payload).
+
+    They are sent with question number 0, since no answer is awaited.
+    """
 
     messages: list[tuple[float, bool, bytes, bytes]]
 
 
 class Readiness(msgspec.Struct, array_like=True, tag=16):
-    """Another process of the machine asks for a check; the result is the `Verdict`, in MessagePack."""
+    """Asks another process of the machine to run a health check.  The result is a MessagePack `Verdict`."""
 
     check: Check
 
 
 class Metrics(msgspec.Struct, array_like=True, tag=17):
-    """Another process of the machine asks for the receiver's metrics: texts by name, in MessagePack."""
+    """Asks another process of the machine for its metrics, as a MessagePack map from name to text."""
 
 
 class ChangedSettings(msgspec.Struct, array_like=True, tag=18):
-    """What CONFIG SET has changed on the machine, as (name, value, stamp); the result is 0 or an error."""
+    """All settings that CONFIG SET has changed on the machine, as (name, value, (Unix ms, node)).
+
+    The result is 0 or an error.
+    """
 
     values: list[tuple[str, str, tuple[int, int]]]
 
 
 class ReadCursor(msgspec.Struct, array_like=True, tag=5):
-    """A client of the sender reads or deletes a search cursor of the receiver, since release 0.4.
+    """Reads from a search cursor at the receiver, or deletes the cursor if `count` is None.
 
-    The fields and the result are those of `Cursors.read`.
+    The fields and the result are those of `Cursors.read`.  Requires the semantics version of release 0.4.
     """
 
     index_id: int
@@ -71,18 +80,18 @@ Subject: TypeAlias = (
     Subscribed | ClientCommand | Invalidate | CatchUp | Readiness | Metrics | ChangedSettings | ReadCursor
 )
 Result: TypeAlias = int | bytes | None
-"""None if the sender has no room for the result on its link."""
+"""The answer to a peer's question.  It is None if the answering node's link had no room for it."""
 
 
 class PeerQuestion(msgspec.Struct, array_like=True):
-    """The receiver should send a `PeerAnswer` with this number."""
+    """A request to a peer, which replies with a `PeerAnswer` that has the same number."""
 
     number: int
     subject: Subject
 
 
 class PeerAnswer(msgspec.Struct, array_like=True):
-    """The result of the receiver's question with this number."""
+    """The reply to the `PeerQuestion` that has the same number."""
 
     number: int
     result: Result

@@ -1,11 +1,11 @@
-"""Dials and accepts connections to other nodes, up to the end of the handshake, and logs why one has failed.
+"""Dials and accepts peer connections through to the end of the handshake, and logs failures.
 
 Invariants:
 - At most HANDSHAKES_MAX incoming connections are unauthenticated at a time.
-- A dial that reaches another node than the one it is meant for ends before WELCOME.  Otherwise that node
-  would replace a good link by it, at every retry, for as long as a name leads to the wrong address.
+- A dial that reaches the wrong node ends before WELCOME.  Otherwise that node would replace a healthy link at
+  every retry, for as long as a name resolves to the wrong address.
 
-Must not know what becomes of a connection (`redraft.node.transport.peers`).
+`redraft.node.transport.peers` decides what each connection is used for.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 
 HANDSHAKES_MAX: Final = 64
-"""Limit of connections in the handshake.  One more closes the oldest of them."""
+"""The maximum number of incoming handshakes in progress.  A further connection closes the oldest."""
 LOGGED_MAX: Final = 256
-"""Number of peers whose last log message is kept, to avoid repeating it."""
+"""The number of peers whose last log message is remembered in order to suppress repeats."""
 
 Contact: TypeAlias = tuple[HandshakeResult, AnySocket]
 """An authenticated connection."""
@@ -44,7 +44,10 @@ log = logging.getLogger("redraft.peers")
 
 
 class Contacts:
-    """One node's.  `on_stray` gets a node that answers in another's place, and the host that led to it."""
+    """Establishes authenticated connections to peers.
+
+    When a dial reaches the wrong node, `on_stray` receives that node's descriptor and the dialed host name.
+    """
 
     def __init__(
         self, reactor: Reactor, config: HandshakeConfig, on_stray: Callable[[NodeDescriptor, str], None]
@@ -53,7 +56,8 @@ class Contacts:
         self.config = config
         self.tls = PeerTls()
         self._on_stray = on_stray
-        self._handshakes: dict[trio.CancelScope, None] = {}  # connections in the handshake, oldest first
+        # Incoming handshakes are kept in order, oldest first.
+        self._handshakes: dict[trio.CancelScope, None] = {}
         self._logged: dict[str, str] = {}
 
     def secure(self, security: Security) -> None:
@@ -99,7 +103,10 @@ class Contacts:
         return contact
 
     async def accept(self, stream: trio.SocketStream) -> Contact | None:
-        """Authenticate an incoming connection.  Idle ones cannot block peers: the oldest is closed."""
+        """Authenticate an incoming connection, or return None if that fails.
+
+        At the limit the oldest handshake is aborted, so that idle connections can't lock out peers.
+        """
         if len(self._handshakes) >= HANDSHAKES_MAX:
             oldest = next(iter(self._handshakes))
             del self._handshakes[oldest]
@@ -127,7 +134,7 @@ class Contacts:
         return None
 
     def log_once(self, name: str, what: str, reason: str, level: int = logging.WARNING) -> None:
-        """Log a message about a peer, unless it is the same as the last one."""
+        """Log a message about a peer, unless it repeats the previous reason for that peer."""
         if self._logged.get(name) != reason:
             if len(self._logged) >= LOGGED_MAX:
                 self._logged.clear()

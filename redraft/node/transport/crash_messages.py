@@ -1,6 +1,7 @@
-"""Messages about replicas that are set aside (`redraft.node.control.crash_loops`).
+"""Messages about replicas that were *set aside*, because applying an entry kept crashing their node.
 
-A body is the fields as an array in MessagePack.  Only nodes of release 0.4 or later are sent these.
+`redraft.node.control.crash_loops` has the protocol.  Each body is a MessagePack array of the fields.  Only
+nodes of release 0.4 or later receive these messages.
 """
 
 from __future__ import annotations
@@ -11,34 +12,34 @@ from msgspec import Struct
 
 
 class SetAside(Struct, frozen=True, array_like=True):
-    """The sender's replica of the frame's group has durably stopped before an entry."""
+    """Reports that the sender's replica has durably stopped before an entry that kept crashing it."""
 
     index: int
     round: int
     position: int
-    """The request that the sender died in; 0 if it is not known."""
+    """The position within the entry of the request during which the sender crashed, or 0 if unknown."""
     is_branch: bool
     command: str
     ahead: int
-    """A node whose replica has applied the entry, or 0."""
+    """A node whose replica has successfully applied the entry, or 0 if none is known."""
     has_doubt: bool
     """Whether the sender, or a replica that no longer exists, may once have applied the entry."""
     members: list[int]
-    """The nodes that were in the group at that entry, and may still have their replica."""
+    """The nodes that were in the group as of the failing entry, and may still have their replica."""
     newcomers: list[int]
-    """The nodes that were added after it.  They can only have got its result with a snapshot."""
+    """The nodes that joined after the failing entry, and can only have its effects from a snapshot."""
 
 
 class Decision(Struct, frozen=True, array_like=True):
-    """The replicas that have stopped before an entry in this round should try it again.
+    """Tells the replicas that stopped before a crashing entry in this round to retry it.
 
-    The group's leader appends this to the log, as the data of a NOOP.
+    The group's leader appends the decision to the log as the data of a NOOP entry.
     """
 
     index: int
     round: int
     skipped: tuple[int, ...]
-    """The positions of further requests to leave out."""
+    """The positions of additional requests to skip when the entry is retried."""
 
 
 CrashMessage: TypeAlias = SetAside | Decision

@@ -1,14 +1,14 @@
-"""Decodes the byte stream of one peer into messages.  It does no I/O.
+"""Decodes one peer's byte stream into messages, without doing any I/O.
 
 Invariants:
 - A frame is decoded as soon as its last byte has arrived.
-- A byte is copied a bounded number of times, however the stream is split: chunks of a large frame are read
-  directly into its buffer.
-- Memory is limited to one frame of FRAME_BYTES_MAX and one of CHUNK_BYTES.
-- A stream that breaks the format raises FrameError, and the link must be closed.
+- Each byte is copied a bounded number of times, however the stream is split, because the chunks of a large
+  frame are read directly into its buffer.
+- Memory use is limited to one frame of FRAME_BYTES_MAX plus one of CHUNK_BYTES.
+- A malformed stream raises FrameError, after which the link must be closed.
 
-Bytes go into `receive`.  In the middle of a large frame they can also be read into `buffer` directly,
-followed by a call of `received_into_buffer`.
+Pass incoming bytes to `receive`.  In the middle of a large frame, the caller may instead read directly into
+`buffer` and then call `received_into_buffer`.
 """
 
 from __future__ import annotations
@@ -20,42 +20,45 @@ from redraft.base.limits import CHUNK_BYTES, FRAME_BYTES_MAX, MIB
 from redraft.node.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, FrameError, Message, decode
 
 BODY_BYTES_MAX = CHUNK_BYTES + CHUNK_TOTAL.size
-"""Largest body of a frame on the wire; larger frames arrive in chunks."""
+"""The largest frame body on the wire.  Larger frames arrive in chunks."""
 
 LAZY_BYTES_MIN = 8 * MIB
-"""The kernel clears the pages of such a frame one by one as they arrive, which is slower, but no pause."""
+"""Frames of at least this size are received into a fresh mmap.
+
+The kernel then zeroes pages as the data arrives, which is slower overall but avoids one long pause.
+"""
 
 Messages = list[tuple[int, Message]]
 
 
 class FrameReceiver:
-    """Takes bytes of the stream and returns the (group, message) pairs that they complete."""
+    """An incremental decoder that turns a peer's byte stream into (group, message) pairs."""
 
     __slots__ = ("_chunk_ends", "_left", "_rest", "_view", "is_within_frame")
 
     def __init__(self) -> None:
-        self._rest = b""  # the start of an incomplete frame
-        self._view: memoryview | None = None  # the part of a large frame that is still to be received
-        self._left = 0  # bytes missing from the current chunk
-        self._chunk_ends = False  # whether the current chunk is the last one
+        self._rest = b""  # This holds the start of an incomplete frame.
+        self._view: memoryview | None = None  # This is the unfilled part of a large frame's buffer.
+        self._left = 0  # The current chunk still lacks this many bytes.
+        self._chunk_ends = False  # This is set while the current chunk is its frame's last.
         self.is_within_frame = False
-        """If not, `buffer` is None and `missing_bytes` is 0."""
+        """Whether a frame is partly received.  If not, `buffer` is None and `missing_bytes` is 0."""
 
     @property
     def buffer(self) -> memoryview | None:
-        """Where to read the next bytes into; None if they must be passed to `receive`."""
+        """The buffer to read the next bytes into, or None if they must be passed to `receive`."""
         return self._view[: self._left] if self._view is not None and self._left else None
 
     @property
     def missing_bytes(self) -> int:
-        """Number of bytes that complete the current frame; 0 between frames."""
+        """The number of bytes needed to complete the current frame, or 0 if its header hasn't arrived."""
         rest = self._rest
         if len(rest) < HEADER.size:
             return 0
         return int.from_bytes(rest[:4], "little") + HEADER.size - len(rest)
 
     def receive(self, data: bytes) -> Messages:
-        """Process the next bytes of the stream."""
+        """Consume the next bytes of the stream, and return the messages that they complete."""
         messages: Messages = []
         if not self.is_within_frame:
             at = decode_frames(data, 0, messages)
@@ -88,7 +91,7 @@ class FrameReceiver:
         return messages
 
     def received_into_buffer(self, count: int) -> Messages:
-        """Process `count` bytes that were read into `buffer`."""
+        """Consume `count` bytes that were read into `buffer`, and return any message that they complete."""
         assert self._view is not None
         assert count <= self._left
         self._view = self._view[count:]
@@ -98,7 +101,7 @@ class FrameReceiver:
         return messages
 
     def _begin_chunk(self, data: bytes, at: int, length: int, flags: int) -> int:
-        """Start a chunk.  Returns where its data begins, or -1 if its header is incomplete."""
+        """Start receiving a chunk.  Return the offset of its data, or -1 if its header is incomplete."""
         if flags & FIRST:
             if len(data) - at < CHUNK_TOTAL.size:
                 return -1
@@ -138,7 +141,6 @@ class FrameReceiver:
 
 
 def _new_buffer(size: int) -> bytearray | mmap.mmap:
-    """Return memory for a large frame."""
     if size < LAZY_BYTES_MIN:
         return bytearray(size)
     return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)

@@ -1,33 +1,37 @@
-"""The wire format between peers after the handshake.  Encoder and decoder share this grammar.
+"""The wire format between peers after the handshake, with its encoder and decoder.
 
-    frame  = length u32, type u8, flags u8, group u16, body          length: of the body; group 65535: none
-    body   = by type; those of fixed size are rows of _FIXED, the others:
-      APPEND_ENTRIES  term u64, prev_log_index u64, prev_log_term u64, commit_index u64, count u32,
+    frame  = length u32, type u8, flags u8, group u16, body
+
+All numbers are little-endian.  `length` is the length of the body, and group 65535 means no group.  The body
+depends on the type:
+
+    rows of _FIXED    the fields of the message's class, in order, packed with the row's struct format
+    rows of _PACKED   the fields of the message's class as a MessagePack array (ClusterRole: as a map)
+    APPEND_ENTRIES    term u64, prev_log_index u64, prev_log_term u64, commit_index u64, count u32,
                       { term u64, kind u8, length u32 } * count, data * count   (indexes continue from prev)
-      INSTALL_SNAPSHOT  term u64, index u64, snapshot_term u64, size u64, offset u64, the chunk's bytes
-      LEADER_CLAIMS   version u64, full u8, count u32, { group u16, term u64 } * count
-      SUPPORT, WITHDRAW_SUPPORT   count u32, { group u16, term u64 } * count
-      FORWARD_BATCH   the bytes of the request batch
-      FORWARD_READ    request_id u64, count u32, { commands << 1 | RESP3 u32 } * count, requests
-      BATCH_REPLY     origin_incarnation u64, sequence u64, status u8, replies
-      READ_REPLY      request_id u64, status u8, replies
-      WAIT            ticket u64, waited_ms u64, request
-      PUBLISHED       shard u8, length u32 of the channel, channel, message
-      LOAD_REPORT     msgpack (`redraft.node.balancer.load_reports`)
-      rows of _PACKED msgpack (`keyspace_messages`, `client_messages`, `snapshot_messages`, `crash_messages`)
-      replies         count u32, { length u32 } * count, reply * count
-                      with flag SAME: count u32, then one reply that all are equal to
-      CHUNK           with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
-                      header included; flag LAST: the last bytes
+    INSTALL_SNAPSHOT  term u64, index u64, snapshot_term u64, size u64, offset u64, the chunk's bytes
+    LEADER_CLAIMS     version u64, full u8, count u32, { group u16, term u64 } * count
+    SUPPORT, WITHDRAW_SUPPORT   count u32, { group u16, term u64 } * count
+    FORWARD_BATCH     the bytes of the request batch
+    FORWARD_READ      request_id u64, count u32, { commands << 1 | RESP3 u32 } * count, requests
+    BATCH_REPLY       origin_incarnation u64, sequence u64, status u8, replies
+    READ_REPLY        request_id u64, status u8, replies
+    WAIT              ticket u64, waited_ms u64, request
+    PUBLISHED         shard u8, length u32 of the channel, channel, message
+    LOAD_REPORT       MessagePack (`redraft.node.balancer.load_reports`)
+    CHUNK             with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
+                      header included; flag LAST marks the last chunk
 
-Little-endian.  The body of a frame on the wire has at most CHUNK_BYTES.  `send_queue` splits a larger frame
-into CHUNK frames, between which other frames may be sent, and `frame_receiver` joins them.  Bytes that cannot
-be decoded raise FrameError, which is always the peer's fault.  docs/internals/peer-protocol.md documents the
-format.
+    replies = count u32, { length u32 } * count, reply * count
+              with flag SAME: count u32, then a single reply that stands for all of them
 
-`redraft.accel.frames` encodes and decodes small frames of the frequent types, with the same result.
+A body on the wire has at most CHUNK_BYTES, so that a huge value can't delay heartbeats.  `send_queue` splits
+a larger frame, of up to FRAME_BYTES_MAX, into CHUNK frames, and `frame_receiver` reassembles it.  Smaller
+frames may be sent between the chunks.  Undecodable bytes raise FrameError, which is always the peer's fault.
 
-This module knows nothing of links, nodes or the meaning of messages.
+`redraft.accel.frames` is a faster equivalent for small frames of the frequent types.  This module knows
+nothing about links, nodes or the meaning of messages.  Before changing a message, read "Changes to the
+protocol" in docs/internals/peer-protocol.md.
 """
 
 from __future__ import annotations
@@ -121,7 +125,7 @@ Message: TypeAlias = (
 )
 Buffer: TypeAlias = bytes | memoryview
 Frame: TypeAlias = bytes | list[Buffer]
-"""An encoded frame: one bytes object if small, else several that share the message's data."""
+"""An encoded frame: a single bytes object if it is small, or else buffers that share the message's data."""
 
 PROTOCOL_VERSION: Final = 1
 
@@ -145,7 +149,8 @@ PUBLISHED: Final = 0x47
 LOAD_REPORT: Final = 0x48
 WAIT: Final = 0x49
 
-_FIXED: Final[tuple[tuple[int, type[Any], str], ...]] = (  # type, class, field formats as in struct
+# Each row has a frame type, a message class and the struct format of its fields.
+_FIXED: Final[tuple[tuple[int, type[Any], str], ...]] = (
     (0x20, RequestVote, "Q?QQ?"),
     (0x21, VoteReply, "Q??"),
     (0x23, AppendReply, "Q?QQQ"),
@@ -161,7 +166,8 @@ _FIXED: Final[tuple[tuple[int, type[Any], str], ...]] = (  # type, class, field 
     (0x4C, AclVersion, "Q"),
 )
 
-_FREQUENT: Final[tuple[tuple[int, type[Any], str], ...]] = (  # C handles them if they are small
+# C encodes and decodes small frames of these types.
+_FREQUENT: Final[tuple[tuple[int, type[Any], str], ...]] = (
     (APPEND_ENTRIES, AppendEntries, "QQQQe"),
     (FORWARD_BATCH, ForwardBatch, "b"),
     (BATCH_REPLY, BatchReply, "QQBr"),
@@ -199,7 +205,7 @@ _PACKED: Final[dict[type[Any], int]] = {
 URGENT: Final = frozenset(
     {RequestVote, VoteReply, TimeoutNow, Ping, Pong, LeaderClaims, Support, WithdrawSupport, ClusterRole}
 )
-"""Messages that may overtake others between two frames or chunks.  They keep their order among themselves."""
+"""The message types that may overtake other queued frames, though never each other."""
 
 _APPEND: Final = struct.Struct("<QQQQI")
 _ENTRY: Final = struct.Struct("<QBI")
@@ -213,11 +219,11 @@ _READ_REPLY: Final = struct.Struct("<QB")
 _WAIT: Final = struct.Struct("<QQ")
 _PUBLISHED: Final = struct.Struct("<?I")
 JOIN_BYTES_MAX: Final = 64 * 1024
-"""Up to this size, copying is cheaper than handling several buffers."""
+"""Buffers are joined up to this total size, where copying is cheaper than handling them separately."""
 
 
 class FrameError(ValueError):
-    """A peer sent bytes that are no valid frame."""
+    """A peer sent bytes that are not a valid frame."""
 
 
 class _Fixed(NamedTuple):
@@ -337,7 +343,8 @@ def _encode_packed(message: KeyspaceMessage) -> _Encoded:
 def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[Buffer]]:
     count = len(replies)
     if count > 1 and 0 < len(replies[0]) <= LARGE_REPLY_BYTES and replies.count(replies[0]) == count:
-        return SAME, (_COUNT.pack(count), replies[0])  # a pipeline of SETs
+        # Identical replies are common, as in a pipeline of SETs.
+        return SAME, (_COUNT.pack(count), replies[0])
     lengths = array("I", map(len, replies))
     is_large = sum(lengths) > LARGE_REPLY_BYTES and max(lengths) > LARGE_REPLY_BYTES
     if sys.byteorder == "big":
@@ -458,7 +465,7 @@ def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes
 
 
 def _reply_in(view: memoryview) -> bytes:
-    """A long reply stays in the memory of its frame."""
+    """Extract a reply from a frame.  A long reply refers to the frame's memory instead of copying it."""
     if len(view) <= LONG_READ_BYTES:
         return bytes(view)
     rest = [view[at : at + LONG_READ_BYTES] for at in range(LARGE_REPLY_BYTES, len(view), LONG_READ_BYTES)]
@@ -471,7 +478,7 @@ def _check(holds: bool) -> None:
 
 
 REPLIES_MAX: Final = 16 * 1024 * 1024
-"""Limit of the number of replies with SAME, which could otherwise make a small frame use any memory."""
+"""The maximum reply count in a frame with flag SAME, so that a tiny frame can't use unbounded memory."""
 
 _ENCODERS: Final[dict[type[Any], Callable[[Any], _Encoded]]] = {
     AppendEntries: _encode_append_entries,

@@ -1,4 +1,4 @@
-"""The handshake between two nodes: authentication with the cluster secret, exchange of descriptors.
+"""The handshake in which two nodes prove that they know the cluster secret, and exchange descriptors.
 
     dialer                                         acceptor
       HELLO     magic, versions, nonce         ->
@@ -6,32 +6,34 @@
       PROOF     purpose, descriptor, mac       ->
                                                <-  PROOF      purpose, descriptor, mac
       WELCOME                                  ->
-                                               <-  ADMITTED   node id, join info   (purpose JOIN only)
-                                               <-  WELCOME    (only to take an offered link)
+                                               <-  ADMITTED   node ID, join info   (purpose JOIN only)
+                                               <-  WELCOME    (only to accept an offered link)
 
-Each frame is a u32 length (little-endian) and a msgpack map with its type in "type".  Either side may reply
-REFUSED with a kind and a reason instead, and close the connection.  A mac is an HMAC-SHA256 with the secret
-over role, version, both nonces, purpose and descriptor, so none of these can be replayed, reflected or
-altered.  The acceptor sends its descriptor only to an authenticated dialer.
+Each frame is a little-endian u32 length and a MessagePack map with a "type" field.  Instead of its next
+message, either side may send REFUSED with a kind and a reason, and close the connection.  A connection that
+sends anything else is closed without a reply.
 
-Within TLS a mac also covers the channel binding.  So somebody with a certificate of the same CA, such as a
-client, can't relay the handshake between two nodes and read what follows.
+    mac = HMAC-SHA256(secret, "redraft peer " role " " version NUL,
+                      dialer's nonce, acceptor's nonce, channel binding, purpose NUL descriptor)
 
-While the secret is changed, an acceptor takes two, and answers with the one that the dialer has used.
+The role is "dialer" or "acceptor", so a proof can't be replayed, reflected or altered.  Without a secret, the
+key is empty.  The channel binding is the dialer's TLS Finished message, or empty without TLS.  It keeps
+another holder of a certificate from the same CA, such as a client, from relaying the handshake and reading
+what follows.
 
-A secret file may begin with a byte-order mark.  Release 3bb590a takes it for a part of the secret.  So a
-dialer with such a file does, too, and an acceptor takes the secret with and without it.
+During a secret rotation, the acceptor accepts both secrets and answers with the one that the dialer used.
+Release 0.1 treats a byte-order mark at the start of the secret file as part of the secret.  For compatibility
+a dialer does the same, and an acceptor accepts each secret with and without the mark.
 
-Invariants: data from a peer is used only after its mac was verified; a frame has at most HANDSHAKE_BYTES_MAX
-bytes.
+Invariants:
+- A peer's data is used only after its MAC is verified.
+- The acceptor sends its descriptor only to an authenticated dialer.
+- A frame has at most HANDSHAKE_BYTES_MAX bytes, except for ADMITTED (ADMISSION_BYTES_MAX).
 
-This module does no I/O.  Each side of the handshake is a generator: it yields bytes to send, receives the
-peer's next frame, and returns the peer's descriptor.  It raises PeerRefusedError, either as
-`LocalRefusalError`, which has the bytes to send before closing, or as `RemoteRefusalError` with the peer's
-reason.
-
-Whether a node belongs to the cluster is decided by `HandshakeConfig.check_peer`
-(`redraft.node.startup.bootstrap`).
+This module does no I/O.  Each side is a generator that yields bytes to send, receives the peer's next frame,
+and returns a `HandshakeResult`.  It raises `LocalRefusalError`, which contains the bytes to send before
+closing, or `RemoteRefusalError`, which contains the peer's reason.  `HandshakeConfig.check_peer` decides
+whether a node belongs to the cluster (`redraft.node.startup.bootstrap`).
 """
 
 from __future__ import annotations
@@ -67,7 +69,25 @@ Reason = Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)]
 
 
 class RefusalKind(StrEnum):
-    """Why a peer is refused.  A new kind needs no new protocol version."""
+    """The reasons for rejecting a peer.  Adding a reason needs no new protocol version.
+
+    The rejected node:
+
+        SECRET      has a different secret, or only one side has a secret
+        VERSION     has no protocol version in common, or doesn't know the cluster's semantics version
+        LOCAL       is on another machine, and there is no secret
+        CLUSTER     belongs to another cluster, or isn't a member
+        SETTINGS    has different addresses, groups or replication factor during bootstrap
+        WIPED       has a member's address but a different ID, because its disk was erased
+        REMOVED     was removed from the cluster
+        IDENTITY    has another node's data directory
+        OLDER_COPY  runs on an old copy of its data directory: a higher incarnation was seen, or the same
+                    incarnation with another `start_id`
+        DUPLICATE   is a member at a new address that is still linked at its previous address
+        NOT_READY   should try again, because the rejecting node is still starting
+        TLS         connects without TLS to a node with `tls_cluster yes`, or has a bad certificate
+        ADDRESS     is not the node that the dialer meant to reach
+    """
 
     SECRET = "secret"  # noqa: S105  # a word, not a password
     VERSION = "version"
@@ -85,14 +105,14 @@ class RefusalKind(StrEnum):
 
 
 class Purpose(StrEnum):
-    """What a connection is for."""
+    """What the dialer wants to use a peer connection for."""
 
     INTRODUCE = "introduce"
     """Exchange descriptors only.  The connection ends after the handshake, unless it becomes the link."""
     LINK = "link"
-    """Establish a link."""
+    """Use the connection as the link between the two nodes.  Frames follow the handshake immediately."""
     KEEPALIVE = "keepalive"
-    """To say that a busy node is alive (`redraft.node.transport.keepalive`), beside a link."""
+    """Carry a busy node's keepalives, alongside the link (`redraft.node.transport.keepalive`)."""
     JOIN = "join"
     """Ask to become a member.  The reply follows once the cluster has decided."""
 
@@ -106,7 +126,12 @@ class BootstrapStage(StrEnum):
 
 
 class NodeDescriptor(msgspec.Struct, frozen=True):
-    """Describes a node: ids, incarnation, addresses, and the cluster that it belongs to or is to form."""
+    """What a node says about itself in the handshake: its identity, its addresses and its cluster.
+
+    `hex_id` is generated at the node's first start, `incarnation` counts its starts, and `software` is its
+    release.  In `bootstrap_settings`, a list of more than 64 initial nodes is replaced by its hash, and a
+    node that must join says "an existing cluster".
+    """
 
     hex_id: HexId
     incarnation: Annotated[int, Meta(ge=1, lt=2**32)]
@@ -122,27 +147,34 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     )
     software: Annotated[str, Meta(max_length=40)]
     node_id: Annotated[int, Meta(ge=0, lt=2**32)] = 0
-    """The numeric node id; 0 before the node is a member."""
+    """The numeric node ID, or 0 before the node is a member."""
     semantics: Annotated[int, Meta(ge=1)] = 1
     """The newest semantics version that the node knows (`redraft.commands.semantics`)."""
     start_id: Annotated[str, Meta(max_length=40)] = ""
-    """Random for each start: tells two starts with the same incarnation apart."""
+    """A random value chosen at each start, which distinguishes two starts with the same incarnation."""
     seen_starts: Annotated[tuple[tuple[HexId, int, str], ...], Meta(max_length=NODES_MAX)] = ()
-    """(hex id, incarnation, start id) of the last start of each other member that the node knows of."""
+    """The last known start of each other member, as (hex ID, incarnation, start ID).
+
+    This informs the peers that were down at the time of those starts.
+    """
     tls_ports: TlsPorts | None = None
     machine: Annotated[str, Meta(pattern="^([0-9a-f]{40})?$")] = ""
-    """The id of the node's machine (`redraft.topology.machines`); "" if that is its own hex id."""
+    """The ID of the node's machine (`redraft.topology.machines`), or "" if it equals the node's hex ID.
+
+    It is stored in the node's record when the node joins, along with `process`, its number on the machine.  A
+    node that specifies a machine is admitted only from the semantics version of release 0.3 on.
+    """
     process: Annotated[int, Meta(ge=0, lt=NODES_MAX)] = 0
     auto_join: bool = False
-    """Whether the node has that setting.  The next two fields are explained in `node.startup.stages`."""
+    """Whether the node has the `auto_join` setting on."""
     withdrawn_from: Annotated[tuple[HexId, ...], Meta(max_length=NODES_MAX)] = ()
-    """The founders of its cluster, if it has withdrawn its promise."""
+    """The initial nodes' hex IDs, if this node withdrew its promise to them (`node.startup.stages`)."""
     abandoned: Annotated[str, Meta(max_length=40)] = ""
-    """The id of a cluster that will never be formed."""
+    """The ID of a cluster whose bootstrap was abandoned and can never finish (`node.startup.stages`)."""
     offers_link: bool = False
-    """Whether the acceptor may keep this introduction as the link (`redraft.node.transport.peers`)."""
+    """Whether the acceptor may keep this connection as the link (`redraft.node.transport.peers`)."""
     gathers: bool = False
-    """Whether the node asks that a new cluster begin with its slots gathered."""
+    """Whether the node wants a new cluster to start with nearly all slots gathered in one group."""
 
     @property
     def address(self) -> str:
@@ -151,14 +183,14 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
 
 
 class Refusal(NamedTuple):
-    """Why a peer is refused: a kind for programs, and for users a reason that says what to do."""
+    """The rejection of a peer: a machine-readable kind, and a reason that tells users what to do."""
 
     kind: str
     reason: str
 
 
 class Hello(msgspec.Struct, frozen=True, tag_field="type", tag="hello"):
-    """The dialer's first message."""
+    """The first handshake message, with the dialer's range of protocol versions and its nonce."""
 
     magic: Annotated[str, Meta(pattern=f"^{MAGIC}$")]
     oldest: Annotated[int, Meta(ge=1)]
@@ -182,12 +214,14 @@ class Proof(msgspec.Struct, frozen=True, tag_field="type", tag="proof"):
 
 
 class Welcome(msgspec.Struct, frozen=True, tag_field="type", tag="welcome"):
-    """The dialer accepts the acceptor; or the acceptor takes an offered link."""
+    """The dialer's final handshake message.  The acceptor also sends it to accept an offered link."""
 
 
 class Admitted(msgspec.Struct, frozen=True, tag_field="type", tag="admitted"):
-    """The cluster made the dialer a member.  `join_info` is an encoded
-    `redraft.node.startup.initial_cluster.JoinInfo`."""
+    """The reply that admits a joining node to the cluster.
+
+    `join_info` is an encoded `redraft.node.startup.initial_cluster.JoinInfo`.
+    """
 
     node_id: Annotated[int, Meta(ge=1, lt=2**32)]
     join_info: bytes = msgspec.field(name="charter")
@@ -202,7 +236,7 @@ class Refused(msgspec.Struct, frozen=True, tag_field="type", tag="refused"):
 
 HandshakeMessage: TypeAlias = Hello | Challenge | Proof | Welcome | Admitted | Refused
 PeerCheck: TypeAlias = Callable[[NodeDescriptor, Purpose], Refusal | None]
-"""Returns why an authenticated node is refused, or None."""
+"""Returns the reason for rejecting an authenticated node, or None to accept it."""
 
 ExpectedT = TypeVar("ExpectedT", Hello, Challenge, Proof, Welcome, Admitted)
 _encoder = msgspec.msgpack.Encoder()
@@ -211,7 +245,7 @@ _descriptor: Final = msgspec.msgpack.Decoder(NodeDescriptor)
 
 
 class LocalRefusalError(PeerRefusedError):
-    """This node refuses the peer.  `frame` tells the peer; it is empty if the peer broke the protocol."""
+    """This node rejects the peer.  `frame` is the reply to send, or empty after a protocol violation."""
 
     def __init__(self, refusal: Refusal | None, sentence: str = "") -> None:
         super().__init__(refusal.reason if refusal else sentence)
@@ -222,7 +256,7 @@ class LocalRefusalError(PeerRefusedError):
 
 
 class RemoteRefusalError(PeerRefusedError):
-    """The peer refuses this node.  It may be unauthenticated, so control characters are replaced."""
+    """The peer rejects this node.  Its reason is untrusted, so control characters are replaced."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__("".join(each if each.isprintable() else "?" for each in refusal.reason))
@@ -230,19 +264,22 @@ class RemoteRefusalError(PeerRefusedError):
 
 
 class HandshakeConfig(NamedTuple):
-    """This node's side: the secret (may be empty), its current descriptor, and the check of the peer."""
+    """This node's inputs to a handshake: its secret (possibly empty), descriptor and peer check."""
 
     secret: bytes
     descriptor: Callable[[], NodeDescriptor]
     check_peer: PeerCheck
     other_secret: bytes = b""
-    """Accepted from dialers, too."""
+    """A second secret that is also accepted from dialers, for use during a rotation."""
     channel_binding: bytes = b""
-    """Identifies the TLS connection, if there is one."""
+    """A value unique to the TLS connection, which the MAC covers.  It is empty without TLS."""
 
 
 class SessionKeys(NamedTuple):
-    """Keys that only the two ends of one TLS connection know."""
+    """The keys that authenticate keepalives, known only to the two ends of one TLS connection.
+
+    A sender's key is the handshake MAC with the role "dialer key" or "acceptor key" and an empty descriptor.
+    """
 
     sending: bytes
     receiving: bytes
@@ -252,8 +289,6 @@ NO_KEYS: Final = SessionKeys(b"", b"")
 
 
 class HandshakeResult(NamedTuple):
-    """The result of a successful handshake."""
-
     peer: NodeDescriptor
     purpose: Purpose
     keys: SessionKeys = NO_KEYS
@@ -263,7 +298,7 @@ HandshakeSteps: TypeAlias = Generator[bytes, bytes, HandshakeResult]
 
 
 def dialer_handshake(config: HandshakeConfig, purpose: Purpose) -> HandshakeSteps:
-    """The dialer's side.  Once it has returned, the dialer sends WELCOME."""
+    """Run the dialer's side of the handshake.  The caller must then send WELCOME."""
     nonce = secrets.token_bytes(NONCE_BYTES)
     challenge = _decode((yield _encode(Hello(MAGIC, OLDEST_VERSION, PROTOCOL_VERSION, nonce))), Challenge)
     if not OLDEST_VERSION <= challenge.version <= PROTOCOL_VERSION:
@@ -280,11 +315,11 @@ def dialer_handshake(config: HandshakeConfig, purpose: Purpose) -> HandshakeStep
 
 
 WELCOME: Final = LENGTH.pack(len(_encoder.encode(Welcome()))) + _encoder.encode(Welcome())
-"""Sent by the dialer once `dialer_handshake` has returned."""
+"""The encoded Welcome frame, which the dialer sends after `dialer_handshake` returns."""
 
 
 def acceptor_handshake(config: HandshakeConfig) -> HandshakeSteps:
-    """The acceptor's side.  It first yields no bytes, and returns when the dialer's Welcome has arrived."""
+    """Run the acceptor's side of the handshake until Welcome arrives.  The first yield is empty."""
     hello = _decode((yield b""), Hello)
     version = min(hello.newest, PROTOCOL_VERSION)
     if not max(hello.oldest, OLDEST_VERSION) <= version:
@@ -307,12 +342,11 @@ def acceptor_handshake(config: HandshakeConfig) -> HandshakeSteps:
 
 
 def decode_welcome(frame: bytes) -> None:
-    """Raises PeerRefusedError unless a frame is WELCOME."""
+    """Raise PeerRefusedError unless the frame is WELCOME."""
     _decode(frame, Welcome)
 
 
 def encode_join_reply(answer: Admitted | Refusal) -> bytes:
-    """Encode the reply to a request to join."""
     if isinstance(answer, Refusal):
         return _encode(Refused(answer.kind, answer.reason[:REASON_CHARACTERS_MAX]))
     return _encode(answer)
@@ -369,7 +403,7 @@ class _Transcript(NamedTuple):
 
 
 def _other_form(secret: bytes) -> bytes:
-    """Return a secret without its byte-order mark, or with one if it has none; b"" if there is no secret."""
+    """Add a byte-order mark to a secret, or remove it if present.  An empty secret stays empty."""
     if secret.startswith(BOM_UTF8):
         return secret.removeprefix(BOM_UTF8)
     return secret and BOM_UTF8 + secret

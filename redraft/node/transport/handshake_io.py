@@ -1,10 +1,13 @@
-"""Listening, dialling and the I/O of the handshake.
+"""The socket I/O of the peer handshake: listening, dialing and TLS negotiation.
 
-Invariants: a handshake ends within HANDSHAKE_TIMEOUT_MS, whatever the peer does; no bytes after it are lost;
-a socket is either returned or closed.  Without a secret only loopback addresses are accepted.
+Invariants:
+- A handshake ends within HANDSHAKE_TIMEOUT_MS, whatever the peer does.
+- No bytes that follow the handshake are lost.
+- A socket is either returned or closed.
+- Without a secret, only loopback addresses are accepted.
 
-TLS and plain connections share the peer port, and the first byte tells them apart.  A dialer never falls back
-from TLS to a plain connection, or whoever can break a connection could switch encryption off.
+TLS and plain connections share the peer port, and are distinguished by their first byte.  A dialer never
+falls back from TLS to plain text, because anyone who can break a connection could then disable encryption.
 """
 
 from __future__ import annotations
@@ -45,10 +48,10 @@ from redraft.node.transport.listening import bind_all
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 
 DIAL_TIMEOUT_MS = 2000
-"""Time limit for connecting, all addresses of a host name together."""
+"""The time limit for connecting to a peer, covering all addresses of its host name."""
 BACKLOG = 128
 TLS_FIRST_BYTE = b"\x16"
-"""The type of a TLS handshake record.  A plain connection begins with the length of HELLO, which is more."""
+"""The first byte of a TLS connection.  A plain one starts with HELLO's length, which is always larger."""
 
 _TLS_REQUIRED = Refusal(
     RefusalKind.TLS,
@@ -57,7 +60,7 @@ _TLS_REQUIRED = Refusal(
 
 
 class PeerTls(NamedTuple):
-    """How a node uses TLS with its peers: it accepts it and dials with it if it has the context for that."""
+    """A node's TLS contexts for accepting and dialing peers.  None disables TLS in that direction."""
 
     acceptor: ssl.SSLContext | None = None
     dialer: ssl.SSLContext | None = None
@@ -104,7 +107,7 @@ async def dial(
 async def _connect(host: str, port: int) -> trio.SocketStream:
     try:
         return await trio.open_tcp_stream(host, port)
-    except RuntimeError as error:  # a host name is resolved in a thread, and none can be started
+    except RuntimeError as error:  # No thread could be started to resolve the host name.
         raise OSError(errno.EAGAIN, str(error)) from error
 
 
@@ -132,7 +135,7 @@ async def accept(
 
 
 async def receive_join_reply(connection: AnySocket) -> Admitted:
-    """After a handshake with purpose JOIN: wait for the cluster's decision, then close the connection.
+    """Wait for the cluster's reply to a JOIN handshake, and close the connection.
 
     Raises OSError or PeerRefusedError.
     """
@@ -148,7 +151,7 @@ async def send_join_reply(connection: AnySocket, answer: Admitted | Refusal) -> 
 
 
 def take_offer(connection: AnySocket) -> bool:
-    """Tell the dialer that its connection is the link now.  Does not wait; returns whether it was sent."""
+    """Tell the dialer, without blocking, that its connection is now the link.  Return False on failure."""
     try:
         return connection.send(WELCOME) == len(WELCOME)
     except OSError:
@@ -156,7 +159,7 @@ def take_offer(connection: AnySocket) -> bool:
 
 
 async def is_offer_taken(connection: AnySocket) -> bool:
-    """After an introduction that offers a link: wait for the decision.  Closes a connection not taken."""
+    """Wait to learn whether the peer accepts this connection as the link, and close it if not."""
     is_taken = False
     try:
         with suppress(OSError, PeerRefusedError), _time_limit(HANDSHAKE_TIMEOUT_MS):
@@ -170,7 +173,6 @@ async def is_offer_taken(connection: AnySocket) -> bool:
 
 
 def is_loopback(sock: socket.socket) -> bool:
-    """Whether the peer's address is a loopback address."""
     try:
         host = sock.getpeername()[0]
     except OSError:
@@ -196,7 +198,7 @@ async def _offer_tls(connection: TlsSocket) -> bytes:
 
 
 async def _run_tls_handshake(connection: TlsSocket) -> bytes:
-    """Return the channel binding."""
+    """Complete the TLS handshake, and return the connection's channel binding."""
     while True:
         with suppress(BlockingIOError):
             connection.handshake()
@@ -226,7 +228,8 @@ async def _run_handshake(connection: AnySocket, steps: HandshakeSteps) -> Handsh
     try:
         frame = next(steps)
         while True:
-            with suppress(ConnectionError):  # the peer may have said why it has closed the connection
+            # Keep reading, because the peer may have sent its reason for closing.
+            with suppress(ConnectionError):
                 await _send_all(connection, frame)
             size = decode_frame_length(await _receive_exactly(connection, LENGTH.size))
             frame = steps.send(await _receive_exactly(connection, size))

@@ -1,12 +1,15 @@
-"""Keepalive connections: a second connection to each peer, on which a busy node says that it is alive.
+"""Keepalive connections: a second connection to each peer, on which a busy node signals that it is alive.
 
-The keepalive thread (`redraft.accel.keepalive`) writes to them, the reactor reads them.  They have no other
-use, so the thread never meets a half-sent frame of the main thread.
+The keepalive thread (`redraft.accel.keepalive`) writes to these connections, and the reactor reads them.
+They carry nothing else, so the thread can never interleave with a half-sent frame of the main thread.  Each
+message is a u64, the version of the sender's last LeaderClaims.
 
-The thread can't use Python's `ssl`.  So beside a TLS link the connection leaves TLS after the handshake, and
-each message has a MAC, with a key from that handshake.  A forged, repeated or reflected one closes it.
+The thread can't use Python's `ssl`.  If the link uses TLS, its keepalive connection therefore leaves TLS
+after the handshake, and each message is followed by a 16-byte MAC.  That is the BLAKE2s hash of the number of
+earlier messages (u64) and the message, keyed with the handshake's `SessionKeys`.  A forged, replayed or
+reflected message closes the connection.
 
-Must not know what follows from a message: that is the liveness protocol's business (`redraft.raft.liveness`).
+`redraft.raft.liveness` decides what a keepalive means.
 """
 
 from __future__ import annotations
@@ -24,11 +27,11 @@ from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 
 RECEIVE_BYTES: Final = 4096
 SEMANTICS_MIN: Final = 5
-"""Releases that know this semantics version accept keepalive connections."""
+"""The oldest semantics version whose releases accept keepalive connections."""
 
 
 class _Receiver:
-    """Checks the messages that arrive on one connection."""
+    """Parses and authenticates the keepalives that arrive on one connection."""
 
     def __init__(self, key: bytes, received: bytes) -> None:
         self._key = key
@@ -37,7 +40,7 @@ class _Receiver:
         self._received = received
 
     def receive(self, data: bytes) -> list[int] | None:
-        """Return the messages that are complete now; None if one is not the peer's."""
+        """Return the keepalives that `data` completes, or None if any fails authentication."""
         self._received += data
         messages = []
         while len(self._received) >= self._size:
@@ -51,7 +54,7 @@ class _Receiver:
 
 
 class KeepaliveConnections:
-    """One node's, by peer; made in the thread that is to be watched."""
+    """A node's keepalive connections.  Create this object on the thread whose activity is monitored."""
 
     def __init__(
         self,
@@ -59,7 +62,7 @@ class KeepaliveConnections:
         on_busy: Callable[[int, int], None],
         on_lost: Callable[[int], None] = lambda _peer: None,
     ) -> None:
-        """`on_busy` gets a peer and what its thread sends, `on_lost` one whose connection broke."""
+        """`on_busy` receives a peer and its keepalive, and `on_lost` a peer whose connection broke."""
         self._on_lost = on_lost
         self._reactor = reactor
         self._on_busy = on_busy
@@ -67,11 +70,11 @@ class KeepaliveConnections:
         self._connections: dict[int, socket.socket] = {}
 
     def check_in(self, message: int) -> None:
-        """This node is not busy; `message` is what its peers get when it is."""
+        """Report that the main thread is responsive, and set the keepalive to send if it becomes busy."""
         self._thread.check_in(message)
 
     def add(self, peer: int, connection: AnySocket, keys: SessionKeys = NO_KEYS) -> None:
-        """Use a connection to `peer` from now on, instead of an older one."""
+        """Adopt a keepalive connection to a peer, replacing any previous connection."""
         self.remove(peer)
         received = b""
         if isinstance(connection, TlsSocket):
@@ -95,7 +98,6 @@ class KeepaliveConnections:
         self._connections[peer] = connection
 
     def has(self, peer: int) -> bool:
-        """Whether there is a connection to `peer`."""
         return peer in self._connections
 
     def remove(self, peer: int) -> None:

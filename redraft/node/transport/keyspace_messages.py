@@ -1,7 +1,7 @@
-"""Messages between nodes about keys: their changes, their use, eviction, and how far replicas are.
+"""Messages between nodes about key changes, key usage, eviction, blocked clients, progress and splits.
 
-A body is the fields as an array in MessagePack; `frames` has the types.  They are sent once the cluster uses
-the semantics version of release 0.2.
+Each body is a MessagePack array of the fields, and `frames` assigns the type numbers.  Unless noted
+otherwise, these messages require the semantics version of release 0.2.
 """
 
 from __future__ import annotations
@@ -14,85 +14,98 @@ from redraft.base.changes import KeyChange
 
 
 class Listen(msgspec.Struct, array_like=True):
-    """Whether the sender wants the `KeysChanged` of the groups that the receiver leads."""
+    """Subscribes to, or unsubscribes from, the key changes of the groups that the receiver leads."""
 
     is_on: bool
     for_ms: int = 0
-    """For how long it has wanted them; older releases ignore it."""
+    """How long ago the sender started to want key changes.  Release 0.2 omits and ignores this field."""
 
 
 class KeysChanged(msgspec.Struct, array_like=True):
-    """All that a group's entries have changed between two indexes; the receiver may not know the group."""
+    """The key changes of a group's entries in the index range (`after`, `through`].
+
+    The group is in the body instead of the frame header, because the receiver may not know the group.
+    """
 
     group: int
     after: int
     through: int
     is_first: bool
-    """Whether it begins a leader's messages, and so may repeat changes of the past."""
+    """Whether this is a leader's first message to the receiver, which may repeat old changes."""
     changes: list[KeyChange]
 
 
 class KeysUsed(msgspec.Struct, array_like=True):
-    """The sender's clients have used keys (`redraft.accel.usage`)."""
+    """Reports the keys that the sender's clients accessed, encoded as in `redraft.accel.usage`."""
 
     uses: bytes
 
 
 class EvictRequest(msgspec.Struct, array_like=True):
-    """The sender is over `maxmemory`: the group's leader should evict keys until it has this size."""
+    """Asks a group's leader to evict keys down to this size, because the sender is over `maxmemory`."""
 
     stored_bytes: int
 
 
 class Hold(msgspec.Struct, array_like=True):
-    """New commands on these keys wait (`redraft.node.blocking.reservations`); without keys: no more."""
+    """Tells a node to delay new commands on these keys (`redraft.node.blocking.reservations`).
+
+    `number` is positive if the delay is for woken clients, and negative if it is for a rejected command.  A
+    message with the same number and no keys ends the delay.
+    """
 
     number: int
     keys: list[bytes]
     push: bytes = b""
-    """The name of a push that need not wait, nor need BLPOP and BRPOP then; older releases ignore it."""
+    """The name of a push command that, along with BLPOP and BRPOP, needn't wait, or empty for none.
+
+    Older releases ignore this field.
+    """
 
 
 class WaitedSlots(msgspec.Struct, array_like=True):
-    """The sender has blocked clients that will write in these slots."""
+    """Announces the slots that the sender's blocked clients will write.  It is repeated every second."""
 
     slots: list[int]
 
 
 class Reserved(msgspec.Struct, array_like=True):
-    """Like `Wake`, and an element of this key is kept for the request."""
+    """Wakes a blocked request like `Wake`, and says that an element of `key` is set aside for it."""
 
     ticket: int
     key: bytes
 
 
 class Waiting(msgspec.Struct, array_like=True):
-    """The tickets of all requests of the sender that wait at this group; needs release 0.3's version."""
+    """Lists all of the sender's requests that are blocked at a group.  Requires release 0.3 semantics."""
 
     tickets: list[int]
 
 
 class ProgressRequest(msgspec.Struct, array_like=True):
-    """The receiver should send a `ProgressReply`."""
+    """Asks a peer for its replicas' log positions, which it sends in a `ProgressReply`."""
 
 
 class ProgressReply(msgspec.Struct, array_like=True):
-    """By group, the last entry that the sender has applied and has on its disk."""
+    """Reports the last index that the sender has both synced and applied in each of its groups."""
 
     indexes: dict[int, int]
     sentinel_port: int
     sentinel_replica_port: int = 0
-    """As clients reach it; older releases ignore it."""
+    """The Sentinel replica port as announced to clients.  Release 0.2 omits and ignores this field."""
 
 
 class SplitQuestion(msgspec.Struct, array_like=True):
-    """The group's leader is about to split it, and wants a `SplitAnswer`; needs release 0.3's version."""
+    """Asks a replica whether it is ready for its group's split.  Requires release 0.3 semantics.
+
+    A replica that is ready sends a `SplitAnswer`.  Other replicas don't reply.
+    """
 
     migration: int
 
 
 class SplitAnswer(msgspec.Struct, array_like=True):
-    """Whether the sender's replica can divide its state without reading the keys."""
+    """Reports that a replica is ready to split, and whether it can do so without reading its keys."""
 
     migration: int
     in_place: bool

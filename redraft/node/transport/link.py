@@ -1,17 +1,17 @@
-"""A link: an authenticated connection to one peer that keeps the order of messages.
+"""A link: an authenticated connection that carries all messages between this node and one peer.
 
-`send` queues a message, and `flush`, called once per reactor cycle, sends all queued messages in one system
-call.  Received messages are passed on in order.  Small frames gather in one buffer, in the order of `send`;
-only what is too much for that, or for the socket, goes through the priorities of a `SendQueue`.
+`send` queues a message, and `flush` sends all queued messages in one system call at the end of a reactor
+cycle.  Received messages are delivered in order.  Small frames accumulate in one buffer in the order of
+`send`.  Only frames that overflow this buffer or the socket go through the priorities of a `SendQueue`.
 
 Invariants:
-- The buffer of small frames is empty while the queue is not.
+- The buffer of small frames is empty whenever the queue is not.
 - A closed link neither delivers nor sends anything.  Queued frames are lost, as they could be in the network.
-- `on_close` is called exactly once after closing, from the reactor and never from within `send`, `flush` or
-  `close`, so callers need not be reentrant.
-- A link is closed if the peer breaks the protocol, or if more than `queue_bytes_max` are queued because it
-  does not read.  The largest queued frame does not count, or a single large message could close one link
-  after another.  `limit_queues` applies the same limit to all links of a node together.
+- `on_close` is called exactly once after closing.  It is called from the reactor and never from within
+  `send`, `flush` or `close`, so callers need not be reentrant.
+- A link is closed if the peer violates the protocol, or reads so slowly that more than `queue_bytes_max` are
+  queued.  The largest queued frame doesn't count, or a single large message could close one link after
+  another.  `limit_queues` applies the same limit to all of a node's links together.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ MASK = EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET
 ENDING = EPOLLRDHUP | EPOLLHUP | EPOLLERR
 READABLE = EPOLLIN | ENDING
 RECEIVE_BYTES = 64 * 1024
-"""Size of a read, unless a large frame needs more."""
+"""The size of one socket read, unless a large frame needs more."""
 CYCLE_BYTES_MAX = 4 * 1024 * 1024
-"""Limit of bytes read from one peer, or sent to it, in one go, so that others get their turn."""
+"""The most bytes that one cycle reads from or writes to a peer, so that other sockets aren't starved."""
 UNSENT_BYTES_MAX = 1024 * 1024
-"""Limit of unsent bytes in the kernel, which an urgent frame has to wait for."""
+"""The limit on unsent bytes in the kernel's buffer, since an urgent frame can't overtake them."""
 TCP_NOTSENT_LOWAT = 25
-"""Linux's number for that limit; a Python that was built with old headers lacks the name."""
+"""Linux's socket option that limits unsent bytes.  A Python built with old headers doesn't define it."""
 USER_TIMEOUT_MS = 10_000
 """Close the connection if the peer's kernel acknowledges nothing for this long."""
 BUSY_TIMEOUT_MS = 300_000
-"""The same while the peer is busy: then it reads nothing, and its kernel has no room for more."""
+"""The TCP user timeout while the peer is busy, when it stops reading and its receive buffer fills up."""
 
 
 _link_ids = itertools.count(1)
@@ -92,9 +92,9 @@ class Link:
         queue_bytes_max: int,
         on_backlog: Callable[[Link], None] = lambda _link: None,
     ) -> None:
-        """Take ownership of `connection`.  `on_message` gets the peer's node id, a group and a message.
+        """Take ownership of `connection`.  `on_message` receives the peer's node ID, a group and a message.
 
-        `on_backlog` is called when `counted_bytes` may have grown, so nobody has to look at idle links.
+        `on_backlog` is called whenever `counted_bytes` may have grown, so that idle links needn't be polled.
         """
         self._on_backlog = on_backlog
         self.node_id = node_id
@@ -116,19 +116,19 @@ class Link:
         self._blocked = False
         self._peer_busy = False
         self._resuming = False
-        self._largest = 0  # size of the largest frame added since the queue was last empty
+        self._largest = 0  # This is the size of the largest frame added since the queue was last empty.
         _prepare(connection)
         reactor.register(connection.fileno(), self._ready, MASK, filtered=False)
         self._resume_soon()
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes not yet passed to the kernel."""
+        """The number of bytes not yet passed to the kernel."""
         return self._queue.queued_bytes + len(self._small)
 
     @property
     def counted_bytes(self) -> int:
-        """Those of them that the limit counts: all but the largest frame."""
+        """The queued bytes that count toward the limit, which excludes the largest frame."""
         return max(0, self._queue.queued_bytes - self._largest)
 
     def send(self, group: int, message: Message) -> None:
@@ -162,10 +162,10 @@ class Link:
         self._largest = 0
 
     def peer_is_busy(self) -> None:
-        """The peer said that it is busy: wait longer for it to read."""
+        """Extend the TCP timeout, because the peer has reported that it is too busy to read."""
         if not self._peer_busy and not self.closed:
             self._peer_busy = True
-            with suppress(OSError):  # then the link may end before the peer is free
+            with suppress(OSError):  # If this fails, the link may time out while the peer is still busy.
                 _set_user_timeout(self._socket, BUSY_TIMEOUT_MS)
 
     def flush(self) -> None:
@@ -266,7 +266,7 @@ class Link:
                 if self.closed:
                     return
             if count < size and not events & ENDING:
-                return  # the socket is drained: epoll reports further data as a new edge
+                return  # The socket is drained, so epoll will report more data as a new edge.
             left -= count
             if left <= 0:
                 self._resume_soon()
@@ -274,13 +274,13 @@ class Link:
                 return
 
     def _continue_in_next_cycle(self) -> None:
-        try:  # re-arms the edge
+        try:  # Modifying the registration re-arms the edge trigger.
             self._reactor.modify(self._socket.fileno(), MASK)
         except OSError as error:
             self.close(f"polling failed: {error.strerror or error}")
 
     def _resume_soon(self) -> None:
-        """Read what the TLS layer may hold, of which epoll knows nothing."""
+        """Schedule another read, because the TLS layer may have buffered data that epoll can't see."""
         if self.tls and not self._resuming:
             self._resuming = True
             self._reactor.call_soon(self._resume)

@@ -16,10 +16,10 @@ from redraft.base.errors import AddressError
 
 
 def bind_all(host: str, port: int, *, shared: bool = False, exclusive: bool = False) -> list[socket.socket]:
-    """Bind a port on every address of a host; raises OSError.  The sockets do not listen yet.
+    """Bind a port on every address of a host, without listening yet.  Raises OSError.
 
-    `shared`: other processes listen there too, and the kernel spreads the connections over all.
-    `exclusive`: fail even if the port is only bound, or has connections in TIME_WAIT.
+    With `shared`, other processes may listen on the port too, and the kernel distributes the connections.
+    With `exclusive`, binding fails even if the port is merely bound or has connections in TIME_WAIT.
     """
     name = None if host == ALL_ADDRESSES else host
     found = dict.fromkeys(
@@ -45,14 +45,15 @@ def bind_all(host: str, port: int, *, shared: bool = False, exclusive: bool = Fa
 
 
 def reserve_port(host: str, port: int) -> list[socket.socket]:
-    """Keep a port for `shared` sockets while the returned ones are open; raises OSError if it is in use.
+    """Reserve a port for SO_REUSEPORT listeners, for as long as the returned sockets stay open.
 
-    They take no connections.  Every other way to bind the port fails, also while nothing listens on it.
+    These sockets accept no connections, but make any other bind fail, even while nothing is listening.
+    Raises OSError if the port is in use.
     """
     with ExitStack() as on_failure:
         sockets = [on_failure.enter_context(each) for each in bind_all(host, port)]
         for each in sockets:
-            each.listen()  # only one socket can: this decides between two servers that start together
+            each.listen()  # Only one socket can listen, which settles a race between two starting servers.
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
             each.shutdown(socket.SHUT_RD)
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -76,7 +77,7 @@ def _bind(family: int, address: tuple[object, ...], shared: bool, exclusive: boo
 
 
 def listen_unix(path: Path, mode: int, backlog: int) -> socket.socket:
-    """Return a non-blocking Unix socket; that of a dead process is replaced.  Raises AddressError."""
+    """Listen on a non-blocking Unix socket, replacing a stale socket file.  Raises AddressError."""
     sock = socket.socket(socket.AF_UNIX)
     try:
         with socket.socket(socket.AF_UNIX) as probe:

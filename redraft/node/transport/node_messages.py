@@ -1,9 +1,19 @@
-"""Messages between nodes on behalf of clients: request batches, reads, blocked clients, Pub/Sub, load.
+"""Messages between nodes for forwarded requests, blocked clients, pub/sub and node status.
 
-`frames` defines their encoding, `redraft.replica` how a group handles them.  Messages of the consensus layer
-are in `redraft.raft.messages`.  Messages contain neither group nor sender: the frame carries the group, and
-the link identifies the sender.  Ids, incarnations, sequences and indexes are unsigned 64-bit numbers;
-`clock_ms` is a group's clock; replies are complete RESP replies, one per command.
+`frames` defines their encoding, and `redraft.raft.messages` has the consensus messages.  A message contains
+neither its group nor its sender, because the frame carries the group and the link identifies the sender.
+IDs, incarnations, sequence numbers and indexes are unsigned 64-bit numbers, and `clock_ms` is a group's
+clock.
+
+`replies` has one complete RESP reply per command.  Two special replies are meant for the node, not its
+client:
+
+- `!moved`: the group doesn't serve the command's slots, so the node sends it to another group.
+- `!later`: the command wasn't executed because the replies before it are large.  The node resends it when the
+  client has read them.  Release 0.1 doesn't know this reply, and always gets complete answers.
+
+AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
+and ClusterRole and RoleEpoch that of 0.4.  ClusterRole carries the newest cluster role that the sender knows.
 """
 
 from __future__ import annotations
@@ -18,18 +28,18 @@ from redraft.base.limits import GROUP_ID_MAX
 from redraft.topology.role import ClusterRole
 
 NO_GROUP: Final = GROUP_ID_MAX + 1
-"""The group number of frames that concern no group."""
+"""The group ID in frames that don't belong to any group."""
 
 
 class ForwardStatus(IntEnum):
-    """The status of a forwarded request batch or read.  The numbers are sent to peers."""
+    """The outcome of a forwarded request batch or read.  The values are part of the wire format."""
 
     DONE = 0
-    """`replies` has one reply per command."""
+    """The request was processed, and `replies` has one reply per command."""
     NOT_LEADER = 1
-    """Not accepted: the node does not lead the group; `replies` is empty."""
+    """The request was rejected because the node doesn't lead the group.  `replies` is empty."""
     REFUSED = 2
-    """Not accepted: `replies` has a single error, which is the reply to every command."""
+    """The request was rejected.  `replies` has a single error, which answers every command."""
 
 
 class ForwardBatch(msgspec.Struct, frozen=True, gc=False):
@@ -39,7 +49,7 @@ class ForwardBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class BatchReply(msgspec.Struct, frozen=True, gc=False):
-    """Replies to one request batch of the receiver, identified by incarnation and sequence."""
+    """The replies to a forwarded request batch, which its incarnation and sequence number identify."""
 
     origin_incarnation: int
     sequence: int
@@ -48,7 +58,7 @@ class BatchReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class ForwardRead(msgspec.Struct, frozen=True, gc=False):
-    """Reads for the leader to execute.  `marks` are (number of commands, RESP version) of each connection."""
+    """Reads for the receiver to execute.  `marks` divides them into (command count, RESP version) runs."""
 
     request_id: int
     marks: Sequence[tuple[int, int]]
@@ -56,7 +66,7 @@ class ForwardRead(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadReply(msgspec.Struct, frozen=True, gc=False):
-    """Replies to a ForwardRead."""
+    """The replies to the ForwardRead that has the same `request_id`."""
 
     request_id: int
     status: int
@@ -82,16 +92,16 @@ class ReadIndexReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class ExpireRequest(msgspec.Struct, frozen=True, gc=False):
-    """A read found a key expired at `clock_ms`: the leader should log its removal."""
+    """Asks the leader to log the removal of expired keys, because a read found one at `clock_ms`."""
 
     clock_ms: int
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):
-    """A client of the sender is blocked by a request, since `waited_ms`.
+    """Registers a blocked request, which has already waited for `waited_ms`, with the group's leader.
 
-    The receiver sends Wake when the request may succeed (`redraft.replica.wait_queue`).  If the sender
-    repeats the ticket, the request did not succeed and the client stays blocked.
+    The leader sends Wake when a retry may succeed (`redraft.replica.wait_queue`).  A repeated ticket means
+    that the retry found nothing and the client is still blocked.
     """
 
     ticket: int
@@ -100,13 +110,13 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
 
 
 class Wake(msgspec.Struct, frozen=True, gc=False):
-    """The request that the receiver registered with this ticket may succeed now."""
+    """Tells a node to retry the blocked request that it registered under this ticket."""
 
     ticket: int
 
 
 class CancelWait(msgspec.Struct, frozen=True, gc=False):
-    """The client with this ticket of the sender is no longer blocked."""
+    """Tells the leader that the request with this ticket is no longer blocked."""
 
     ticket: int
 
@@ -126,13 +136,13 @@ class LoadReport(msgspec.Struct, frozen=True, gc=False):
 
 
 class AclVersion(msgspec.Struct, frozen=True, gc=False):
-    """The sender has saved this version of the users, and it is in force there."""
+    """Reports that the sender has saved and is enforcing this version of the ACL users."""
 
     version: int
 
 
 class RoleEpoch(msgspec.Struct, array_like=True):
-    """The sender's later batches have only writes that it has admitted under this epoch of the role."""
+    """Announces that all of the sender's later batches were admitted under this cluster role epoch."""
 
     epoch: int
 
@@ -144,11 +154,11 @@ class Missed(msgspec.Struct, array_like=True):
 
 
 class VitalsRequest(msgspec.Struct, array_like=True):
-    """The receiver should send a `VitalsReply`."""
+    """Asks a peer for its monitoring statistics, which it sends in a `VitalsReply`."""
 
 
 class VitalsReply(msgspec.Struct, array_like=True):
-    """How the sender does (`redraft.server.monitoring.vitals`)."""
+    """The sender's monitoring statistics: `redraft.server.monitoring.vitals.Vitals` as a MessagePack map."""
 
     data: bytes
 

@@ -1,24 +1,26 @@
-"""Links to the other nodes: accepts and dials peers, and keeps one link to each member.
+"""Accepts and dials peers, and maintains exactly one link to each member of the cluster.
 
-Two nodes without a link both dial, since only one may know the other's address.  The node with the smaller id
-decides which connection becomes the link (docs/internals/peer-protocol.md, "Who dials"):
+When two nodes have no link, both dial, since only one of them may know the other's current address.  The
+*smaller* node, the one with the lower ID, decides which connection becomes the link:
 
-1. Its own dial is the link once it has sent WELCOME.  It dials only while it has no link.
-2. The other node introduces itself and *offers* that connection.  The smaller one takes it, with a WELCOME,
-   if it has no link to that start of the peer, and at the same moment cancels its own dial.  Otherwise it
-   closes the connection, as releases before 0.3 always do.
-3. The larger one uses whichever connection brings a WELCOME, in place of any older link.
+1. The smaller node dials only while it has no link.  Its connection is the link once it has sent WELCOME.
+2. The larger node introduces itself and *offers* that connection.  The smaller node accepts if it has no link
+   to this incarnation of the peer, and the connection uses TLS exactly when its own dial would.  It then
+   sends WELCOME and cancels its own dial in the same step.  Otherwise it closes the connection, and dials
+   immediately if it has no link.  Releases before 0.3 neither make nor accept offers.
+3. The larger node uses whichever connection brings a WELCOME, replacing any older link.
+
+If a name resolves to a different member that has no link, the next dial to that member uses this name.  If a
+node vanishes without closing its link and can't dial on its return, its peer redials when the link times out.
 
 Invariants:
-- Of two dials that cross, exactly one gets a WELCOME from the smaller node.
-- `on_down` is called for every `on_up`, before the next `on_up` of the same node.
-- The node that has dialled a link also dials the keepalive connection beside it.
-- A link that does not fit the setting `tls_cluster` is closed, and dialled again.
+- When two dials cross, exactly one gets a WELCOME from the smaller node.
+- `on_down` is called for every `on_up`, before the next `on_up` for the same node.
+- The node that dialed a link also dials its keepalive connection.
+- A link that doesn't match the `tls_cluster` setting is closed and redialed.
 
-`refresh` updates the list of members.  `Membership` decides who is one.
-
-In a large cluster first contacts and retries are spread out (DIAL_SPACING_MS).  A thousand handshakes at once
-would push each other out of `contacts.HANDSHAKES_MAX`, or time out together, again and again.
+In a large cluster, first contacts and retries are spread out (DIAL_SPACING_MS).  A thousand simultaneous
+handshakes would keep evicting each other (`contacts.HANDSHAKES_MAX`) or timing out together.
 """
 
 from __future__ import annotations
@@ -64,15 +66,19 @@ from redraft.raft.messages import Busy
 from redraft.topology.cluster_map import Member
 
 DIAL_SPACING_MS: Final = 10
-"""Between dials of different members, beyond as many as fit into DIAL_BACKOFF_LAST_MS."""
+"""The interval between dials to different members in a large cluster.
+
+The first DIAL_BACKOFF_LAST_MS / DIAL_SPACING_MS members are dialed immediately.  With more members than that,
+the retry backoff also grows to this interval per member.
+"""
 STABLE_LINK_S: Final = 1.0
 """A link that lasted this long resets the dialler's backoff."""
 INTRODUCE_AGAIN_S: Final = 2.0
-"""Interval at which a node that looks for others introduces itself at an address."""
+"""The interval between attempts to reach a member that may have moved to a given address."""
 KEEPALIVE_AGAIN_S: Final = 2.0
-"""Interval at which a node tries to open a missing keepalive connection."""
+"""The interval between attempts to open a missing keepalive connection."""
 FINAL_REFUSALS: Final = (RefusalKind.REMOVED, RefusalKind.OLDER_COPY, RefusalKind.DUPLICATE)
-"""Refusals by a member after which this node can't go on."""
+"""The rejections that make this node exit, or start over as a new node if `auto_join` allows that."""
 
 log = logging.getLogger("redraft.peers")
 
@@ -96,12 +102,12 @@ class Membership(Protocol):
         ...
 
     def members(self) -> Sequence[Member]:
-        """All nodes that should be linked, including this one."""
+        """Return all nodes that should be connected, including this node."""
         ...
 
 
 class Peers:
-    """The peers of this node; `links` has the established links by node id."""
+    """Manages this node's peer connections.  `links` maps node IDs to the established links."""
 
     def __init__(
         self,
@@ -119,42 +125,42 @@ class Peers:
         self._contacts = Contacts(reactor, config, self._on_stray)
         self._tls_ports = tls_ports
         self.on_tls_ports: Callable[[int, TlsPorts | None], None] = lambda _peer, _ports: None
-        """Gets the TLS ports of a peer, before its link is up."""
+        """Called with a peer's ID and TLS ports just before its link is reported as up."""
         self._queue_bytes_max = queue_bytes_max
         self._changed = trio.Event()
         self._listed: list[Member] = []
         self._members: dict[str, Member] = {}
         self._backlogged: set[Link] = set()
-        """Links that may have bytes which the kernel has not taken."""
+        """The links that may have data queued which the kernel hasn't accepted yet."""
         self._link_tasks: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
         self._own_id = 0
         self._keepalive: KeepaliveConnections | None = None
         self.admit: Callable[[NodeDescriptor], Awaitable[Admitted | Refusal]] | None = None
-        """Asks the cluster to admit a new node; None until this node can do that."""
+        """Asks the cluster to admit a new node.  It is None while this node is still starting."""
         self._redial_events: dict[int, trio.Event] = {}
         self._dials: dict[int, trio.CancelScope] = {}
-        """By peer with a larger id: the dial for a link that is under way."""
+        """The cancel scopes of the dials in progress to peers with higher IDs."""
         self._dialled: set[int] = set()
-        """The peers whose links were dialled from here."""
+        """The peers whose current link was dialed by this node."""
         self._detours: dict[int, str] = {}
-        """By peer: a host name that has led to it, for the next dial only."""
+        """Maps a peer to another host name at which it unexpectedly answered, for the next dial only."""
         self._link_down_events: dict[int, trio.Event] = {}
         self._keepalive_events: dict[int, trio.Event] = {}
-        """By peer that is dialled from here: set when its keepalive connection or its link has ended."""
+        """For each peer that this node dialed, an event that is set when its keepalive or link closes."""
         self._on_up: Callable[[int, Link], None] = _unexpected
         self._on_down: Callable[[int], None] = _unexpected
         self._on_message: Callable[[int, int, Message | Busy], None] = _unexpected
 
     def secure(self, security: Security) -> None:
-        """Use these secrets and certificates for new connections."""
+        """Use new secrets and certificates, and close the links that no longer match `tls_cluster`."""
         self._contacts.secure(security)
         for link in self.links.values():
             if not self._fits(link.node_id, tls=link.tls, dialled=link.node_id in self._dialled):
                 link.close(f"tls_cluster is now {security.config.tls_cluster}")
 
     def _fits(self, peer: int, *, tls: bool, dialled: bool) -> bool:
-        """Whether a link with or without TLS is what this node would dial or accept now."""
+        """Return whether a link's use of TLS matches this node's current settings."""
         if dialled or peer > self._own_id:
             return tls == (self._contacts.tls.dialer is not None)
         return tls or not self._contacts.tls.required
@@ -186,7 +192,7 @@ class Peers:
             while True:
                 try:
                     return await self.introduce(address)
-                except (OSError, PeerRefusedError) as error:  # logged already
+                except (OSError, PeerRefusedError) as error:  # The failure is already logged.
                     if isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.DUPLICATE:
                         raise
                 await trio.sleep(INTRODUCE_AGAIN_S)
@@ -214,7 +220,7 @@ class Peers:
         return result.peer
 
     def stage_changed(self) -> trio.Event:
-        """An event that is set when the next contact with a peer changes this node's bootstrap stage."""
+        """Return an event that is set when a contact with a peer next changes the bootstrap state."""
         if self._changed.is_set():
             self._changed = trio.Event()
         return self._changed
@@ -238,7 +244,7 @@ class Peers:
         try:
             async with trio.open_nursery() as self._nursery:
                 self.refresh()
-                await trio.sleep_forever()  # a node that is alone has no tasks yet
+                await trio.sleep_forever()  # Keep the nursery open even if there are no peers yet.
         finally:
             self._nursery = None
             for link in list(self.links.values()):
@@ -265,7 +271,7 @@ class Peers:
         new = [
             each for key, each in self._members.items() if key not in self._link_tasks and each.node_id != own
         ]
-        new.sort(key=lambda member: abs(member.node_id - own))  # so each node has another order
+        new.sort(key=lambda member: abs(member.node_id - own))  # Each node dials in a different order.
         for place, member in enumerate(new):
             scope = self._link_tasks[member.hex_id] = trio.CancelScope()
             delay_ms = place * DIAL_SPACING_MS - DIAL_BACKOFF_LAST_MS
@@ -278,7 +284,7 @@ class Peers:
                 self._redial_events[member.node_id] = introduced = trio.Event()
                 with trio.move_on_after(delay_ms / 1000):
                     await introduced.wait()
-            await trio.lowlevel.checkpoint_if_cancelled()  # the member may be removed already
+            await trio.lowlevel.checkpoint_if_cancelled()  # The member may have been removed in the meantime.
             await self._keep_dialing(hex_id)
 
     async def _keep_dialing(self, hex_id: str) -> None:
@@ -312,20 +318,22 @@ class Peers:
         return contact is not None and is_taken and self._add_link(*contact, dialled=True)
 
     def _pass_ms(self) -> int:
-        """How long it takes to dial all members, or to be dialled by all, one after the other."""
+        """Return the time needed to dial all members at the regular spacing."""
         return DIAL_SPACING_MS * len(self._members)
 
     async def _keep_keepalive(self, member: Member, host: str, link: Link) -> None:
-        """Keep a keepalive connection beside a link until that is down.
+        """Maintain a keepalive connection for as long as a link is up.
 
-        Without it a busy peer may lose its groups.  The peer may be busy just now, too, and not answer.
+        Without that connection, a busy peer may lose its leaderships.  Failed dials are retried, because the
+        peer may be too busy to answer right now.
         """
         down = self._link_down_events[link.node_id]
         while not down.is_set():
             lost = self._keepalive_events[link.node_id] = trio.Event()
             if link.semantics >= SEMANTICS_MIN and not self.has_keepalive(link.node_id):
                 connection = await self._dial_member(member, host, Purpose.KEEPALIVE)
-                host = member.host if connection is None else host  # a detour ends when names are current
+                # After a failure, go back to the member's own host name, which may be correct by now.
+                host = member.host if connection is None else host
                 if connection is not None:
                     self._add_keepalive(*connection)
             if link.semantics < SEMANTICS_MIN or self.has_keepalive(link.node_id):
@@ -338,7 +346,6 @@ class Peers:
             self._keepalive_events.pop(peer).set()
 
     def has_keepalive(self, peer: int) -> bool:
-        """Whether there is a keepalive connection to a peer."""
         return self._keepalive is not None and self._keepalive.has(peer)
 
     async def _dial_member(self, member: Member, host: str, purpose: Purpose) -> Contact | None:
@@ -355,7 +362,8 @@ class Peers:
             return None
         except OSError:
             return None
-        if result.peer.hex_id != member.hex_id:  # another member has moved there, and has its own task
+        # Another member now has this address, and its own task dials it.
+        if result.peer.hex_id != member.hex_id:
             connection.close()
             return None
         return result, connection
@@ -388,7 +396,7 @@ class Peers:
             return
         try:
             self._on_handshake(result.peer, redials=result.purpose == Purpose.INTRODUCE)
-        except OSError as error:  # the disk is full: the peer tries again
+        except OSError as error:  # The disk is full.  The peer will retry.
             self._contacts.log_once(
                 result.peer.address, "can't save what was agreed with", error.strerror or str(error)
             )
@@ -402,7 +410,11 @@ class Peers:
             connection.close()
 
     def _wants_offer(self, result: HandshakeResult, connection: AnySocket) -> bool:
-        """Rule 2.  A link to an earlier start looks alive for a while if that has lost its IP address."""
+        """Return whether to accept a connection that a peer with a higher ID offers as the link.
+
+        A link to an earlier incarnation is ignored, since it can look alive after the peer has changed its
+        IP.
+        """
         peer, member = result.peer, self._members.get(result.peer.hex_id)
         if not peer.offers_link or member is None or member.node_id < self._own_id:
             return False
@@ -463,13 +475,14 @@ class Peers:
             self._redial_events[member.node_id].set()
 
     def _on_stray(self, peer: NodeDescriptor, host: str) -> None:
-        """A member has the old IP address of another: that one's name may be the only way to it for now."""
+        """Remember that a member answered at another's host name, which may be the only way to reach it."""
         member = self._members.get(peer.hex_id)
         if member is not None and member.node_id not in self.links and host != member.host:
-            self._detours[member.node_id] = host  # used after the backoff, or two dials could wake each other
+            # Don't redial before the backoff ends, or two dials could keep triggering each other.
+            self._detours[member.node_id] = host
 
     def _add_link(self, result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> bool:
-        """Make a connection the link to its peer; returns whether it is."""
+        """Make a connection the link to its peer.  If that isn't possible, close it and return False."""
         peer, tls = result.peer, isinstance(connection, TlsSocket)
         member = self._members.get(peer.hex_id)
         # During the handshake this node may have begun to shut down, or its settings may have changed.
@@ -494,7 +507,7 @@ class Peers:
                 queue_bytes_max=self._queue_bytes_max,
                 on_backlog=self._backlogged.add,
             )
-        except OSError:  # the peer has closed the connection
+        except OSError:  # The peer has already closed the connection.
             connection.close()
             return False
         self.links[member.node_id] = link
@@ -518,7 +531,10 @@ class Peers:
             self._keepalive.add(link.node_id, connection, result.keys)
 
     def tick(self, claims_version: int) -> None:
-        """This node is not busy; `claims_version` is that of the groups that it leads."""
+        """Enforce the limit on send queues, and tell the keepalive thread that the node is responsive.
+
+        `claims_version` is the version of this node's last LeaderClaims, which keepalives carry.
+        """
         if self._backlogged:
             limit_queues(self._backlogged, self._queue_bytes_max)
             self._backlogged -= {link for link in self._backlogged if not link.queued_bytes}
@@ -547,9 +563,9 @@ class Peers:
 
 
 def _current_members(members: Sequence[Member]) -> dict[str, Member]:
-    """Members by hex id.  Of those with the same address only the newest is left: ids are never reused.
+    """Index members by hex ID, keeping only the newest (highest node ID) member at each address.
 
-    A node that was down may still know the removed member whose address a new one has now.
+    A node that was down may still list a removed member whose address now belongs to a new member.
     """
     by_address: dict[str, Member] = {}
     for member in sorted(members, key=lambda each: each.node_id):
@@ -558,7 +574,7 @@ def _current_members(members: Sequence[Member]) -> dict[str, Member]:
 
 
 def _scattered(wait: float, usual_max: float) -> float:
-    """Return a wait as it is up to its usual limit, else a random part of it: peers began theirs together."""
+    """Add jitter to a backoff above `usual_max`, so that peers that failed together retry apart."""
     return wait if wait <= usual_max else random.uniform(max(usual_max, wait / 2), wait)
 
 

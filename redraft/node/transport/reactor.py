@@ -28,17 +28,17 @@ from time import monotonic, sleep
 import trio
 
 EVENTS_MAX = 1024
-"""Events fetched per cycle.  Further ones are reported in the next cycle."""
+"""The maximum number of epoll events handled per cycle.  The rest are reported in the next cycle."""
 YIELD_MS = 20.0
-"""How long other Trio tasks wait at most, not counting the work of one cycle."""
+"""The longest time that the reactor runs before it yields to other Trio tasks, plus one cycle."""
 TASK_YIELD_MS = 2.0
-"""The same inside `prioritize_tasks`."""
+"""The shorter interval at which the reactor yields to other Trio tasks inside `prioritize_tasks`."""
 
 NAP_S = 0.00002
-"""How long `nap` waits; the kernel adds about 50 µs."""
+"""The duration of the reactor's sub-millisecond sleep (`nap`).  The kernel adds about 50 µs."""
 
 LONG_CYCLE_S = 0.05
-"""After callbacks that took longer than this, the descriptors are read again before a tick."""
+"""If a cycle's callbacks take longer than this, the sockets are polled again before the tick runs."""
 
 Callback = Callable[[int], None]
 Filter = Callable[[list[tuple[int, int]]], list[tuple[int, int]]]
@@ -77,7 +77,8 @@ class Reactor:
         self._unfiltered: set[int] = set()
         self._hooks: list[Hook] = []
         self._soon: list[Hook] = []
-        self._fresh: set[int] = set()  # registered in this cycle: events fetched before are not theirs
+        # Descriptors that were registered during this cycle must ignore the events fetched before.
+        self._fresh: set[int] = set()
         self._on_tick: Hook | None = None
         self._interval_s = 0.0
         self._tick_at = math.inf
@@ -89,14 +90,15 @@ class Reactor:
         self._napping = False
         self._parked = False
         self.cycles = 0
-        # Edge-triggered: each write is a new event, so the counter is never read.
+        # The eventfd is edge-triggered, so each write is a new event and the counter is never read.
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._wake_fd, select.EPOLLIN | select.EPOLLET)
 
     def register(self, fd: int, callback: Callback, mask: int, *, filtered: bool = True) -> None:
         """Call `callback(events)` whenever epoll reports `fd`.  ERR and HUP are always reported.
 
-        Without `filtered`, no filter handles its events, so filters need not run for them.
+        Pass `filtered=False` if no filter ever handles this descriptor, so that filters can be skipped for
+        it.
         """
         assert fd not in self._callbacks, f"descriptor {fd} is already registered"
         self._epoll.register(fd, mask)
@@ -116,7 +118,7 @@ class Reactor:
         self._epoll.unregister(fd)
 
     def add_filter(self, handle: Filter) -> None:
-        """Pass the events of each cycle to `handle` first; callbacks get those that it returns."""
+        """Pass each cycle's events to `handle` first.  Only the events that it returns reach callbacks."""
         self._filters.append(handle)
 
     def add_flush(self, hook: Hook) -> None:
@@ -132,7 +134,7 @@ class Reactor:
 
     @property
     def tick_delay_s(self) -> float:
-        """During a tick: how long ago it was due.  A request waits about as long for the loop."""
+        """How late the current tick is, which approximates how long a request waits for the event loop."""
         return max(0.0, monotonic() - self._tick_due_at)
 
     def set_interval(self, interval_s: float) -> None:
@@ -140,7 +142,7 @@ class Reactor:
         self._interval_s = interval_s
 
     def tick_in(self, delay_s: float) -> None:
-        """From a tick or a hook: move the next tick."""
+        """Reschedule the next tick.  Call this only from a tick or a flush hook."""
         self._tick_at = monotonic() + delay_s
 
     @contextmanager
@@ -158,7 +160,7 @@ class Reactor:
         self.wake()
 
     def after_callbacks(self, call: Hook) -> None:
-        """For a filter: run `call()` once, after the callbacks of this cycle."""
+        """Run `call()` once after this cycle's callbacks, without forcing a new cycle.  Filters use this."""
         self._soon.append(call)
 
     def wake(self) -> None:
@@ -169,16 +171,16 @@ class Reactor:
                 os.eventfd_write(self._wake_fd, 1)
 
     def wake_within(self, delay_s: float) -> None:
-        """From a hook: let `run` start the next cycle after this time at the latest, to the millisecond."""
+        """Start the next cycle within `delay_s`, at millisecond resolution.  Call this from a flush hook."""
         self._wake_at = monotonic() + delay_s
 
     def nap(self) -> None:
-        """Start a cycle at the next event or after NAP_S, which is less than epoll's timeout can express."""
+        """Start the next cycle now if events are ready, or else after NAP_S, which epoll can't time."""
         self._napping = True
         self.wake()
 
     def cycle(self, timeout_s: float = 0.0) -> bool:
-        """Run one cycle, waiting up to `timeout_s` for an event.  Returns False if nothing was to do."""
+        """Run one cycle, waiting up to `timeout_s` for an event.  Return False if there was no work."""
         events = self._epoll.poll(0 if self._woken else timeout_s, EVENTS_MAX)
         if self._napping:
             self._napping = False
@@ -190,7 +192,8 @@ class Reactor:
         self._woken = False
         self._wake_at = math.inf
         self.cycles += 1
-        if len(events) == 1 and events[0][0] in self._unfiltered:  # most cycles of a lone request
+        # This shortcut covers most cycles of a lone request.
+        if len(events) == 1 and events[0][0] in self._unfiltered:
             fd, mask = events[0]
             self._callbacks[fd](mask)
         else:
@@ -233,9 +236,9 @@ class Reactor:
                 yielded_at = monotonic()
 
     def _tick(self) -> None:
-        """Run `on_tick` after the callbacks of this cycle, or of the next one if these have taken long.
+        """Run `on_tick` now, or after one more poll if this cycle's callbacks took a long time.
 
-        Peers may have sent something meanwhile, and a tick must not take them for silent.
+        Peers may have sent heartbeats in the meantime, and the tick must not conclude that they are silent.
         """
         assert self._on_tick is not None
         if monotonic() - self._ticked_at > LONG_CYCLE_S:

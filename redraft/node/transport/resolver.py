@@ -1,11 +1,11 @@
-"""Resolves the host names of peers, so that a slow or failing name server holds up nothing else.
+"""Resolves peers' host names in such a way that a slow or failing name server blocks nothing else.
 
-Trio's own resolver leaves a thread behind for each dial that times out, until the threads that it shares with
-all other work are used up.  It also drops an answer that comes late, so no dial ever gets one.
+Trio's default resolver abandons a thread for each dial that times out, which eventually exhausts the shared
+thread limit.  It also discards late answers, so with a slow name server no dial ever succeeds.
 
 Invariants:
-- A name has at most one lookup under way, in a thread that counts against no other limit.
-- Every dial asks again.  The last answer is used only while the name server is slow or unavailable.
+- Each name has at most one lookup in progress, in a thread that counts against no other limit.
+- Every dial resolves the name again.  The previous answer is used only if the name server is slow or down.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from typing import Any, Final, TypeAlias
 import trio
 
 PATIENCE_S: Final = 0.25
-"""How long a dial waits for a new answer before it takes the last one, if there is any."""
+"""How long a dial waits for a DNS answer before it falls back to the previous answer, if any."""
 
 Answer: TypeAlias = list[Any]
-"""As `socket.getaddrinfo` returns it."""
+"""A list of addresses in the format of `socket.getaddrinfo`."""
 
 
 class _Name:
-    """The lookups with the same arguments."""
+    """The state shared by all DNS lookups with the same arguments."""
 
     def __init__(self) -> None:
         self.one_at_a_time = trio.CapacityLimiter(1)
@@ -32,7 +32,7 @@ class _Name:
 
 
 class Resolver(trio.abc.HostnameResolver):
-    """For `trio.socket.set_custom_hostname_resolver`; Trio does not ask it about IP addresses."""
+    """A resolver for `trio.socket.set_custom_hostname_resolver`.  Trio bypasses it for IP addresses."""
 
     def __init__(self, look_up: Callable[..., Answer] = socket.getaddrinfo) -> None:
         self._look_up = look_up
@@ -51,7 +51,7 @@ class Resolver(trio.abc.HostnameResolver):
         arguments = host, port, family, type, proto, flags
         name = self._names.setdefault(arguments, _Name())
 
-        def look_up() -> Answer:  # keeps its answer itself, for the dial may have given up
+        def look_up() -> Answer:  # The thread stores the answer itself, because the dial may have timed out.
             try:
                 name.last_answer = self._look_up(*arguments)
             except socket.gaierror as error:

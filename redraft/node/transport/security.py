@@ -1,6 +1,6 @@
-"""The certificates and cluster secrets that a node uses now; they change while it runs.
+"""A node's current certificates and cluster secrets, which can be replaced while it runs.
 
-A change takes effect as a whole or not at all.  Connections keep the context that they were made with.
+An update takes effect completely or not at all.  Existing connections keep their TLS context.
 """
 
 from __future__ import annotations
@@ -18,11 +18,14 @@ RELOADABLE: Final = (
     *(each.name for each in SETTINGS if each.section == TLS and (each.live or each.secret)),
     *("cluster_secret", "cluster_secret_file", "cluster_other_secret", "cluster_other_secret_file"),
 )
-"""The settings that a running node can take over."""
+"""The TLS and secret settings that can be reloaded without a restart."""
 
 
 class Security:
-    """Of `config` only the RELOADABLE settings are kept current.  Raises ConfigError."""
+    """Holds the TLS contexts and secrets in use.  Raises ConfigError if the certificates are unusable.
+
+    Only the RELOADABLE settings in `config` are kept up to date.
+    """
 
     def __init__(self, config: Config) -> None:
         self.config = self._loaded = config
@@ -35,19 +38,19 @@ class Security:
         changed()
 
     def forget_watchers(self) -> None:
-        """The node that has watched has ended, and another one follows in this process."""
+        """Drop the change callbacks of a stopped node, before another node starts in this process."""
         self._watchers.clear()
 
     def update(self, config: Config) -> None:
-        """Use these settings, and read the certificates again (CONFIG SET); raises ConfigError."""
+        """Apply new settings and reload the certificates, for CONFIG SET.  Raises ConfigError."""
         self.contexts, self.config = load_contexts(config), config
         for changed in self._watchers:
             changed()
 
     def reload(self, loaded: Config) -> None:
-        """Like `update`, with what was edited since the configuration was last loaded (SIGHUP).
+        """Reload the certificates on SIGHUP, and apply only the settings edited since the last load.
 
-        So the renewal of a certificate does not undo a CONFIG SET.
+        Renewing a certificate therefore doesn't undo an earlier CONFIG SET.
         """
         before = _reloadable(self._loaded)
         edited = {name: value for name, value in _reloadable(loaded).items() if value != before[name]}
@@ -55,7 +58,7 @@ class Security:
         self._loaded = loaded
 
     def applied_to(self, config: Config) -> Config:
-        """Return `config` with the settings that are in force here."""
+        """Return a copy of `config` with the TLS and secret settings that are currently in use."""
         return dataclasses.replace(config, **_reloadable(self.config))
 
 

@@ -31,11 +31,14 @@ from redraft.node.transport.frames import (
 )
 
 SEND_BYTES_MAX = 512 * 1024
-"""Limit of one send, exceeded by at most one frame.  An urgent frame may have to wait for this much."""
+"""The size limit of one send, exceeded by at most one frame.  It bounds the delay of an urgent frame."""
 BUFFERS_MAX = 256
-"""Buffers in one send, plus as many of one more frame and of a long reply.  The kernel accepts 1024."""
+"""The soft limit on buffers per send, and the limit per frame.
+
+The last frame and a long reply may each add as many again, which stays below the kernel's limit of 1024.
+"""
 _TYPE_AT, _FLAGS_AT = 4, 5
-"""In the header of a frame."""
+"""The byte offsets of the type and the flags in a frame header."""
 
 
 class _Chunk(list[Buffer]):
@@ -60,15 +63,15 @@ class SendQueue:
         self._urgent: list[Buffer] = []
         self._ordinary: deque[list[Buffer]] = deque()
         self._long_replies: deque[list[Buffer]] = deque()
-        """Their next chunk; `_unsplit` makes the others when they are needed."""
+        """The next chunk of the long replies.  `_unsplit` produces the later chunks on demand."""
         self._unsplit: deque[Iterator[_Chunk]] = deque()
         self._unfinished: deque[list[Buffer]] | None = None
-        """The queue whose next chunk continues a frame."""
+        """The queue that is in the middle of a chunked frame, if any.  Only it may send chunks."""
         self.queued_bytes = 0
 
     def add(self, frame: Frame, urgent: bool) -> None:
-        """Queue a frame.  An urgent one must not exceed CHUNK_BYTES."""
-        if type(frame) is bytes and len(frame) <= CHUNK_BYTES:  # nearly all
+        """Queue a frame.  An urgent frame must not exceed CHUNK_BYTES."""
+        if type(frame) is bytes and len(frame) <= CHUNK_BYTES:  # Nearly all frames take this path.
             self.queued_bytes += len(frame)
             if urgent:
                 self._urgent.append(frame)
@@ -79,7 +82,8 @@ class SendQueue:
         size = sum(map(len, buffers))
         if size > CHUNK_BYTES:
             assert not urgent, "an urgent frame is too large"
-            # A follower has its own replies to a batch, so it would not wait for more of these to be sent.
+            # Batch replies don't queue behind other long replies.  A follower computes its own copy of them,
+            # so it wouldn't wait for them before sending more batches.
             kinds = (READ_REPLY,) if self._long_replies else (READ_REPLY, BATCH_REPLY)
             chunks = map(_Chunk, split_into_chunks(buffers, size))
             if size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in kinds:
@@ -96,13 +100,13 @@ class SendQueue:
             self._ordinary.append(join_if_many(buffers))
 
     def begin_with(self, data: bytes) -> None:
-        """Queue bytes that nothing may overtake, as they may begin within a frame.  The queue is empty."""
+        """Put bytes into the empty queue that nothing may overtake, since they may start mid-frame."""
         assert not self.queued_bytes
         self._offered.append(data)
         self.queued_bytes = len(data)
 
     def take(self) -> list[Buffer]:
-        """Return the buffers to send next, urgent frames first.  It repeats bytes not reported as `sent`."""
+        """Return the buffers to send next, urgent frames first.  They are offered again until `sent`."""
         offered = self._offered
         if not offered:
             if self._urgent:
@@ -129,13 +133,13 @@ class SendQueue:
                     return
                 self._unfinished = None if queue[0][0][_FLAGS_AT] & LAST else queue
                 if self._unfinished is None and self._long_replies:
-                    bytes_max = 0  # the other queue may begin a frame now
+                    bytes_max = 0  # Give the other queue a chance to start a chunked frame.
             buffers = queue.popleft()
             offered += buffers
             bytes_max -= sum(map(len, buffers))
 
     def sent(self, count: int) -> None:
-        """The first `count` bytes of what `take` returned were sent."""
+        """Remove the first `count` bytes of the buffers that `take` returned, which the socket accepted."""
         self.queued_bytes -= count
         offered = self._offered
         if not self.queued_bytes:
@@ -173,5 +177,5 @@ def split_into_chunks(buffers: list[Buffer], total: int) -> Iterator[list[Buffer
 
 
 def join_if_many(buffers: list[Buffer]) -> list[Buffer]:
-    """Join buffers if there are many, for then they are small: an append may have hundreds of entries."""
+    """Join the buffers if there are more than BUFFERS_MAX, as for hundreds of small log entries."""
     return buffers if len(buffers) <= BUFFERS_MAX else [b"".join(buffers)]

@@ -1,7 +1,20 @@
-"""What nodes tell each other about a snapshot, besides Raft's InstallSnapshot and its reply.
+"""The messages of a snapshot transfer, apart from Raft's InstallSnapshot and its reply.
 
-A body is the fields as an array in MessagePack.  They are sent only to peers that know the semantics version
-of release 0.3.
+1. The leader sends a SnapshotOffer, and repeats it on each new link, in each new term and after a silence.  A
+   peer of release 0.1 or 0.2 gets an InstallSnapshot without data instead.
+2. The follower answers with an InstallSnapshotReply, whose offset is the next byte that it needs.  It delays
+   the answer while it waits for its turn, its disk or its pacer.
+3. The leader sends InstallSnapshot chunks from that offset.  The follower answers each in the same way, and
+   ignores a chunk that lacks the byte it needs.
+4. A reply with `done` means that the snapshot is durable.
+
+An offer without files is followed by a snapshot in the common format, which ends with its footer.  An offer
+with files is followed by exactly `size` bytes, which are the files in the listed order.  Each chunk of files
+starts with a u32 that offsets don't count: the CRC-32C of the transfer ID (u64), the offset (u64) and the
+chunk's bytes.
+
+Each body is a MessagePack array of the fields.  These messages go only to peers that know the semantics
+version of release 0.3.
 """
 
 from __future__ import annotations
@@ -13,48 +26,59 @@ import msgspec
 from redraft.raft.messages import InstallSnapshot
 
 TRANSFER_ID_MIN: Final = 1 << 62
-"""The `size` of InstallSnapshot is the id of its transfer, at least this number: the size of a stream is not
-known in advance.  Releases 0.1 and 0.2 take it for an upper bound; they send real sizes."""
+"""The lowest snapshot transfer ID.  A sender never reuses an ID.
+
+The ID travels in the `size` field of InstallSnapshot, since a stream's size isn't known in advance.  Releases
+0.1 and 0.2 treat it as an upper bound on the size, and send real sizes themselves.
+"""
 
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class StoreFileList(msgspec.Struct, frozen=True, array_like=True):
-    """The files of a copy of a store, as (name, size), in the order in which they are sent."""
+    """The files of a disk store's snapshot, as (name, size), in the order in which they are sent.
+
+    The follower accepts them only if its own stores have the same `file_format`, and there are 1 to 100,000
+    distinct names.  Each name must match `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`, must not end with ".new", and
+    must not be "damaged".
+    """
 
     file_format: str
     store_id: _Number
-    """Among the copies that one node makes with this id, immutable files of the same name are equal."""
+    """Among one node's offers with the same store ID, .sst and .blob files of the same name are identical.
+
+    The follower skips the files that it already has by answering with a later offset.
+    """
     files: list[tuple[str, _Number]]
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True):
-    """Describes a transfer, and asks how much of it the follower has; InstallSnapshotReply answers."""
+    """Announces a snapshot transfer.  The follower's InstallSnapshotReply says how much it already has."""
 
     term: _Number
     index: _Number
     snapshot_term: _Number
     transfer_id: _Number
     size: _Number
-    """Exact for files, an estimate for the common format."""
+    """The snapshot's size in bytes, which is exact for store files and an estimate otherwise."""
     store: StoreFileList | None = None
-    """None: the common format."""
+    """The store files to be sent, or None for a snapshot in the engine-independent common format."""
 
     @property
     def probe(self) -> InstallSnapshot:
-        """The same question as Raft knows it: a chunk without data."""
+        """The offer in the form that the Raft core understands, an InstallSnapshot without data."""
         return InstallSnapshot(self.term, self.index, self.snapshot_term, self.transfer_id, 0, b"")
 
 
 class SnapshotRefusal(msgspec.Struct, frozen=True, array_like=True):
-    """The follower can't use the files of a transfer, and wants the common format."""
+    """Tells the leader that the follower can't use its store files and needs the common format."""
 
     transfer_id: _Number
     why: str
 
 
 class SnapshotFloor(msgspec.Struct, frozen=True, array_like=True):
-    """The sender serves clients, so the follower should pace its work, but not below this rate."""
+    """Tells a follower to throttle a snapshot for the sake of the leader's clients, down to this rate."""
 
     bytes_per_s: _Number
 

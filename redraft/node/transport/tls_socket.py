@@ -1,15 +1,16 @@
 """A TLS connection that behaves like a non-blocking socket under an edge-triggered reactor.
 
-`ssl.SSLSocket` does not: it returns one record at a time, and may need to read in order to write, or the
-reverse.  Here OpenSSL works on memory buffers, and this class moves the bytes.
+`ssl.SSLSocket` doesn't, because it returns one record at a time, and may need to read in order to write or
+vice versa.  Here OpenSSL works on memory buffers, and this module moves the bytes to and from the socket.
 
 Invariants:
-- A short `recv` means that all was read: more comes with an event.  After a full one the caller must read
-  again without an event, for the rest may be held here, where epoll does not see it.
-- A short `send` means that the socket is full.  Bytes count as sent once the kernel has their records, so the
-  caller's buffer is empty only when no data is left here.  It must offer the rest again, unchanged.
-- Reading never waits for writing: what OpenSSL answers by itself leaves at once or with the next `send`.
-  Writing never waits for reading: only renegotiation would, and the contexts refuse it.
+- A short `recv` means that the socket is drained, and more data will trigger an event.  After a full `recv`
+  the caller must read again without an event, because epoll can't see data that is buffered here.
+- A short `send` means that the socket is full, and the caller must later pass the rest again, unchanged.
+  Bytes count as sent only once the kernel has their records, so no data is left here when the caller's buffer
+  is empty.
+- Reading never waits for writing.  OpenSSL's own responses are sent immediately or with the next `send`.
+- Writing never waits for reading.  Only renegotiation would need that, and the contexts disable it.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ from typing import Final, TypeAlias
 from redraft.base.limits import CLIENT_SEND_BYTES, KIB
 
 RECORD_BYTES: Final = 16 * KIB
-"""The most data that a TLS record has."""
+"""The maximum plaintext size of a TLS record."""
 BATCH_BYTES: Final = 64 * KIB
-"""Encrypted or received at a time.  The two memory buffers keep the size that they once had."""
+"""The most bytes encrypted or received at a time, because OpenSSL's memory buffers never shrink."""
 RECORDS_PER_TURN: Final = 256
-"""After so many, `recv` takes no more from the kernel: a record of one byte costs nearly as much as any."""
+"""`recv` stops reading the socket after this many TLS records, since even tiny records are expensive."""
 EXPANSION_MAX: Final = 32
-"""Bytes received for each byte of data.  Without a limit, records without data could keep `recv` for ever."""
+"""The most ciphertext bytes read per plaintext byte, so that empty records can't keep `recv` busy forever."""
 _X509_HAS_EXPIRED: Final = 10
 _DAMAGED_RECORD: Final = b"\x17\x03\x03\x00\x40" + bytes(0x40)
-"""Reading it is the only way to make OpenSSL send a fatal alert, and forget the session."""
+"""An invalid TLS record.  Feeding it to OpenSSL is the only way to send a fatal alert and drop a session."""
 
 Data: TypeAlias = bytes | bytearray | memoryview
 
 
 class TlsSocket:
-    """Owns a connected socket.  Methods raise BlockingIOError and OSError, of which SSLError is one."""
+    """A TLS wrapper that owns a connected socket.  Raises BlockingIOError, SSLError or another OSError."""
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, server_side: bool) -> None:
         sock.setblocking(False)
@@ -48,12 +49,13 @@ class TlsSocket:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        self._unsent: Data = b""  # records that the kernel has not taken
-        self._unreported = 0  # bytes of data that are encrypted, and that the caller will offer again
+        self._unsent: Data = b""  # The kernel hasn't accepted these encrypted records yet.
+        # This many plaintext bytes are already encrypted, but the caller will pass them again.
+        self._unreported = 0
         self._ended = False
         self._failure: OSError | None = None
         self.request_event: Callable[[], None] | None = None
-        """If set, a call that has worked enough for a turn ends short, and asks for a new event by this."""
+        """Requests another readiness event.  If it is set, long reads and writes stop early and call it."""
         self.family = sock.family
         self.fileno = sock.fileno
         self.getsockname = sock.getsockname
@@ -64,7 +66,7 @@ class TlsSocket:
     # ---- the handshake ----
 
     def handshake(self) -> None:
-        """Go on with the handshake; raises BlockingIOError until it is complete."""
+        """Continue the TLS handshake.  Raises BlockingIOError until it is complete."""
         while True:
             try:
                 self._tls.do_handshake()
@@ -80,7 +82,11 @@ class TlsSocket:
             self._incoming.write(records)
 
     def _check_resumed(self) -> None:
-        """OpenSSL checks nothing when TLS 1.2 resumes a session, and Python can't turn its cache off."""
+        """Reject a resumed session whose peer certificate has since expired.
+
+        OpenSSL verifies nothing when it resumes a TLS 1.2 session, and Python can't disable the session
+        cache.
+        """
         certificate = self._tls.getpeercert() if self._tls.session_reused else None
         if certificate and ssl.cert_time_to_seconds(str(certificate["notAfter"])) < time.time():
             self._incoming.read()
@@ -93,12 +99,12 @@ class TlsSocket:
 
     @property
     def wants_write(self) -> bool:
-        """Whether the handshake waits for room in the socket, not for the other side."""
+        """Whether the handshake is waiting for the socket to become writable, rather than readable."""
         return bool(self._unsent)
 
     @property
     def channel_binding(self) -> bytes:
-        """The client's Finished message: the same at both ends, unless somebody in between decrypts."""
+        """The client's TLS Finished message, which both ends share unless a proxy decrypts in between."""
         binding = self._tls.get_channel_binding("tls-unique")
         assert binding, "the handshake is complete"
         return binding
@@ -106,7 +112,7 @@ class TlsSocket:
     # ---- receiving ----
 
     def recv(self, size: int) -> bytes:
-        """Return up to `size` bytes of data; none at the end of the stream."""
+        """Return up to `size` bytes of plaintext, or empty bytes at the end of the stream."""
         pieces: list[bytes] = []
         if not self._ended:
             try:
@@ -123,7 +129,8 @@ class TlsSocket:
         if pieces:
             if self._ended:
                 with suppress(OSError):
-                    self._socket.shutdown(socket.SHUT_RD)  # makes an event, at which the caller finds the end
+                    # Trigger another event, so that the caller reads again and sees the end.
+                    self._socket.shutdown(socket.SHUT_RD)
             return b"".join(pieces)
         if self._failure is not None:
             raise self._failure
@@ -132,13 +139,12 @@ class TlsSocket:
         return b""
 
     def recv_into(self, buffer: memoryview) -> int:
-        """Like `recv`; returns the number of bytes."""
         data = self.recv(len(buffer))
         buffer[: len(data)] = data
         return len(data)
 
     def _decrypt(self, pieces: list[bytes], size: int) -> None:
-        """Add `size` bytes to `pieces`, or all that have arrived."""
+        """Append up to `size` bytes of plaintext to `pieces`, reading from the socket as needed."""
         tls, incoming = self._tls, self._incoming
         allowed = EXPANSION_MAX * (size + RECORD_BYTES)
         drained = False
@@ -153,7 +159,8 @@ class TlsSocket:
                     size -= len(piece)
                 else:
                     self._ended = True
-            elif drained and pieces:  # without data the caller reads no more, so the end must be found now
+            # With no data to return, keep reading: the caller won't retry, so EOF must be detected now.
+            elif drained and pieces:
                 return
             elif len(pieces) >= RECORDS_PER_TURN and self.request_event is not None:
                 self.request_event()
@@ -162,7 +169,7 @@ class TlsSocket:
                 raise OSError(errno.EPROTO, "too many TLS records without data")
             else:
                 records = self._socket.recv(BATCH_BYTES)
-                # Many clients send no close_notify.  Commands and frames show by themselves if they are cut.
+                # Many clients omit close_notify.  Truncated commands and frames are detectable anyway.
                 self._ended = not records
                 drained = len(records) < BATCH_BYTES
                 allowed -= incoming.write(records)
@@ -170,14 +177,14 @@ class TlsSocket:
     # ---- sending ----
 
     def send(self, data: Data) -> int:
-        """Send as much as the socket takes; returns the number of bytes."""
+        """Send as much as the socket accepts, and return the number of plaintext bytes sent."""
         if len(data) > BATCH_BYTES or self._unreported or not data:
             return self.sendmsg((data,))
         self._unreported = self._tls.write(data)
         return self._report()
 
     def sendmsg(self, buffers: Iterable[Data]) -> int:
-        """Like `send`, for several buffers."""
+        """Send as much of several buffers as possible, and return the number of plaintext bytes sent."""
         sent = self._report()
         try:
             for batch in _batches(buffers, sent):
@@ -192,7 +199,7 @@ class TlsSocket:
         return sent
 
     def _report(self) -> int:
-        """Flush, and return how many bytes of data are sent by that."""
+        """Flush the pending TLS records, and return the number of plaintext bytes that they contained."""
         self._flush()
         sent, self._unreported = self._unreported, 0
         return sent
@@ -204,13 +211,14 @@ class TlsSocket:
             count = self._socket.send(records)
             self._unsent = memoryview(records)[count:] if count < len(records) else b""
 
-    # ---- the end ----
+    # ---- closing ----
 
     def shutdown(self, how: int) -> None:
-        """End the stream in both directions."""
+        """End the TLS stream in both directions, and shut down the socket as `how` specifies."""
         self._notify_close()
         self._socket.shutdown(how)
-        with suppress(BlockingIOError):  # TCP drops what it has not sent if it is closed with unread bytes
+        # Drain the input, because closing with unread bytes makes TCP discard unsent data.
+        with suppress(BlockingIOError):
             self._socket.recv(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF))
 
     def close(self) -> None:
@@ -219,8 +227,8 @@ class TlsSocket:
         self._socket.close()
 
     def _notify_close(self) -> None:
-        """Send close_notify, or the alert that tells of a failure, if the socket has room."""
-        self._incoming.read()  # OpenSSL takes data that it finds while it shuts down for an error
+        """Send close_notify, or a pending error alert, if the socket has room."""
+        self._incoming.read()  # OpenSSL treats unread data during shutdown as an error.
         self._ended = True
         with suppress(OSError):
             self._tls.unwrap()
@@ -228,7 +236,7 @@ class TlsSocket:
             self._flush()
 
     def leave_tls(self) -> tuple[socket.socket, bytes]:
-        """Return the socket, and what has arrived after the last record that was read."""
+        """Stop using TLS.  Return the raw socket and the bytes received after the last decrypted record."""
         return self._socket, self._incoming.read()
 
 
@@ -236,7 +244,7 @@ AnySocket: TypeAlias = socket.socket | TlsSocket
 
 
 def _batches(buffers: Iterable[Data], skip: int) -> Iterator[bytes]:
-    """Yield what follows the first `skip` bytes, BATCH_BYTES at a time: small buffers share a record."""
+    """Yield the data after `skip` bytes in blocks of BATCH_BYTES, so that small buffers share records."""
     batch: list[memoryview] = []
     room = BATCH_BYTES
     for buffer in buffers:
