@@ -1,1 +1,4 @@
-"""The way of requests to their groups, and back."""
+"""The read and write paths, which take client requests to their groups and bring back the replies.
+
+Start with `group_gateway`, and continue with `write_path` and `read_path`.
+"""

@@ -1,20 +1,22 @@
-"""The rule for gathering batches: a small batch waits for the node's other clients, but only briefly.
+"""Decides when a batch is sent: a small batch briefly waits for the node's other clients.
 
-A batch costs about as much as fifty of its commands, mostly for waking up processes and threads.  Clients
-that wait for each reply fall into sets that take turns, and each set would pay for batches of its own.  So a
-batch that is not full waits
+A batch costs about as much as fifty commands, mostly to wake up processes and threads.  Clients that wait for
+each reply tend to split into alternating sets, each of which would pay for its own batches.  A batch that
+isn't full therefore waits:
 
-1. until the batches that left last are answered, for `ANSWER_MS_MAX` at most;
-2. then until the clients that were answered have sent again, for `RETURN_MS_MAX` at most.
+1. until the previous batches are answered, for at most `ANSWER_MS_MAX`;
+2. then until the answered clients have sent their next requests, for at most `RETURN_MS_MAX`.
 
-Then the batches of all queues leave in one turn, and share packets, syncs and wake-ups at every node.
+The batches of all queues are then sent in one turn, and share packets, syncs and wake-ups on every node.
 
-A leader does the same with the batches of several nodes (`ReturningNodes`).  They come at about the same
-time, and if the first became an entry at once, the others would wait for its commit and then for their own.
+A leader similarly waits for the batches of several nodes (`ReturningNodes`), which tend to arrive close
+together.  If it proposed the first batch immediately, the others would wait for two commits.
 
-Always true: a single client does not wait for itself, nor does a full batch wait; a slow queue is not waited
-for.
-Must not know: what a batch contains, and where it goes.
+A lone client never waits for itself, a full batch never waits, and no batch waits for a slow queue.  This
+module knows neither what a batch contains nor where it goes.
+
+The rule applies separately to writes, reads (including forwarded reads), scripts, and commands over several
+groups.  Reads don't wait at a leader that needs no round, because it is the only voter or has a lease.
 """
 
 from __future__ import annotations
@@ -26,36 +28,42 @@ from typing import Final, Literal
 from redraft.node.runtime.timers import Action, Timers
 
 CLIENTS_MIN: Final = 4
-"""Fewer clients are not worth more than their `RETURN_MS_PER_CLIENT`."""
+"""A batch waits for fewer clients than this only for `RETURN_MS_PER_CLIENT` each."""
 WRITE_CLIENTS_MAX: Final = 128
 READ_CLIENTS_MAX: Final = 20
-"""A batch of this many clients is full.  A read round is cheap, and passes while the last one is answered."""
+"""A read batch with this many clients is full, and is sent without waiting.
+
+The limit is lower than for writes, because a read round is cheap and overlaps with answering the last.
+"""
 ANSWER_MS_MAX: Final = 8.0
-"""A queue whose last batch took longer is slow."""
+"""The longest wait for earlier batches' replies.  A queue whose last batch took longer isn't waited for."""
 RETURN_MS_PER_CLIENT: Final = 0.02
-"""About what a client that was just answered takes to send its next request."""
+"""The approximate time that a client takes to send its next request after receiving a reply."""
 RETURN_MS_MAX: Final = 2.0
 COMMIT_MS_MIN: Final = 1.0
-"""Quicker entries do not wait for nodes: timers are no more exact than this."""
+"""If entries commit faster than this, a leader doesn't wait for more batches: timers are too coarse."""
 EXPECTED_MS: Final = 50.0
-"""A leader expects the nodes back for this long after its last answers."""
+"""How long after answering other nodes a leader still expects their next batches."""
 SKIPS_MAX: Final = 256
-"""Each wait for nodes that fails doubles the number of entries that go without one, up to this."""
+"""The most entries that a leader proposes without waiting for other nodes, after such a wait times out.
+
+The number doubles with each timeout, up to this limit.
+"""
 
 
 class BatchWindow:
-    """What the queues of one kind share, such as those of a node's writes: their batches leave together."""
+    """Coordinates queues of one kind, such as a node's write queues, so that they send batches together."""
 
     def __init__(self, timers: Timers, now_ms: Callable[[], float], clients_max: int) -> None:
         self._timers = timers
         self.now_ms = now_ms
         self.clients_max = clients_max
         self.waits_for: Literal["answers", "clients", "nothing"] | None = None
-        """The same for all queues that ask, until a request, an answer or a retry comes; None after that."""
+        """What batches currently wait for, or None if a request, reply or retry calls for a new decision."""
         self.waiting: dict[BatchDelay, Action] = {}
-        """The queues that have to ask again, with their `retry`."""
+        """Maps each queue whose batch is delayed to its retry callback."""
         self._unanswered: set[BatchDelay] = set()
-        """Those whose batches left together last, except slow ones."""
+        """The queues whose latest batches are still unanswered, excluding slow queues."""
         self._sent_clients = 0
         self._answers_due_ms = 0.0
         self._returning = 0
@@ -71,7 +79,7 @@ class BatchWindow:
         self.waits_for = None
 
     def answered(self, queue: BatchDelay, clients: int, now_ms: float) -> None:
-        """Count the clients of a queue that have got their replies."""
+        """Record that a queue's batch was answered, so its clients will probably send again soon."""
         self._returning = max(self._returning, 0) + clients
         self._are_many = self._returning >= CLIENTS_MIN
         self._clients_due_ms = now_ms + min(self._returning * RETURN_MS_PER_CLIENT, RETURN_MS_MAX)
@@ -81,7 +89,7 @@ class BatchWindow:
             self.retry_soon()
 
     def _expects_clients(self, now_ms: float) -> bool:
-        """Whether some clients are missing, and they are not late or more have come since the last call."""
+        """Return whether to keep waiting for answered clients, as they are not yet late or keep arriving."""
         keep_coming, self._keep_coming = self._keep_coming, False
         if self._returning > 0 and (keep_coming or now_ms < self._clients_due_ms):
             self._until_ms = min(self._until_ms, now_ms + RETURN_MS_MAX)
@@ -91,7 +99,7 @@ class BatchWindow:
         return False
 
     def decide(self, now_ms: float) -> None:
-        """Set `waits_for`, and see that the waiting queues ask again in time."""
+        """Decide what the next batches wait for, and schedule a retry of the delayed queues."""
         if self._unanswered and self._sent_clients >= CLIENTS_MIN and now_ms < self._answers_due_ms:
             self.waits_for = "answers"
         elif self._expects_clients(now_ms):
@@ -105,17 +113,17 @@ class BatchWindow:
                 self.retry_soon()
 
     def delay(self, queue: BatchDelay, retry: Action) -> None:
-        """A queue has to wait."""
+        """Register a delayed queue, whose `retry` is called when its batch may be able to go."""
         self.waiting[queue] = retry
         self._timers.start(self._retry, self._answers_due_ms)
 
     def sent(self, queue: BatchDelay, clients: int) -> None:
-        """A batch has left for whose answer the next ones wait."""
+        """Record a sent batch whose reply the next batches should wait for."""
         self._unanswered.add(queue)
         self._sent_clients += clients
 
     def retry_soon(self) -> None:
-        """Let the waiting queues ask again in the next flush."""
+        """Call the retry callbacks of all delayed queues in the next flush."""
         self._timers.start_soon(self._retry)
 
     def _retry(self) -> None:
@@ -127,7 +135,7 @@ class BatchWindow:
 
 
 class BatchDelay:
-    """Tells one queue when its next batch goes; `retry` is called, in a flush, when it should ask again."""
+    """Decides when one queue sends its next batch.  A flush calls `retry` when it should check again."""
 
     __slots__ = ("_is_slow", "_retry", "_sent_ms", "_window", "arrived")
 
@@ -137,17 +145,17 @@ class BatchDelay:
         self._sent_ms = math.inf
         self._is_slow = False
         self.arrived = window.arrived
-        """Call it with the number of clients that have added requests to the queue."""
+        """Records the number of clients that have just added requests to the queue."""
 
     def retry_soon(self) -> None:
-        """Have `retry` called in the next flush."""
+        """Schedule the queue's retry callback for the next flush."""
         self._window.waiting[self] = self._retry
         self._window.retry_soon()
 
     def is_over(self, clients: int, *, alone: bool = False) -> bool:
-        """Whether a batch with this number of clients goes now; if not, `retry` follows.
+        """Return whether a batch with this many clients should be sent now.  If not, `retry` is called later.
 
-        A batch that goes `alone` waits for no answers, and no other batch waits for its answer.
+        With `alone`, the batch doesn't wait for other batches' replies, and they don't wait for its reply.
         """
         window = self._window
         if clients >= window.clients_max:
@@ -167,23 +175,23 @@ class BatchDelay:
         return True
 
     def answered(self, clients: int) -> None:
-        """Note that a batch with this number of clients is answered."""
+        """Record that the queue's batch, which had this many clients, was answered."""
         window = self._window
         now_ms = window.now_ms()
         self._is_slow, self._sent_ms = now_ms - self._sent_ms > ANSWER_MS_MAX, math.inf
         window.answered(self, clients, now_ms)
 
     def close(self) -> None:
-        """The queue is gone."""
+        """Unregister the queue, so that other queues stop waiting for it."""
         self._window.waiting.pop(self, None)
         self.answered(0)
 
 
 class ReturningNodes:
-    """At a group's leader: the nodes that were just answered, itself included, and will probably send again.
+    """Delays a leader's next entry until the nodes that it just answered, itself included, send again.
 
-    The next entry waits for them as long as the last one took to commit, which is what they would lose by
-    missing it, but `ANSWER_MS_MAX` at most.  `retry` is called, in a flush, when that time is over.
+    The entry waits as long as the previous entry took to commit, since that is what a node loses by missing
+    it, but at most `ANSWER_MS_MAX`.  A flush calls `retry` when that time is up.
     """
 
     __slots__ = (
@@ -194,21 +202,21 @@ class ReturningNodes:
         self._timers = timers
         self._retry = retry
         self.commit_ms = 0.0
-        """How long the last entry took."""
+        """How long the last entry took to commit."""
         self.missing: set[int] = set()
-        """Remove a node when its next batch is there."""
+        """The nodes whose next batch is expected.  The caller removes a node when its batch arrives."""
         self._answered_ms = 0.0
         self._until_ms = math.inf
         self._backoff = self._skips = 0
 
     def answered(self, node: int, now_ms: float) -> None:
-        """A node's batch of at least `CLIENTS_MIN` commands is answered."""
+        """Expect another batch from a node whose batch of `CLIENTS_MIN` or more commands was answered."""
         if self.commit_ms >= COMMIT_MS_MIN and not self._skips:
             self.missing.add(node)
             self._answered_ms = now_ms
 
     def are_expected(self, now_ms: float) -> bool:
-        """While some are missing: whether the entry should wait on."""
+        """Return whether the next entry should keep waiting for the batches of the `missing` nodes."""
         if self._until_ms == math.inf:
             if now_ms - self._answered_ms > EXPECTED_MS:
                 self.missing.clear()
@@ -223,7 +231,7 @@ class ReturningNodes:
         return False
 
     def proposed(self) -> None:
-        """An entry is made."""
+        """Record that an entry was proposed, which ends any wait and reduces the backoff."""
         if self._skips:
             self._skips -= 1
         elif self._until_ms < math.inf:

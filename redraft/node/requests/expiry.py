@@ -1,9 +1,9 @@
-"""Gets the entries that remove a group's expired keys: regularly at the leader, and for reads on any replica.
+"""Removes a group's expired keys through its log, periodically at the leader and on demand for reads.
 
-The leader's entries remove the keys that have expired first.  A read can't delete a key, so one that meets an
-expired key needs an entry too.  It names its keys in a WATCH, which goes into the log like a client's write
-and removes them there, however many other keys have expired before.  A read that names no keys, such as KEYS,
-asks for the leader's entries instead.
+The leader's entries remove keys in order of expiry time.  A read can't delete a key, so a read that finds an
+expired key also needs an entry.  It submits a WATCH of its keys, which is logged like a client's write and
+removes exactly those keys, however many others expired earlier.  A read that names no keys, such as KEYS,
+asks the leader for its regular expiry entries instead.
 """
 
 from __future__ import annotations
@@ -26,13 +26,16 @@ if TYPE_CHECKING:
     from redraft.replica.request import Request
 
 PATIENCE_MS: Final = 200.0
-"""A WATCH that takes longer may be stuck, as on a full disk.  The leader's own entries are not."""
+"""How long a read waits for its WATCH to remove expired keys before it asks the leader directly.
+
+The WATCH may be stuck, for example on a full disk, which doesn't block the leader's own expiry entries.
+"""
 ENTRY_BYTES: Final = 512 * KIB
-"""The pacer counts a full entry like moving this many bytes."""
+"""The number of bytes charged to the background rate limit for one full entry of expired keys."""
 KEYS_PER_WRITE: Final = 2
-"""For each write, this many keys are removed without the pacer."""
+"""Each client write earns credit to remove this many expired keys regardless of the rate limit."""
 CREDIT_KEYS_MAX: Final = EXPIRE_KEYS_MAX
-"""Writes save up for this many removals at most."""
+"""The most credit, in keys, that writes can accumulate for removing expired keys without pacing."""
 
 
 class Expiry:
@@ -47,16 +50,19 @@ class Expiry:
         self._keys_left = self._paid_keys = 0
         self._budget = node.context.pacer.budget(pins_log=False, is_capped=False)
         self._index = 0
-        """The last entry that this leader has proposed.  The next one waits until it is applied."""
+        """The index of the last proposed expiry entry, which must be applied before the next is proposed."""
         self.writes_proposed: Event[None] = Event()
-        """The gateway notifies it when no write of a client waits for an entry."""
+        """Notified by the gateway when all pending client writes have been proposed."""
         self.applied: Event[None] = Event()
-        """The gateway notifies it when the replica has applied entries."""
+        """Notified by the gateway when the replica has applied entries."""
 
     # ---- at the leader ----
 
     def remove_due_keys(self, replica: Replica) -> None:
-        """Remove up to EXPIRE_KEYS_MAX more expired keys.  A removal under way passes the writes once."""
+        """Start removing up to EXPIRE_KEYS_MAX expired keys.
+
+        If a removal is already running, it may take one step without waiting for pending client writes.
+        """
         self._keys_left = EXPIRE_KEYS_MAX
         if self._task is not None and not self._task.has_ended:
             self.writes_proposed.notify()
@@ -65,7 +71,7 @@ class Expiry:
             self._task = scheduler.spawn(self._remove, replica, only_while=lambda: replica.can_propose)
 
     def _remove(self, replica: Replica) -> None:
-        """Propose one entry after another, with the writes of clients between them."""
+        """Propose expiry entries one at a time, alternating with client writes."""
         while self._keys_left > 0:
             clock_ms, prefetch = self._clock_ms(replica), self._group.prefetch
             if not replica.may_expire(clock_ms):
@@ -79,9 +85,9 @@ class Expiry:
             wait(self.writes_proposed)
 
     def _pay(self, replica: Replica) -> bool:
-        """Charge the last entry to the pacer, and return whether it allows another one.
+        """Charge the last expiry entry to the rate limit, and return whether another entry is allowed.
 
-        Only a fall in the number of expiring keys is charged, so that removal keeps up with new ones.
+        Only a net decrease in expiring keys is charged, so that removal keeps up with newly written keys.
         """
         keys = -replica.expiring_count - KEYS_PER_WRITE * replica.applier.writes
         entries = min((keys - self._paid_keys) / replica.expired_keys_per_entry, 1)
@@ -92,9 +98,9 @@ class Expiry:
         return True
 
     def propose(self) -> None:
-        """Propose an entry that removes expired keys, unless one is on its way or it is the writes' turn.
+        """Propose an entry that removes expired keys, unless one is in flight or client writes go first.
 
-        A small write waits until no entry is in flight, so an unbroken series of these would starve it.
+        A small write waits until no entry is in flight, so back-to-back expiry entries would starve it.
         """
         replica = self._group.replica
         if replica is None or not replica.can_propose or self._index > replica.applier.applied_index:
@@ -105,7 +111,7 @@ class Expiry:
             self._node.work.touch(self._group)
 
     def reset(self) -> None:
-        """Forget the entry under way, because the leader or the replica's state has changed."""
+        """Abandon the removal of expired keys, because the leader or the replica's state has changed."""
         self._index = 0
         if self._task is not None:
             self._task.cancel()
@@ -113,9 +119,9 @@ class Expiry:
     # ---- in the task of a read ----
 
     def wait_for_removal(self, replica: Replica, read: Request, clock_ms: int) -> bool:
-        """Wait until a read that has met an expired key is worth another try; False if it has timed out.
+        """Wait until the expired keys that a read needs are removed.  Return False on a timeout.
 
-        Many expired keys need several entries.  Trying the read between them would take quadratic time.
+        Many expired keys need several entries.  Retrying the read after each would take quadratic time.
         """
         data = bytes(read.data)
         named = keys_of_lookup(data) or keys_of_requests(data) or []
@@ -130,7 +136,10 @@ class Expiry:
         return False
 
     def wait_for_entry(self, replica: Replica, read: Request, clock_ms: int, keys: list[bytes]) -> bool:
-        """Wait for the entry that removes some keys, or for any entry if there are none."""
+        """Wait for an entry that removes `keys`, or for any entry if it is empty.
+
+        Return False on timeout.
+        """
         now_ms, removed = self._node.context.request_clock.now_ms, replica.expired_count
         watch, needs_leader = None, True
         if keys:
@@ -140,7 +149,8 @@ class Expiry:
             if needs_leader:
                 self._ask_leader(replica, clock_ms)
             has_applied = wait(self.applied, 0)
-            if replica.expired_count != removed:  # KEYS may need many entries, but does not lack a leader.
+            # Progress restarts the timeout, because KEYS may need many entries even with a healthy leader.
+            if replica.expired_count != removed:
                 read.submitted_ms, removed = now_ms(), replica.expired_count
             if now_ms() - read.submitted_ms > self._node.context.config.leader_wait_ms:
                 return False

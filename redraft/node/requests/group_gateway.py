@@ -1,7 +1,8 @@
-"""A node's gateway to one group, which it leads, follows or only knows: the way of its clients' requests.
+"""A node's gateway to one group, through which all its clients' requests for that group pass.
 
-Knows the route to the group's leader, and the group's replica on this node if there is one.  Writes and reads
-take their own paths (`write_path`, `read_path`); this ties them to the route, to apply and to the clock.
+A node has a gateway for every group, whether it leads it, follows it or has no replica of it.  The gateway
+tracks the route to the leader and the local replica, if any.  `write_path` and `read_path` do the work on
+requests, and the gateway notifies them of route changes, applied entries and timeouts.
 """
 
 from __future__ import annotations
@@ -31,20 +32,20 @@ from redraft.replica.request import Request, refuse_all
 from redraft.topology.cluster_map import Group
 
 EXPIRY_MARGIN_MS: Final = 500
-"""A leader wakes this long before a key expires: its clock may be corrected, and its node may doze."""
+"""How long before a key expires a resting leader wakes up, to allow for clock corrections and dozing."""
 
 
 class ChangePublisher(Protocol):
-    """Passes on what entries change, before they are answered: `redraft.node.keys.change_feed`."""
+    """Publishes an entry's key changes before its replies are sent (`redraft.node.keys.change_feed`)."""
 
     is_recording: bool
 
     def publish(self, replica: Replica) -> None:
-        """Pass on what a replica has recorded, and let it record from now on."""
+        """Deliver the key changes that a replica has recorded, and start its recording if necessary."""
 
 
 class GatewayServices(PathServices, frozen=True):
-    """The parts of a node that its gateways use."""
+    """The node-wide components that all group gateways use."""
 
     write_window: BatchWindow
     read_window: BatchWindow
@@ -52,13 +53,13 @@ class GatewayServices(PathServices, frozen=True):
     read_executor: ReadExecutor
     prefetcher: Prefetcher
     step_aside: Callable[[Group], bool]
-    """Hands a group over to a voter with room on its disk; returns False if there is none."""
+    """Transfers a group's leadership to a voter with free disk space, or returns False if there is none."""
     steady_wall_clock: SteadyWallClock
     change_feed: ChangePublisher
 
 
 class GroupGateway(GroupQueues):
-    """One group as this node's clients see it."""
+    """Accepts this node's requests for one group, sends them to its leader and applies its entries."""
 
     __slots__ = ("_services", "_work", "expiry", "reads", "refusal", "writes")
 
@@ -67,7 +68,10 @@ class GroupGateway(GroupQueues):
         self._services = services
         self._work = services.work
         self.refusal = b""
-        """The reply to all requests while the group is set aside (`redraft.node.control.crash_loops`)."""
+        """The error reply to all requests while the group is set aside after a crash loop, or else empty.
+
+        `redraft.node.control.crash_loops` sets it.
+        """
 
     def _make_paths(self) -> None:
         services, context = self._services, self._services.context
@@ -88,7 +92,7 @@ class GroupGateway(GroupQueues):
     # ---- requests ----
 
     def submit(self, request: Request, *, is_loaded: bool = False) -> None:
-        """Take a request; it is completed later, or within the next flush."""
+        """Queue a request for the next flush.  `is_loaded` means that a write needs no more prefetching."""
         request.submitted_ms = self._services.context.request_clock.now_ms()
         if not request.write:
             self.reads.delay.arrived(request.connections)
@@ -97,7 +101,7 @@ class GroupGateway(GroupQueues):
             self.prefetch is not None
             and not is_loaded
             and len(request.data) >= DELAYED_WRITE_BYTES_MIN
-            and (request.is_bundle or request.takes_long_replies)  # It comes from clients.
+            and (request.is_bundle or request.takes_long_replies)  # Only client writes are delayed.
         ):
             self.prefetch.submit_write(request, partial(self.submit, is_loaded=True))
         else:
@@ -107,11 +111,11 @@ class GroupGateway(GroupQueues):
         self._work.to_pump[self] = None
 
     def on_forward_read(self, peer: int, message: ForwardRead) -> None:
-        """Execute the reads of a node that can't do so itself, like this node's own."""
+        """Execute reads that a peer has forwarded, in the same way as local reads."""
         self.submit(ForwardedRead(self, self.submit, self._services.links, peer, message))
 
     def pump(self) -> None:
-        """Send on what can go now: writes to the leader or into an entry, reads to be confirmed."""
+        """Advance the queued requests: propose or forward writes, and obtain a read index for reads."""
         if self._services.context.drains_writes:
             self.proposals.fence()
         route = self.find_route()
@@ -134,7 +138,7 @@ class GroupGateway(GroupQueues):
                 self.reads.ask(route)
 
     def find_route(self) -> Route | None:
-        """Return the way to the group's leader as of now, None while there is none."""
+        """Return the current route to the group's leader, or None if no leader is reachable."""
         if self.refusal:
             return None
         services, replica = self._services, self.replica
@@ -144,7 +148,7 @@ class GroupGateway(GroupQueues):
             leader, term = replica.raft.leader_id, replica.raft.term
             if leader == services.context.node_id:
                 return (leader, term, 0) if replica.can_propose else None
-            if not replica.is_voter:  # a later leader tells a removed replica nothing
+            if not replica.is_voter:  # A removed replica gets no Raft messages from later leaders.
                 claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
                 if claimed and (claimed_term > term or not leader):
                     leader, term = claimed, claimed_term
@@ -161,7 +165,7 @@ class GroupGateway(GroupQueues):
     # ---- apply ----
 
     def apply(self, replica: Replica) -> bool:
-        """Apply one slice, answer its batches, execute reads that waited for it; True if more is to do."""
+        """Apply a slice of committed entries and answer the waiting requests.  Return whether more remain."""
         services = self._services
         while replica.proposed and replica.proposed[0][0] <= replica.raft.commit_index:
             waited_ms = services.context.now_ms() - replica.proposed.popleft()[1]
@@ -208,7 +212,7 @@ class GroupGateway(GroupQueues):
     # ---- time ----
 
     def time_out(self, now_ms: float) -> None:
-        """See to the requests that have waited too long, or whose answer was lost."""
+        """Fail the requests that have waited too long, and retry those whose reply was lost."""
         if self.refusal:
             for request in (*self.read_queue.take_pending(), *self.proposals.close()):
                 request.fail(self.refusal)
@@ -217,18 +221,18 @@ class GroupGateway(GroupQueues):
         self._work.touch(self)
 
     def expire_keys(self) -> None:
-        """At the leader: remove keys that have expired."""
+        """Start removing expired keys, if this node leads the group and active expiry is on."""
         if self.replica is not None and self._services.context.config.active_expire:
             self.expiry.remove_due_keys(self.replica)
 
     def until_expiry_ms(self, replica: Replica) -> float:
-        """At the leader: return for how long `expire_keys` has nothing to do, unless there is an entry."""
+        """Return how long a leader can rest before it must expire keys, assuming no new entries."""
         if not self._services.context.config.active_expire:
             return inf
         return replica.until_expiry_ms(self._services.heartbeat.group_clock_ms(replica)) - EXPIRY_MARGIN_MS
 
     def follow_wall_clocks(self) -> None:
-        """At the leader: let Unix times mean the wall clocks again after these have stepped."""
+        """If this node leads the group, realign the group's Unix time after the wall clocks have stepped."""
         replica, services = self.replica, self._services
         if (
             replica is not None
@@ -240,20 +244,20 @@ class GroupGateway(GroupQueues):
     # ---- the replica and the group come and go ----
 
     def replica_added(self, replica: Replica) -> None:
-        """Use a replica of the group that this node has opened."""
+        """Attach a newly opened local replica to the gateway."""
         self.replica = replica
         self.prefetch = prefetch_for(replica, self._services.prefetcher, partial(self._work.wake, self))
         self._work.touch(self)
 
     def replica_removed(self) -> None:
-        """Stop using the group's replica on this node."""
+        """Detach the local replica from the gateway, and requeue the reads that were waiting for it."""
         self._drop_state()
         self.replica = None
         self.reads.replica_removed()
         self._work.touch(self)
 
     def state_replaced(self) -> None:
-        """Go on with the replica's new state, which a snapshot or a reload has made."""
+        """Restart reads and prefetching after a snapshot or a reload has replaced the replica's state."""
         assert self.replica is not None
         self._drop_state()
         self.replica_added(self.replica)
@@ -267,7 +271,10 @@ class GroupGateway(GroupQueues):
             self.prefetch = None
 
     def close(self) -> None:
-        """The group is gone: what was not executed goes where its slots are now, the rest is not known."""
+        """Shut down the gateway of a removed group.
+
+        Requests that were certainly not executed are redirected.  The others have an unknown outcome.
+        """
         self.replica_removed()
         self.writes.delay.close()
         self.reads.delay.close()
@@ -276,9 +283,10 @@ class GroupGateway(GroupQueues):
 
 
 class UnusedGateway(GroupGateway):
-    """A gateway without its paths, which take kilobytes: most groups of a large cluster stand elsewhere.
+    """A gateway whose read and write paths haven't been allocated yet.
 
-    It turns into a `GroupGateway` when a path is first used, so that later requests pay nothing for this.
+    The paths take kilobytes, and in a large cluster most groups have no local replica.  On first use the
+    object changes its class to `GroupGateway`, so later requests pay nothing for the laziness.
     """
 
     __slots__ = ()
@@ -290,6 +298,6 @@ class UnusedGateway(GroupGateway):
         return getattr(gateway, name)
 
     def pump(self) -> None:
-        """No request has come yet; see `GroupGateway.pump`."""
+        """Do nothing unless there is a local replica, since no request has been submitted yet."""
         if self.replica is not None:
             super().pump()

@@ -1,8 +1,9 @@
-"""When and how often keys were used, at any node: for eviction, OBJECT IDLETIME and OBJECT FREQ.
+"""Tracks when and how often keys are used on any node, for eviction, OBJECT IDLETIME and OBJECT FREQ.
 
-Reads are not logged, so this is no replicated state.  A node sends the hashes of the keys that its clients
-use to the nodes with replicas of them, which keep them in a table (`redraft.accel.usage`).  So it works for
-every engine, and a new leader knows what the old one did.  A restart forgets it.
+Reads aren't logged, so usage can't be part of the replicated state.  Instead, a node sends the hashes of the
+keys that its clients use to the nodes that store those keys, which record them in a table
+(`redraft.accel.usage`).  This works with every engine, and a new leader has the same statistics as the old
+one.  The table is lost on restart.
 """
 
 from __future__ import annotations
@@ -23,22 +24,25 @@ from redraft.replica.replica import Replica
 from redraft.topology.slots import SLOTS
 
 CELLS_MIN: Final = 1 << 16
-"""Without a policy that needs more, a node knows the last use of about this many keys."""
+"""The initial size of the key usage table, roughly in keys.  Only an LRU or LFU policy makes it grow."""
 CELLS_MAX: Final = 1 << 26
 CELLS_PER_KEY: Final = 2
 CLOCK_MS: Final = 10
-"""The unit of the table's clock, which wraps around after 497 days."""
+"""The resolution of the usage table's 32-bit clock, which wraps around after 497 days."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
 MS_PER_MESSAGE: Final = 8.0
-"""A node gathers uses this long for each peer that it has just told, so that more peers cost it no more."""
+"""The delay before the next report of key usage, per peer that received the last report.
+
+This keeps the message rate independent of the number of peers.
+"""
 GATHER_MS_MAX: Final = 500.0
-"""Half of what OBJECT IDLETIME can show."""
+"""The longest delay between reports of key usage, which is half the resolution of OBJECT IDLETIME."""
 QUEUED_BYTES_MAX: Final = 16 << 20
-"""A peer for which more is queued is not told."""
+"""Key usage isn't reported to a peer whose send queue has reached this size."""
 
 
 class KeyUsage:
-    """A node's table of uses.  It implements `redraft.commands.context.Usage`."""
+    """A node's key access statistics.  Implements `redraft.commands.context.Usage`."""
 
     def __init__(
         self,
@@ -57,27 +61,28 @@ class KeyUsage:
         self._unsent = bytearray()
         self._gather_until_ms = 0.0
         self._slots = b"\1" * SLOTS
-        """Whether this node has a replica, by slot."""
+        """One byte per slot, which is 1 if this node has a replica of the slot."""
         self._slot_ranges: list[Sequence[tuple[int, int]]] = []
         self._replicas_version = -1
         self._keys = context.awake.total(attrgetter("key_count"))
         self._is_needed = False
-        """Whether eviction goes by it."""
+        """Whether the eviction policy is LRU or LFU, and so depends on the usage table."""
         self._seed = 0
 
     def used(self, uses: bytes) -> None:
-        """This node's clients are about to use keys."""
+        """Record the key accesses that local clients are about to make, encoded as in `accel.usage`."""
         self._unsent += uses
-        if self._is_needed or len(self._unsent) > UNSENT_BYTES_MAX:  # a new key must not look unused
+        # Under LRU or LFU, report immediately so that a new key doesn't look unused.
+        if self._is_needed or len(self._unsent) > UNSENT_BYTES_MAX:
             self.flush()
 
     def flush_gathered(self) -> None:
-        """Pass the uses on, unless many peers were just told."""
+        """Report the buffered key accesses, if the delay since the last report has passed."""
         if self._unsent and self._context.now_ms() >= self._gather_until_ms:
             self.flush()
 
     def flush(self) -> None:
-        """Record the uses here, and tell the other replicas with the next message to them."""
+        """Record the buffered key accesses locally, and queue them to go with each replica's next message."""
         if self._unsent:
             message, self._unsent = KeysUsed(bytes(self._unsent)), bytearray()
             self._context.measurements.slot_uses.add(message.uses)
@@ -91,7 +96,7 @@ class KeyUsage:
                         self._links.defer(peer, NO_GROUP, share)
 
     def _shares(self, message: KeysUsed) -> list[tuple[int, KeysUsed]]:
-        """Return what each peer gets.  In a small cluster all have all groups, so nothing is sorted."""
+        """Split key accesses by the peers that store the keys.  In a small cluster, each peer gets all."""
         peers = self._links.by_peer
         if len(peers) < self._context.config.replication_factor:
             return [(peer, message) for peer in peers]
@@ -103,20 +108,20 @@ class KeyUsage:
         return [(node, KeysUsed(b"".join(own))) for node, own in pieces.items() if node in peers]
 
     def on_used(self, _peer: int, _group: int, message: KeysUsed) -> None:
-        """Record uses."""
+        """Add reported key accesses to the usage table."""
         self._seed = usage.record_uses(self._cells, message.uses, self._slots, self._rules(), self._seed)
 
     def scores(self, keys: list[bytes]) -> list[int]:
-        """Return a number for each key: the higher, the less it is used."""
+        """Return an eviction score for each key.  A higher score means that the key is used less."""
         self.flush()
         return usage.scores_of(self._cells, keys, self._rules())
 
     def idle_seconds(self, key: bytes) -> int | None:
-        """Return the time since the last use of a key; None under an LFU policy."""
+        """Return the time since a key was last used, or None under an LFU policy."""
         return None if self._rules().by_frequency else self.scores([key])[0] * CLOCK_MS // 1000
 
     def frequency(self, key: bytes) -> int | None:
-        """Return the logarithmic use counter of a key; None unless the policy is LFU."""
+        """Return a key's logarithmic access counter, or None unless the policy is LFU."""
         return usage.COUNTER_MAX - (self.scores([key])[0] >> 32) if self._rules().by_frequency else None
 
     def _rules(self) -> usage.Rules:
@@ -129,11 +134,11 @@ class KeyUsage:
         )
 
     def resize(self) -> None:
-        """Follow the policy, the number of keys, and the slots of this node."""
+        """Adapt the usage table to the eviction policy, the number of keys and this node's slots."""
         self._is_needed = self._context.config.maxmemory_policy.endswith(("lru", "lfu"))
         keys = self._keys() if self._is_needed else 0
         if len(self._cells) // usage.CELL_BYTES < min(CELLS_MAX, keys * CELLS_PER_KEY):
-            self._cells *= 2  # each key is in both halves then, and the wrong copy ages
+            self._cells *= 2  # Each key now appears in both halves, and the unused copy ages out.
         if self._replicas_version == self._context.awake.version:
             return
         self._replicas_version = self._context.awake.version
@@ -146,6 +151,6 @@ class KeyUsage:
 
 
 def _replicas_of(gateway: GroupQueues) -> Sequence[int]:
-    """Return the nodes of a group's placement, and its leader, which is not among them while it moves."""
+    """Return a group's intended voters plus its leader, which may not be among them during a move."""
     voters, route = gateway.group.voters, gateway.route
     return voters if route is None or route[0] in voters else (*voters, route[0])

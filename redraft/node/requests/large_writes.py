@@ -1,9 +1,11 @@
-"""Writes with long arguments: their bytes go to the group in parts, between the writes of other clients.
+"""Uploads the long arguments of a write in parts, interleaved with other clients' writes.
 
-So no entry of the log, no message and no sync is large, whoever writes 512 MB.  A command with long arguments
-is executed alone: the arguments are uploaded, then the command takes them over
-(`redraft.commands.strings.uploads`).  The commands before it are sent first, those after it when the client
-has the reply (`Request.complete_part`).  Always true: at most PARTS_MAX parts of a request are unanswered.
+This keeps log entries, messages and syncs small, even if a client writes 512 MB.  A command with long
+arguments runs on its own: the arguments are uploaded first, and the command then refers to them
+(`redraft.commands.strings.uploads`).  Earlier commands of the pipeline are sent before it, and later commands
+once the client has the reply (`Request.complete_part`).  At most PARTS_MAX parts of a request are in flight.
+
+A command with keys in several slots, such as an MSET within one group, is not split and remains one entry.
 """
 
 from __future__ import annotations
@@ -28,31 +30,31 @@ from redraft.replica.request import Request, deliver
 from redraft.topology.state import TOPOLOGY_GROUP
 
 ARGUMENT_BYTES_MIN: Final = MIB
-"""Shorter arguments are sent with their command."""
+"""The size from which an argument is uploaded in parts instead of being sent with its command."""
 FIRST_VALUE: Final = 2
-"""The position of the first argument that may be uploaded: it follows the command and its first key."""
+"""The position of the first argument that may be uploaded, after the command name and its first key."""
 PART_BYTES: Final = 256 * KIB
-"""A part of an argument: some milliseconds of work for the log, the links and apply."""
+"""The size of each uploaded part, which takes a few milliseconds to log, replicate and apply."""
 PARTS_MAX: Final = 4
-"""Parts on their way at once, for each request."""
+"""The maximum number of upload parts in flight per request."""
 TRIES_MAX: Final = 3
-"""How often a command is uploaded again after FLUSHALL and the like have deleted its parts."""
+"""The maximum number of attempts at an upload whose parts get deleted, for example by FLUSHALL."""
 
 _LOST: Final = error(UPLOAD_LOST)
 _COUNTING_KEYS: Final = ids_of(lambda row: row.has_movable_keys and row.group == "string")
-"""Commands with values whose keys the scanner can't find, such as MSETEX."""
+"""The string commands whose keys the request scanner can't locate, such as MSETEX."""
 
 
 class _LongCommand(NamedTuple):
     """A command with long arguments."""
 
     before: int
-    """The number of commands before it in its request."""
+    """The number of commands that precede this command in its request."""
     begin: int
-    """Where it begins in the request."""
+    """The command's byte offset in the request."""
     slot: int
     arguments: Sequence[tuple[int, int]]
-    """Where each begins and ends in the request."""
+    """The start and end offset of each argument in the request."""
 
 
 class LargeWrites:
@@ -63,10 +65,10 @@ class LargeWrites:
         self._submit = submit
         self._numbers = count(1)
         self.bytes = 0
-        """The size of the requests that are being carried out.  Its limit also bounds the number of tasks."""
+        """The total size of the requests being uploaded.  Its limit also bounds the number of tasks."""
 
     def take(self, request: Request) -> bool:
-        """Carry out a request if it has long arguments; return whether it has."""
+        """Start uploading a write if it has long arguments, and return whether the upload was started."""
         if not request.write or request.group == TOPOLOGY_GROUP:
             return False
         if self._context.semantics < semantics.RELEASE_0_2:
@@ -77,11 +79,11 @@ class LargeWrites:
         return command is not None
 
     def new_name(self) -> bytes:
-        """Return a name for an upload."""
+        """Return an upload name that is unique across nodes and restarts."""
         return upload_name(self._context.node_id, self._context.incarnation, next(self._numbers))
 
     def _carry_out(self, request: Request, command: _LongCommand) -> None:
-        """Answer the commands before the long one if there are any, and otherwise the long one."""
+        """Execute the commands that precede a long command, or the long command itself if it is first."""
         data = cast("bytes | bytearray", request.data)
         self.bytes += len(data)
         if command.before:
@@ -92,7 +94,7 @@ class LargeWrites:
                 if replies[0] != _LOST:
                     break
         self.bytes -= len(data)
-        if replies[-1] == REFUSED:  # So are the others.  They have as long as new ones to find their group.
+        if replies[-1] == REFUSED:  # The remaining commands are redirected too, with a fresh timeout.
             request.submitted_ms = self._context.request_clock.now_ms()
             replies += [REFUSED] * (request.count - len(replies))
         elif isinstance(data, bytearray):
@@ -116,13 +118,13 @@ class LargeWrites:
             )
             if reply != REFUSED:
                 return reply
-        # The command has not taken the uploads over.  Their deletion follows them to their slot's new group.
+        # The command didn't consume the uploads, so delete them, even if their slot has moved.
         deletion = encode_request(encode_uploaded(command.slot, uploads, []))
         self._submit(Question(request.group, deletion, lambda _answer: None, write=True, reroutes=True))
         return reply
 
     def _upload(self, request: Request, command: _LongCommand, uploads: list[Upload]) -> bytes:
-        """Send the parts of the long arguments.  Return OK, or the reply to the first that was not stored."""
+        """Upload the long arguments in parts.  Return OK, or the reply to the first part that failed."""
         unanswered: deque[Event[Answer]] = deque()
         for part in _parts(request.data, command, uploads):
             unanswered.append(send(self._submit, request.group, part, write=True))
@@ -134,7 +136,7 @@ class LargeWrites:
         return next((answer.reply for answer in answers if not answer.is_done), OK)
 
     def _execute(self, request: Request, commands: bytes, count: int) -> list[bytes]:
-        """Execute commands for the client of a request; if the replies are large, only the first ones."""
+        """Execute commands for a request's client.  Execution may stop early if the replies are large."""
         answered: Event[Answer] = Event()
         question = Question(request.group, commands, answered.set, write=True, proto=request.proto)
         question.count, question.takes_long_replies = count, request.takes_long_replies
@@ -147,21 +149,22 @@ def _parts(data: bytes, command: _LongCommand, uploads: list[Upload]) -> Iterato
     for upload in uploads:
         start, end = command.arguments[upload.position]
         for at in range(start, end, PART_BYTES):
-            part = data[at : min(at + PART_BYTES, end)]  # A view might live on, and make `_free` fail.
+            # Copy the part, because a lingering memoryview would make `_free` fail.
+            part = data[at : min(at + PART_BYTES, end)]
             yield encode_request(
                 [b"REDRAFT", b"UPLOAD", b"%d" % command.slot, upload.name, b"%d" % (at - start), bytes(part)]
             )
 
 
 def _free(data: bytearray) -> None:
-    """Free an answered request over several ticks: 512 MB at once would take 50 ms."""
+    """Free a request's buffer over several ticks, since freeing 512 MB at once takes 50 ms."""
     while len(data) > PART_BYTES:
         sleep()
         del data[len(data) * 2 // 5 :]  # A bytearray keeps its memory until less than half is used.
 
 
 def _first_long(data: bytes) -> _LongCommand | None:
-    """Return the first command of a request that has long arguments."""
+    """Return the first command in a request whose long arguments can be uploaded, or None."""
     commands, spans = scan_buffer_args(data)
     at = begin = 0
     for before, (number, argc) in enumerate(zip(commands[::3], commands[2::3], strict=True)):
@@ -176,7 +179,7 @@ def _first_long(data: bytes) -> _LongCommand | None:
 
 
 def _slot_of(number: int, data: bytes, arguments: Sequence[tuple[int, int]]) -> int:
-    """Return the slot of all keys of a command; -1 if there is none, or if a key is long or empty."""
+    """Return the slot shared by a command's keys, or -1 if there is none or a key is long or empty."""
     command, view = COMMANDS[number], memoryview(data)
     words = [bytes(view[start:end]) if end - start < ARGUMENT_BYTES_MIN else b"" for start, end in arguments]
     positions = command.key_positions(words) if command.accepts(len(words)) else ()

@@ -1,19 +1,19 @@
-"""Latches: the commands of one node take turns on a key, so that they don't meet its transactions' locks.
+"""Latches: in-memory marks that keep a node's commands from running into its own transactions' locks.
 
-A transaction over several groups latches its keys in this node's memory before it reads or locks them.  Other
-requests of this node that name such a key wait here, which costs no round and no entry:
+A transaction over several groups latches its keys on this node before it reads or locks them.  Other local
+requests on a latched key wait here, which costs neither a round trip nor a log entry:
 
-    writes              until COMMIT is sent; they follow it in the same entry
+    writes              until COMMIT is sent, and then follow it in the same entry
     reads               until COMMIT is answered
-    other transactions  likewise, in the order in which they came; so the keys are free in between
+    other transactions  until COMMIT is answered, in arrival order, so the keys are unlocked in between
 
-While nobody else wants its keys, a transaction that has answered its clients delays COMMIT until the node's
-next write, and a divided write may follow COMMIT in the same entry.
+If its keys are uncontended, a transaction that has already answered its clients delays COMMIT until the
+node's next write.  Another write over several groups may then follow COMMIT in the same entry.
 
-A latch only orders requests.  Safety comes from the groups' locks, and so does fairness to other nodes.
+A latch only orders requests.  Safety, and fairness to other nodes, come from the groups' locks.
 
-Always true: a latch holds for LATCHED_MS_MAX and a tick at most, and a request waits for one latch only.
-Must not know: what a transaction does.
+A latch lasts at most LATCHED_MS_MAX plus one tick, and a request waits for at most one latch.  This module
+doesn't know what a transaction does.
 """
 
 from __future__ import annotations
@@ -29,22 +29,25 @@ from redraft.node.runtime.timers import Timers
 from redraft.replica.request import Request
 
 LATCHED_MS_MAX: Final = 40.0
-"""After this time a transaction is in trouble, and those behind it go to the groups, which say why."""
+"""How long a transaction may hold up other local requests on its keys.
+
+After that it is presumed stuck, and the waiting requests go to their groups, which report the cause.
+"""
 COMMIT_DELAY_MS_MAX: Final = 2.0
-"""COMMIT waits this long for a write whose entry it can share."""
+"""The longest time that a COMMIT waits for a write with which it can share a log entry."""
 PAUSE_MS_MAX: Final = 200.0
-"""Each delay that finds no write doubles the time for which no COMMIT is delayed, up to this."""
+"""The limit of the backoff during which COMMITs aren't delayed.  It doubles when a delay finds no write."""
 SEARCHED_BYTES_MAX: Final = 64 * 1024
-"""Keys are looked for only in the first bytes of a request."""
+"""Only this many leading bytes of a request are searched for latched keys."""
 
 _INTERNAL: Final = b"\r\n$7\r\nREDRAFT\r\n"
 
 
 def _words_of(request: Request) -> list[bytes]:
-    """Return the lines of a request, among which are its keys, also those inside an EXEC.
+    """Split a request into lines, as a cheap superset of its keys, including the keys inside an EXEC.
 
-    A value that looks like a key, or a key with a line break, only changes who waits.  The node's own
-    requests have none: a transaction must not wait for itself.
+    A value that equals a key, or a key with a line break, only affects which requests wait.  Internal
+    requests yield no lines, because a transaction must not wait for itself.
     """
     data = request.data
     if data.find(_INTERNAL, 0, len(_INTERNAL) + 8) >= 0:
@@ -53,7 +56,7 @@ def _words_of(request: Request) -> list[bytes]:
 
 
 class Latches:
-    """Knows which keys of a node are latched, and delays the requests that name them."""
+    """Tracks the keys that local transactions have latched, and delays other local requests on them."""
 
     def __init__(
         self,
@@ -62,7 +65,7 @@ class Latches:
         timers: Timers,
         send: Callable[[Request], None],
     ) -> None:
-        """`window` is that of the node's writes, and `send` takes a request that has waited."""
+        """`window` batches the node's writes, and `send` submits a request once its wait is over."""
         self._gateways = gateways
         self.send = send
         self.writes_answered: Event[None] = Event()
@@ -70,16 +73,16 @@ class Latches:
         self.by_key: dict[bytes, Latch] = {}
         self._timers, self._now_ms = timers, window.now_ms
         self.next_write: Event[None] = Event()
-        """The transactions that delay their COMMIT wait for this."""
+        """The event that transactions wait for while they delay their COMMIT until the next write."""
         self._pause_ms = self.paused_until_ms = 0.0
 
     def wait_for_write(self) -> None:
-        """Return just before the node's next write is submitted, or when waiting for that has to end."""
+        """Block the task until just before the node's next write, for at most COMMIT_DELAY_MS_MAX."""
         self._timers.start(self.send_commits, self._now_ms() + COMMIT_DELAY_MS_MAX)
         wait(self.next_write)
 
     def send_commits(self, *, with_write: bool = False) -> None:
-        """Let every delayed COMMIT leave now."""
+        """Send all delayed COMMITs now.  `with_write` means that a write will share their entry."""
         if self.next_write.waiters:
             self._timers.cancel(self.send_commits)
             self.paused_until_ms = 0 if with_write else self._now_ms() + self._pause_ms
@@ -87,14 +90,17 @@ class Latches:
             self.next_write.notify()
 
     def wait_for_commit(self, keys: Iterable[bytes]) -> None:
-        """Let a read over several groups wait for a transaction that has voted; until then it would fail."""
+        """Delay a multi-group read until a committing local transaction has unlocked its keys."""
         if self.by_key and (latch := self.holder(keys)) is not None:
             self.send_commits()
             if latch.is_ending and latch.keys:
                 wait(latch)
 
     def delays(self, request: Request) -> bool:
-        """Return whether a request has to wait.  If so, it is sent in its turn."""
+        """Queue a request behind the transaction that has latched its keys.
+
+        Return False if there is none.
+        """
         words = _words_of(request)
         if self.next_write.waiters and (request.write or not words or self.holder(words)):
             self.send_commits(with_write=request.write)
@@ -105,7 +111,7 @@ class Latches:
         return True
 
     def withdraw(self, request: Request) -> bool:
-        """Forget a request, and return whether it was waiting here."""
+        """Remove a request that is waiting for a latch, and return whether it was found."""
         for latch in set(self.by_key.values()):
             if request in latch.requests:
                 latch.requests.remove(request)
@@ -113,11 +119,11 @@ class Latches:
         return False
 
     def holder(self, keys: Iterable[bytes]) -> Latch | None:
-        """Return the latch of the first key that has one."""
+        """Return the latch on the first of these keys that is latched, or None."""
         return next(filter(None, map(self.by_key.get, keys)), None)
 
     def is_written(self, keys: set[bytes], groups: Iterable[int]) -> bool:
-        """Whether this node awaits the reply to a write of one of the keys in one of the groups."""
+        """Return whether this node has an unanswered write to any of these keys in these groups."""
         for gateway in filter(None, map(self._gateways.get, groups)):
             proposals = gateway.writes.proposals
             for requests in (proposals.pending, *[each.requests for each in proposals.inflight.values()]):
@@ -128,7 +134,10 @@ class Latches:
 
 
 class Latch(Event[None]):
-    """The keys that one task has latched.  Other tasks wait for its release, after which it can be reused."""
+    """One transaction's in-memory claim on keys, for which other local requests and tasks wait.
+
+    The object can be reused after `release`.
+    """
 
     __slots__ = ("_latches", "_scheduler", "_timer", "is_ending", "is_uncontended", "keys", "requests")
 
@@ -139,20 +148,21 @@ class Latch(Event[None]):
         self.keys: set[bytes] = set()
         self.requests: list[Request] = []
         self.is_ending = False
-        """Whether COMMIT is sent."""
+        """Whether the transaction's COMMIT has been sent."""
         self.is_uncontended = False
-        """Whether all votes are in, and no other node is known to want the keys."""
+        """Whether all of the transaction's votes are in, and no other node is known to want its keys."""
         self._timer = 0
 
     @property
     def is_unwanted(self) -> bool:
-        """Whether nobody waits for the keys, so that they may stay locked a little longer."""
+        """Whether nothing is waiting for the transaction's keys, so they can stay locked a little longer."""
         return self.is_uncontended and not (self.requests or self.waiters)
 
     def acquire(self, keys: Collection[bytes], *, follows_commit: bool = False) -> None:
-        """Latch keys, after this node's other transactions on them.
+        """Latch keys, first waiting for this node's earlier transactions on them.
 
-        A transaction that reads nothing before its PREPARE `follows_commit`: it needs no answer to that.
+        Set `follows_commit` if the transaction reads nothing before its PREPARE.  It then needn't wait for
+        the reply to the earlier transaction's COMMIT.
         """
         latches, now_ms = self._latches, self._scheduler.now_ms
         until_ms = now_ms() + LATCHED_MS_MAX
@@ -167,7 +177,7 @@ class Latch(Event[None]):
         self.take(keys)
 
     def take(self, keys: Collection[bytes]) -> None:
-        """Latch those of the keys that are free, without waiting."""
+        """Latch whichever of these keys are free, without waiting."""
         free = set(keys).difference(self._latches.by_key)
         if free and not self._timer:
             self._timer = self._scheduler.call_later(self.release, LATCHED_MS_MAX)
@@ -176,9 +186,10 @@ class Latch(Event[None]):
         self._latches.by_key.update(dict.fromkeys(free, self))
 
     def settle(self, groups: Collection[int], has_leader: Callable[[int], bool]) -> None:
-        """Wait until earlier writes of the keys are answered, and their clients could send again."""
+        """Wait until earlier writes to the latched keys are answered and their clients had time to resend."""
         latches = self._latches
-        if not all(map(has_leader, groups)):  # Nobody should wait behind this transaction.
+        # The transaction will stall, so don't make other requests wait behind it.
+        if not all(map(has_leader, groups)):
             self.release()
         elif latches.is_written(self.keys, groups):
             wait(latches.writes_answered, 0)
@@ -197,7 +208,7 @@ class Latch(Event[None]):
             self.notify()
 
     def release(self) -> None:
-        """Free the keys, if it has any, and let everybody go on who waits for them."""
+        """Unlatch the keys, if any, and resume the requests and tasks that were waiting for them."""
         if not self._timer:
             return
         self._scheduler.cancel_timer(self._timer)

@@ -1,4 +1,4 @@
-"""Replies to the requests that peers have forwarded to this node, which must fit into frames and links."""
+"""Answers requests that peers have forwarded, within the size limits of frames and send queues."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REPLY_TOO_LARGE: Final = error(REPLIES_TOO_LARGE)
 
 
 class ForwardedRead(Request):
-    """Reads that a peer has forwarded.  The peer submits again what is refused or postponed."""
+    """Reads forwarded by a peer, which itself resubmits any commands that are redirected or postponed."""
 
     reroutes = False
     takes_long_replies = True
@@ -36,23 +36,23 @@ class ForwardedRead(Request):
         self._peer = peer
         self._request_id = message.request_id
         self._replies: list[bytes] = []
-        """The first replies, for a peer of release 0.1, which needs a whole answer."""
+        """The replies collected so far for a peer of release 0.1, which can't handle a partial answer."""
         self._queue.from_peers += 1
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether so much is queued for the peer that it should ask again later."""
+        """Whether the peer's send queue is so long that the peer should retry the read later."""
         links, peer = self._links, self._peer
         return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= RELEASE_0_2
 
     def complete(self, replies: list[bytes]) -> None:
-        """Send the replies back."""
+        """Send the replies to the peer that forwarded the reads."""
         self._queue.from_peers -= 1
         reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable(self._replies + replies))
         self._links.send(self._peer, self.group, reply)
 
     def complete_part(self, replies: list[bytes]) -> None:
-        """Send the first replies back, or keep them for a peer that needs a whole answer."""
+        """Send the replies so far and postpone the rest, or keep collecting for a peer of release 0.1."""
         if self._links.semantics(self._peer) >= RELEASE_0_2:
             self.complete(replies + [POSTPONED] * (self.count - len(replies)))
             return
@@ -65,7 +65,7 @@ class ForwardedRead(Request):
 
 
 def postpone_backed_up(requests: list[Request]) -> list[Request]:
-    """Tell peers for which much is queued to ask again, and return the other requests."""
+    """Postpone the reads of peers whose send queues are long, and return the remaining requests."""
     ready = []
     for request in requests:
         if isinstance(request, ForwardedRead) and request.is_backed_up:
@@ -76,10 +76,10 @@ def postpone_backed_up(requests: list[Request]) -> list[Request]:
 
 
 def sendable(replies: list[bytes]) -> list[bytes]:
-    """Return replies that fit into a frame together: those that would not are answered with an error.
+    """Return the replies, with an error in place of each reply that doesn't fit into one frame.
 
-    Only a pipeline of several of the largest values gets there, through a node that has to forward it.
-    What was not executed stays that: its node submits it again.
+    Only a forwarded pipeline with several maximum-size values reaches the limit.  The markers of unexecuted
+    commands are preserved, so that the origin node resubmits those commands.
     """
     if sum(map(len, replies)) <= FORWARDED_REPLY_BYTES_MAX:
         return replies

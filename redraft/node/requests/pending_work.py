@@ -1,7 +1,7 @@
-"""The requests that wait for each group on a node, and the groups that have something to do.
+"""Each group's request queues, and the sets of groups that have work to do.
 
-A large node has thousands of groups, and few of them are busy.  Whoever changes something says here what
-follows from it; `flush_cycle` and the node's ticks carry it out, in the order that the promises need.
+A large node has thousands of groups, of which few are busy.  Code that changes a group records the resulting
+work here.  `redraft.node.flush_cycle` and the node's ticks then do that work in a safe order.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 
 Route = tuple[int, int, int]
-"""(leader, term, link id): where requests go; what is unanswered is sent again when it changes."""
+"""Where a group's requests go, as (leader, term, link ID).  Unanswered requests are resent on a change."""
 
 
 class PathServices(Struct, frozen=True):
-    """The parts of a node that the paths of all its gateways use."""
+    """The node-wide components that every group's read and write paths use."""
 
     context: NodeContext
     links: Links
@@ -39,7 +39,7 @@ class PathServices(Struct, frozen=True):
 
 
 class GroupQueues:
-    """The part of a `GroupGateway` that its paths share: where the group is, and which requests wait."""
+    """The state that a group's read and write paths share: its route, replica and waiting requests."""
 
     __slots__ = ("group", "group_id", "prefetch", "proposals", "read_queue", "replica", "route")
     proposals: Proposals
@@ -51,11 +51,11 @@ class GroupQueues:
         self.replica: Replica | None = None
         self.prefetch: ReplicaPrefetch | None = None
         self.route: Route | None = None
-        """The route as of the last pump."""
+        """The route to the leader as of the gateway's last `pump`, or None if there was no leader."""
 
     @property
     def idle(self) -> bool:
-        """Whether no request waits."""
+        """Whether the group has no unanswered requests on this node."""
         writes, reads = self.proposals, self.read_queue
         return not (
             writes.pending
@@ -71,9 +71,9 @@ class GroupQueues:
 
 
 class PendingWork:
-    """The sets of a node's groups that have something to do.  Whoever does the work empties the set.
+    """The sets of groups that have work to do.  The code that does the work empties the set.
 
-    The sets are dictionaries, whose order does not depend on addresses: a run from a seed is always the same.
+    The sets are dicts, whose order doesn't depend on memory addresses, so simulations are deterministic.
     """
 
     def __init__(self, gateways: Mapping[int, GroupQueues], leaders: GroupLeaders) -> None:
@@ -81,27 +81,27 @@ class PendingWork:
         self._leaders = leaders
         self.timers = Timers()
         self.to_pump: dict[GroupQueues, None] = {}
-        """Gateways that may be able to send requests on."""
+        """The gateways that may be able to propose or forward requests."""
         self.to_collect: dict[Replica, None] = {}
-        """Replicas whose core may have output."""
+        """The replicas whose Raft core may have output."""
         self.to_apply: dict[GroupQueues, None] = {}
-        """Gateways whose replica has committed entries that are not applied."""
+        """The gateways whose replica has committed entries to apply."""
         self.to_free: dict[GroupQueues, None] = {}
-        """Gateways whose replica has memory to free, a bit in each tick."""
+        """The gateways whose replica has memory to free, which is done incrementally at each tick."""
         self.unanswered: dict[GroupQueues, None] = {}
-        """Gateways with unanswered requests, which may time out."""
+        """The gateways with unanswered requests, which must be checked for timeouts."""
 
     def touch(self, gateway: GroupQueues) -> None:
-        """Let the next flush pump a gateway, and collect what its replica has to send."""
+        """Make the next flush advance a gateway's requests and send its replica's output."""
         self.to_pump[gateway] = None
 
     def wake(self, gateway: GroupQueues) -> None:
-        """Let the next flush apply entries that have waited, unless the replica is gone."""
+        """Make the next flush resume applying a group's entries, if it still has a local replica."""
         if gateway.replica is not None:
             self.to_apply[gateway] = None
 
     def stepped(self, replica: Replica) -> None:
-        """A replica's core took an input: see what that changed of its leader and its commit index."""
+        """Schedule the work that follows an input to a Raft core, such as a leader change or a commit."""
         gateway = self._gateways[replica.group.group_id]
         self.to_collect[replica] = None
         raft = replica.raft
@@ -111,18 +111,18 @@ class PendingWork:
         if replica.applier.applied_index < raft.commit_index:
             self.to_apply[gateway] = None
             if replica.batches or gateway.proposals.pending:
-                self.to_pump[gateway] = None  # there may be room for another entry
+                self.to_pump[gateway] = None  # The commit may have made room for another entry.
 
     def has_garbage(self, replica: Replica) -> None:
-        """A replica has memory to free, although it has applied nothing."""
+        """Schedule freeing a replica's unused memory, even though it has applied no entries."""
         self.to_free[self._gateways[replica.group.group_id]] = None
 
     def discard_replica(self, replica: Replica, gateway: GroupQueues) -> None:
-        """A replica is dropped."""
+        """Cancel the pending work of a removed replica."""
         self.to_collect.pop(replica, None)
         self.to_apply.pop(gateway, None)
 
     def discard(self, gateway: GroupQueues) -> None:
-        """A group is gone, and its gateway with it."""
+        """Cancel the pending work of a removed group."""
         for gateways in (self.to_pump, self.to_apply, self.to_free, self.unanswered):
             gateways.pop(gateway, None)

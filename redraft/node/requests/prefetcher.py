@@ -1,11 +1,11 @@
-"""Lets threads read from the stores on disk, so that the node's own thread does not wait for a disk.
+"""Reads from on-disk stores in threads, so that the event loop doesn't block on the disk.
 
-All prefetching works in one way.  A task tries its work with waits refused, calls `Prefetch.fetch` with what
-it has missed, and tries again.  The next try may miss more, because a collection's members follow from its
-record.  The store's reader keeps what was fetched until the `Prefetch` is released.
+All prefetching follows one pattern.  A task attempts its work with blocking reads disabled, passes the cache
+misses to `Prefetch.fetch`, and retries.  The retry may miss again, because a collection's members can be
+located only after its record is read.  The store's reader keeps the data until the `Prefetch` is released.
 
-Prefetching only saves waits.  A task that has missed too often, or lacks more than can be kept, gives up and
-reads the rest itself, mostly from the page cache that the threads have filled.
+Prefetching is only an optimization.  A task that misses too often, or needs more data than can be kept, gives
+up and reads the rest synchronously, mostly from the page cache that the threads have warmed.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from redraft.storage.stores.disk_store import DiskStore, PageRequest
 JOBS_MAX: Final = 16
 """One fetch uses at most this many threads, so that some are left for other requests."""
 FETCHED_BYTES_MAX: Final = 32 * MIB
-"""A node keeps this much for requests that have not run yet."""
+"""The maximum amount of prefetched data that a node keeps for requests that haven't run yet."""
 TRIES_MAX: Final = 16
 PAGES_PER_JOB: Final = 4
 KEPT_MS: Final = 1000.0
-"""Data that no task waits for is kept this long."""
+"""How long data that was prefetched in the background stays in memory."""
 
 
 class Threads(Protocol):
-    """Runs jobs in any order: `redraft.node.runtime.read_threads`."""
+    """A thread pool whose jobs may finish in any order (`redraft.node.runtime.read_threads`)."""
 
     def submit(self, job: Job, done: Done) -> None:
-        """Queue a job; `done` is called in a later turn of the node's thread."""
+        """Queue a job.  `done` is called on the event loop's thread in a later turn."""
 
 
 class Prefetcher:
-    """The threads and the memory that a node's prefetches share.  It is the `Fetcher` of every store."""
+    """The threads and memory budget that all prefetches share.  Serves as every store's `Fetcher`."""
 
     def __init__(self, threads: Threads, scheduler: Scheduler) -> None:
         self.threads = threads
@@ -59,7 +59,7 @@ class Prefetcher:
         """The number of keys and pages that threads have read."""
 
     def fetch_for_later(self, reader: StoreReader, missed: NotCachedError) -> None:
-        """Fetch what nobody waits for, unless such a fetch is under way for the store."""
+        """Prefetch missed data in the background, unless such a fetch is already running for the store."""
         if reader not in self._fetching_for_later:
             self._fetching_for_later.add(reader)
             Prefetch(self, reader).fetch_in_background(
@@ -67,13 +67,13 @@ class Prefetcher:
             )
 
     def has_read_disk(self) -> bool:
-        """Whether the node's thread has read from a disk since the last call."""
+        """Return whether the event loop's thread has read from a disk since the last call."""
         before, self._disk_reads = self._disk_reads, _disk_reads()
         return self._disk_reads != before
 
 
 class Prefetch:
-    """The data that was fetched for one request or entry, over all its tries."""
+    """The data prefetched for one request or log entry, accumulated over its retries."""
 
     def __init__(self, prefetcher: Prefetcher, reader: StoreReader) -> None:
         self._prefetcher = prefetcher
@@ -82,20 +82,20 @@ class Prefetch:
         self.tries = 0
         self.bytes = 0
         self.jobs = 0
-        """The number of jobs that threads have not finished."""
+        """The number of this prefetch's read jobs that are still queued or running."""
 
     @property
     def has_given_up(self) -> bool:
-        """Whether the request has to read what it lacks itself."""
+        """Whether prefetching was abandoned, so that the request must read missing data synchronously."""
         return self.tries >= TRIES_MAX
 
     def fetch(self, missed: NotCachedError) -> None:
-        """Wait, in a task, while threads read what was missed in this turn."""
+        """Block the current task while threads read the data whose cache misses occurred in this turn."""
         prefetcher, reader = self._prefetcher, self._reader
         self.tries += 1
         if missed.found:
             self._keep(reader.epoch, list(missed.found), list(missed.found.values()), [])
-        keys = sorted(set(missed.keys))  # Neighbours share blocks.
+        keys = sorted(set(missed.keys))  # Adjacent keys share disk blocks.
         pages = list(dict.fromkeys(missed.pages))
         ended: Event[_Job] = Event()
         while keys or pages or self.jobs:
@@ -115,7 +115,7 @@ class Prefetch:
             self._keep(job.epoch, job.keys, job.values, job.intervals)
 
     def fetch_in_background(self, missed: NotCachedError, then: Action) -> None:
-        """Fetch in a new task, for a caller that may never come back."""
+        """Fetch missed data in a new task and call `then`.  The data is released after KEPT_MS."""
 
         def run() -> None:
             self.fetch(missed)
@@ -125,14 +125,14 @@ class Prefetch:
         self._prefetcher.scheduler.spawn(run)
 
     def release(self) -> None:
-        """Drop what was fetched so far."""
+        """Release the memory of all data that this prefetch has read."""
         while self._kept:
             self._reader.release(*self._kept.pop())
         self._prefetcher.bytes -= self.bytes
         self.bytes = 0
 
     def _start_job(self, keys: list[bytes], pages: list[PageRequest], ended: Event[_Job]) -> None:
-        """Take one thread's share out of the keys, or else out of the pages."""
+        """Remove one thread's share from `keys`, or from `pages` if no keys remain, and start reading it."""
         reader, free = self._reader, JOBS_MAX - self.jobs
         job = _Job(reader.store, reader.epoch, self._prefetcher.now_ms, ended)
         if keys:
@@ -167,7 +167,7 @@ def _disk_reads() -> int:
 
 
 class _Job(Struct):
-    """Reads keys or pages, and has no results if that fails.  Only `run` is called in another thread."""
+    """One thread's read of keys or pages.  Results are empty on failure.  Only `run` runs in the thread."""
 
     store: DiskStore
     epoch: int
@@ -192,4 +192,5 @@ class _Job(Struct):
     def done(self, _error: OSError | None) -> None:
         self.ended.value = self
         self.ended.notify()
-        del self.ended.value  # The cycle would keep the results until the next garbage collection.
+        # Break the reference cycle, which would keep the results until a garbage collection.
+        del self.ended.value

@@ -1,15 +1,18 @@
-"""Executes the reads whose read index is applied, and looks after those that can't be answered at once.
+"""Executes reads once their read index is applied, including reads that can't be answered immediately.
 
-A read changes nothing, so it can be tried any number of times.  Each try sees the state of that moment, which
-is at least as new as the read index, but keeps the clock of the read index: at a later time other keys would
-have expired, and so on for ever.  The connection has no other request for the group, so nothing overtakes it.
+A read has no side effects, so it can be retried freely.  Each attempt sees the current state, which is at
+least as new as the read index.  It keeps the read index's clock, however, or each retry could find newly
+expired keys and never finish.  The connection has no other request for the group, so nothing overtakes the
+read.
 
-A read that meets an *obstacle* leaves its batch and becomes a task (`_overcome`).  The obstacle is data on
-disk, an expired key, or a reply that has to be made in slices.  A search query is a task from its start.
+A read that meets an *obstacle* leaves its batch and becomes a task (`_overcome`).  The obstacles are data
+that is only on disk, an expired key, and a reply that must be built in slices.  A search query is always a
+task.
 
-Replies are made only as fast as they can be sent.  A connection gets about REPLIES_BYTES_MAX of them, and
-submits its other commands again when its client has read those.  Reads that only wait for their turn may be
-very many, so they stand in line without a task.  A *trial* with a low limit lets the small ones go first.
+Replies are built only as fast as they can be sent.  A connection gets about REPLIES_BYTES_MAX at a time, and
+resubmits its remaining commands once the client has read those replies.  There may be very many reads that
+just wait for their turn, so they are queued without tasks.  A *trial* run with a low limit on reply size lets
+small reads go first.
 """
 
 from __future__ import annotations
@@ -59,12 +62,12 @@ from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 TASKS_MAX: Final = 1024
-"""Further reads that meet an obstacle stand in line until a task ends."""
+"""The maximum number of tasks for reads that must wait.  Further reads are queued until a task ends."""
 SEARCH_TASKS_MAX: Final = TASKS_MAX // 2
-"""Search queries are turned away while there are this many tasks, and their nodes send them again."""
+"""Search queries are rejected while there are this many read tasks.  Their origin nodes retry them."""
 TOO_MANY_SEARCHES: Final = error("TRYAGAIN Too many queries are running")
 TRIAL_TURNS_MAX: Final = 32
-"""While reads wait for their trial, those that are known to be large get one turn in this many."""
+"""While reads of unknown size are queued, reads with large replies run only once in this many turns."""
 
 Obstacle = NotCachedError | ExpiredKeyError | LongRead
 
@@ -72,7 +75,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Read(Struct, eq=False):
-    """Requests that are executed together.  In a task or in line there is only one."""
+    """Read requests that are executed together.  A `Read` that has to wait contains a single request."""
 
     group: GroupQueues
     replica: Replica
@@ -81,11 +84,11 @@ class Read(Struct, eq=False):
     clock_ms: int
     is_large: bool = False
     restarts: int = 0
-    """How often the collection of a long read was replaced while its slices were made."""
+    """The number of times that a sliced read had to restart because its collection was replaced."""
 
 
 class ReadExecutor:
-    """Executes the reads of all groups of a node.  Call `take_turn` once in each flush while it `is_due`."""
+    """Executes the reads of all of a node's groups.  While `is_due`, call `take_turn` once per flush."""
 
     def __init__(self, context: NodeContext, health: Health, usage: KeyUsage) -> None:
         self._context = context
@@ -93,24 +96,24 @@ class ReadExecutor:
         self._usage = usage
         self._tasks: dict[Task, Read] = {}
         self._without_task: deque[Read] = deque()
-        """Reads that have met an obstacle while there were TASKS_MAX tasks."""
+        """The reads that need a task, but found TASKS_MAX tasks already running."""
         self._untried: deque[Read] = deque()
-        """Reads whose replies may be large."""
+        """The queued reads whose reply size is not known yet."""
         self._large: deque[Read] = deque()
-        """Reads whose replies are large.  They also wait for memory."""
+        """The queued reads that are known to have large replies.  They also wait for client memory."""
         self._long: deque[Read] = deque()
-        """Long reads that wait for the one whose slices are being made."""
+        """The queued reads whose replies must be built in slices.  Only one such read runs at a time."""
         self._is_slicing = False
         self._turn: Event[None] = Event()
         self._turns = 0
         self._made_bytes = 0
-        """The size of the replies since the last step of `take_turn` began."""
+        """The bytes of replies built since the current phase of `take_turn` began."""
         self.is_due = False
         self.search: Callable[[Read], bytes] = lambda _read: TOO_MANY_SEARCHES
-        """Returns the reply to a search query, in a task.  The front end sets it."""
+        """Runs a search query inside a task and returns its reply.  The front end sets this hook."""
 
     def execute(self, read: Read) -> None:
-        """Answer a batch of reads now, as far as that is possible, and the rest later."""
+        """Answer as many reads of a batch as possible now, and schedule the rest."""
         for request in read.requests:
             if request.is_search:
                 self._start_searches(read)
@@ -123,7 +126,7 @@ class ReadExecutor:
             self._set_apart(read, obstacle, is_trial=False)
 
     def take_back(self, group: GroupQueues) -> list[Request]:
-        """Return and forget the reads of a group whose state here is dropped or replaced."""
+        """Cancel and return a group's waiting reads, because its local state is being dropped or replaced."""
         requests: list[Request] = []
         for task, read in list(self._tasks.items()):
             if read.group is group:
@@ -156,7 +159,10 @@ class ReadExecutor:
     # ---- one try ----
 
     def _try(self, read: Read, *, is_trial: bool, may_wait: bool = False) -> Obstacle | None:
-        """Answer requests or put them in line.  After an obstacle, `read.requests` has the rest."""
+        """Attempt reads once, answering or queuing them, and return whatever forced them to wait.
+
+        If an obstacle is returned, `read.requests` contains the requests that are still unanswered.
+        """
         group, applier = read.group, read.replica.applier
         if group.read_queue.from_peers:
             read.requests = postpone_backed_up(read.requests)
@@ -170,7 +176,8 @@ class ReadExecutor:
         if is_trial:
             limit = LARGE_REPLY_BYTES
         elif limit > BATCH_REPLIES_BYTES_MAX or group.read_queue.from_peers:
-            limit = BATCH_REPLIES_BYTES_MAX  # A peer forwards many connections as one.
+            # A peer's request counts as one connection, but may represent many.
+            limit = BATCH_REPLIES_BYTES_MAX
         data, in_pieces = b"".join(pieces), read.restarts < LONG_READ_TRIES
         applier.usage, applier.cluster_semantics = self._usage, self._context.semantics
         applier.read_memory = self._health.request_memory
@@ -195,7 +202,7 @@ class ReadExecutor:
         return None
 
     def _drop_large(self, read: Read, replies: list[bytes]) -> None:
-        """Drop the replies of a trial that has passed its limit."""
+        """Discard the replies of a trial run that exceeded its size limit, and requeue the reads."""
         if (long_read := _long_read_in(replies)) is not None:
             long_read.slices.close()
         if len(read.requests) > 1 or read.requests[0].is_bundle:
@@ -205,9 +212,10 @@ class ReadExecutor:
             self._line_up(self._large, read, read.requests)
 
     def _deliver_long(self, read: Read, replies: list[bytes]) -> LongRead | None:
-        """Deliver replies that may be in pieces.  Return a long read if it is the first command of a request.
+        """Deliver replies that may be in pieces, and return a read that must still be built in slices.
 
-        If it is a later command, its connection submits it again.
+        Such a read is returned only if it is its request's first command.  Otherwise its connection resubmits
+        it.
         """
         requests = split_all(read.requests)
         starts = accumulate([request.count for request in requests[:-1]], initial=0)
@@ -223,7 +231,7 @@ class ReadExecutor:
     # ---- obstacles ----
 
     def _set_apart(self, read: Read, obstacle: Obstacle, *, is_trial: bool) -> None:
-        """Find out which connections have met an obstacle, so that only they wait."""
+        """Split up a batch of reads that can't finish now, so that only the affected connections wait."""
         if isinstance(obstacle, NotCachedError) and count_connections(read.requests) > 1:
             assert read.group.prefetch is not None
             read.requests, cold = read.group.prefetch.set_apart(read.requests)
@@ -238,13 +246,14 @@ class ReadExecutor:
             self._spawn(read, obstacle)
 
     def _spawn(self, read: Read, obstacle: Obstacle) -> None:
-        if len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):  # Only one long read waits.
+        # Long reads are exempt from the limit, because only one at a time keeps its task.
+        if len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):
             self._context.scheduler.spawn(self._overcome, read, obstacle)
         else:
             self._line_up(self._without_task, read, read.requests)
 
     def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
-        """Wait out each obstacle, until the read of one connection is answered or stands in line."""
+        """Retry one connection's read, waiting for disk, expiry or slices, until it is answered or queued."""
         self._remember(read)
         prefetch = None if read.group.prefetch is None else read.group.prefetch.new()
         if prefetch is not None:
@@ -265,7 +274,7 @@ class ReadExecutor:
                 assert prefetch is not None
                 prefetch.fetch(obstacle)
             elif isinstance(obstacle, ExpiredKeyError):
-                if not has_met_expired:  # Until now it has not waited for a leader.
+                if not has_met_expired:  # The timeout for reaching a leader starts only now.
                     request.submitted_ms, has_met_expired = self._context.request_clock.now_ms(), True
                 if not read.expiry.wait_for_removal(read.replica, request, read.clock_ms):
                     request.fail(CLUSTERDOWN)
@@ -278,7 +287,7 @@ class ReadExecutor:
             )
 
     def _remember(self, read: Read) -> None:
-        """Let `take_back` find the read of the current task."""
+        """Register the current task's read, so that `take_back` can cancel it."""
         task = current_task()
         self._tasks[task] = read
         read.group.read_queue.slow += 1
@@ -290,10 +299,10 @@ class ReadExecutor:
             self.is_due = True
 
     def _make_slices(self, read: Read, long_read: LongRead) -> None:
-        """Answer a long read, with a few milliseconds of work in each turn, or put it in line behind another.
+        """Build a long reply for a few milliseconds per turn, or queue the read if another is being built.
 
-        Entries are applied meanwhile, but the reply shows the state at its start.  The connection submits the
-        commands behind it again.
+        Entries are applied in between, but the reply shows the state at the start of the read.  The
+        connection resubmits the commands that follow it.
         """
         read.is_large = True
         if self._is_slicing or not self._has_memory_for(read):
@@ -315,7 +324,7 @@ class ReadExecutor:
             reply = end.value
         except (ExpiredKeyError, MembersGoneError, MemoryError, CorruptionError, OSError):
             raise
-        except Exception:  # As in any command, a bug must not end the node.
+        except Exception:  # As in any command, a bug must not crash the node.
             log.exception("internal error in a long read:")
             reply = error(INTERNAL_ERROR)
         finally:
@@ -329,7 +338,7 @@ class ReadExecutor:
     # ---- turns ----
 
     def take_turn(self) -> None:
-        """Let the tasks go on, and then the reads in line, each within a limit on the bytes of replies."""
+        """Resume the waiting read tasks and then run queued reads, each within a budget of reply bytes."""
         self.is_due = False
         self._made_bytes = 0
         self._turns += 1
@@ -360,12 +369,12 @@ class ReadExecutor:
         self.is_due = True
 
     def wait_for_turn(self) -> None:
-        """Wait, in a task, for the next call of `take_turn`."""
+        """Block the current task until the next flush resumes reads with `take_turn`."""
         self.is_due = True
         wait(self._turn)
 
     def _has_memory_for(self, read: Read) -> bool:
-        """Whether a large reply may be made now.  Replies to peers do not count as the memory of clients."""
+        """Return whether client memory allows a large reply now.  Replies to peers are always allowed."""
         return isinstance(read.requests[0], ForwardedRead) or not self._context.clients.over_memory
 
 

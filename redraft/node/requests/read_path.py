@@ -1,14 +1,26 @@
-"""Linearizable reads of one group: those of this node's clients, and the read indexes that followers ask for.
+"""Linearizable reads of one group, using the ReadIndex protocol (thesis §6.4).
 
-At the leader reads wait for a liveness round that confirms its leadership, or rely on its lease.  A follower
-asks the leader for its read index and executes them itself.  A node without a replica that keeps up forwards
-them, to a *sibling* (another process of its machine) that is a voter, or else to the leader.  The receiver
-treats them like the reads of its own clients, so this choice can't make a read stale.
+- The leader confirms with a liveness round that a quorum still follows it.  Reads that arrive during a round
+  share the next round.  With `read_mode = "lease"`, a recent round is enough.
+- A follower asks the leader for the read index, waits until it has applied that entry
+  (`redraft.replica.read_index`), and answers from its own state.  The request shows that the follower
+  supports the leader, so in a group of three voters the leader replies without a round.
+- A node forwards its reads if it has no voting replica, its replica lags, or its disk is full.  They go to a
+  voting *sibling* (another process of the same machine), or else to the leader.  The receiver treats them
+  like local reads, so the choice can't make a read stale.  If a sibling rejects a read or takes half an
+  election timeout, the node uses the leader for BYPASS_MS.
 
-Always true: a read is executed only at an index that a current leader confirmed after the read was submitted;
-when the route to the leader changes, everything unanswered is asked again.
+A read is executed only at an index that a current leader confirmed after the read was submitted.  When the
+route to the leader changes, all unanswered requests are resent.
 
-`read_executor` takes over once a read's index is applied.
+A read that is pipelined between unanswered writes of its connection doesn't take this path.  It goes into the
+log with them, which preserves their order.
+
+`read_executor` takes over once the read index is applied.  It handles expired keys, data on disk
+(`replica_prefetch`) and *long reads*, which cover more than 10,000 members or 4 MiB.  A long read is built in
+slices, but still shows the state at its start, because its reader keeps the old value of anything that is
+overwritten (`member_reader` and `key_reader` in `redraft.commands.collections`, and
+`redraft.commands.generic.key_listing`).  Inside a log entry or a transaction, it runs without interruption.
 """
 
 from __future__ import annotations
@@ -35,32 +47,32 @@ from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
 
 INCARNATION_SHIFT: Final = 32
-"""The upper half of a request's id is this node's incarnation: no answer to an earlier process fits."""
+"""A request ID's upper 32 bits are the node's incarnation, so replies from before a restart never match."""
 BYPASS_MS: Final = 10_000.0
-"""Reads go to the leader for this long after a sibling has refused one or has not answered."""
+"""How long reads go straight to the leader after a voter on this machine rejects one or times out."""
 
 
 class ReadRounds:
-    """The liveness rounds that a node's reads wait for: one for all groups that are pumped together.
+    """The heartbeat rounds that confirm leadership for reads.  Groups flushed together share a round.
 
-    A read may be served once a quorum has answered a round that was opened after the read came (thesis §6.4).
-    A round is shared only until its messages are sent, so no read joins one that peers may have answered.
+    A read may be served once a quorum has answered a round that started after the read arrived (thesis §6.4).
+    A round is shared only until its Pings are sent, so no read joins a round that peers may have answered.
     """
 
     def __init__(self, heartbeat: Heartbeat, liveness: Liveness) -> None:
         self._liveness = liveness
         self._heartbeat = heartbeat
         self.count = 0
-        """The number of rounds that were opened for reads."""
+        """The number of heartbeat rounds that were started for reads."""
         self.open_round = 0
-        """The round that reads may still join; set to 0 before it is sent, as later ones need another."""
+        """The number of the unsent round that reads may still join, or 0 if they need a new round."""
         self._waiting: dict[ReadPath, None] = {}
         self.has_answers = False
         self.confirmed: dict[ReadPath, None] = {}
-        """The paths whose reads have just got their read index, from a round or from their leader."""
+        """The read paths that have just obtained a read index, from a heartbeat round or from the leader."""
 
     def join(self, path: ReadPath, peers: Collection[int]) -> int:
-        """Let a group's reads wait for the next round, which asks these peers.  Return its number."""
+        """Add a group's reads to the next heartbeat round, which will ping `peers`.  Return its number."""
         self._waiting[path] = None
         if self.open_round:
             self._liveness.ping(peers)
@@ -74,7 +86,7 @@ class ReadRounds:
         self.has_answers = bool(self._waiting)
 
     def confirm(self) -> None:
-        """Find the reads that a quorum has confirmed."""
+        """Find the waiting reads whose heartbeat round a quorum has now answered."""
         self.has_answers = False
         for path in list(self._waiting):
             if not path.on_round_answered():
@@ -110,10 +122,10 @@ class ReadPath:
     # ---- at the leader ----
 
     def confirm(self, replica: Replica) -> None:
-        """Have this node's leadership confirmed for the reads that wait.
+        """Start confirming this node's leadership for the pending reads.
 
-        Reads wait for more clients only to share a round.  Those of peers don't wait for this node's
-        answers, because these may be waiting for theirs.
+        Reads wait for more clients only in order to share a round.  Peers' reads never wait for this node's
+        outstanding batches, which may in turn be waiting for those peers.
         """
         context, queue, raft = self._node.context, self.queue, replica.raft
         if not (queue.has_room() and raft.committed_in_term):
@@ -132,7 +144,7 @@ class ReadPath:
             queue.begin(number, index, clock_ms, context.request_clock.now_ms())
 
     def _answered_last_round(self, raft: Raft) -> list[int]:
-        """Return the followers that have answered the last round with a quorum."""
+        """Return the followers that answered the most recently confirmed heartbeat round."""
         acked_round, group, last = (
             self._node.liveness.acked_round,
             self._gateway.group_id,
@@ -143,10 +155,11 @@ class ReadPath:
     def _ask_spare_replicas(self) -> None:
         replica = self._gateway.replica
         if replica is not None:
-            self._node.heartbeat.open_round(replica.raft.progress)  # its answers confirm the rounds before it
+            # Replies to a new round also confirm all earlier rounds.
+            self._node.heartbeat.open_round(replica.raft.progress)
 
     def on_round_answered(self) -> bool:
-        """A peer answered a round: find the reads that a quorum has confirmed; True while others wait."""
+        """Release the reads whose round a quorum has answered.  Return whether others still wait."""
         queue, replica = self.queue, self._gateway.replica
         if queue.unconfirmed and replica is not None and replica.raft.role is LEADER:
             self._confirmed_round = self._node.liveness.confirmed_round(
@@ -165,16 +178,17 @@ class ReadPath:
     def _answer_followers(self, replica: Replica, batches: list[ReadBatch]) -> None:
         for batch in batches:
             for peer, request_id in batch.followers:
-                replica.raft.send_commit_index(peer)  # Otherwise its reads would wait for the next tick.
+                # Otherwise the follower's reads would wait for the next tick.
+                replica.raft.send_commit_index(peer)
                 reply = ReadIndexReply(request_id, True, batch.read_index, batch.clock_ms)
                 self._node.links.send(peer, self._gateway.group_id, reply)
 
     def on_read_index_request(self, peer: int, message: ReadIndexRequest) -> None:
-        """A follower asks for the read index: answer once leadership is confirmed, or refuse at once.
+        """Send a follower the read index once leadership is confirmed, or refuse if this node can't lead.
 
-        A follower asks only the leader of its current term, and after its reads came.  So its request says
-        what its answer to a round would: it knew of no newer term then.  If the two nodes are a quorum, no
-        other leader was elected before these reads, and no round is needed.
+        A follower asks only the leader of its current term, and only after its reads have arrived.  The
+        request therefore proves what a heartbeat reply would: that the follower knew no newer term.  If the
+        two nodes form a quorum, no other leader was elected before these reads, and no round is needed.
         """
         gateway = self._gateway
         replica = gateway.replica
@@ -198,7 +212,7 @@ class ReadPath:
     # ---- away from the leader ----
 
     def ask(self, route: Route) -> None:
-        """Ask the leader for its read index, or forward the reads that wait."""
+        """Request a read index from the leader, or forward the pending reads if they can't run locally."""
         queue, gateway, now_ms = self.queue, self._gateway, self._node.context.request_clock.now_ms
         if not queue.has_room():
             return
@@ -214,14 +228,16 @@ class ReadPath:
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._node.links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
         elif queue.pending and self._node.context.clients.over_memory:
-            _restart_wait(queue.pending, now_ms())  # it is not for a leader
+            # Waiting for client memory doesn't count toward the timeout for reaching a leader.
+            _restart_wait(queue.pending, now_ms())
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):
-            self._forward(route[0])  # there is no replica, or it can't keep up with the log
+            self._forward(route[0])  # There is no voting replica here that keeps up with the log.
 
     def _forward(self, leader: int) -> None:
-        """Send the reads that wait to a sibling or the leader, in a message for each protocol or search.
+        """Forward the pending reads to a voter on this machine, or else to the leader.
 
-        Reads that were forwarded to this node go on to the leader, so siblings can't pass them in a circle.
+        Each RESP version and each search query gets its own message.  Reads that were already forwarded to
+        this node always go to the leader, which rules out loops.
         """
         queue, now_ms = self.queue, self._node.context.request_clock.now_ms()
         sibling = 0 if queue.from_peers or now_ms < self._bypass_until_ms else self._voting_sibling(leader)
@@ -242,16 +258,16 @@ class ReadPath:
             self._node.links.send(sibling or leader, self._gateway.group_id, message)
 
     def _voting_sibling(self, leader: int) -> int:
-        """Return a linked process of this machine that follows the leader, or 0."""
+        """Return a connected voter on this machine other than the leader, or 0 if there is none."""
         for voter in self._node.context.share.processes.keys() & self._gateway.group.voters:
             if voter != leader and self._node.links.link_id(voter):
                 return voter
         return 0
 
     def on_read_index_reply(self, message: ReadIndexReply) -> None:
-        """The leader's read index for a batch of this follower; after a refusal the next tick asks again."""
+        """Handle the leader's reply to a read index request.  After a refusal, retry at the next tick."""
         if self._gateway.replica is None:
-            return  # it was dropped meanwhile: its reads take another way
+            return  # The replica was removed in the meantime, and its reads will be forwarded.
         if message.ok:
             self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms)
             self._rounds.confirmed[self] = None
@@ -269,7 +285,7 @@ class ReadPath:
         """Deliver the replies to reads that this node has forwarded."""
         batch = self.queue.forwarded.pop(message.request_id, None)
         if batch is not None:
-            # Only the leader tells when keys are free, and the sibling may be unable to reach it.
+            # Only the leader reports when keys are unlocked, and the sibling may be unable to reach it.
             if batch.sibling and message.replies[-1] in (REFUSED, CLUSTERDOWN):
                 self._bypass_until_ms = batch.since_ms + BYPASS_MS
             self.delay.answered(count_connections(batch.requests))
@@ -281,20 +297,20 @@ class ReadPath:
     # ---- on every replica ----
 
     def execute(self) -> None:
-        """Execute every batch whose read index is applied here."""
+        """Execute every batch of reads whose read index the local replica has applied."""
         queue, replica = self.queue, self._gateway.replica
         while replica and queue.ready and (batch := queue.take_ready(replica.applier.applied_index)):
             self._executor.execute(Read(self._gateway, replica, self._expiry, batch.requests, batch.clock_ms))
             self.delay.answered(count_connections(batch.requests))
 
     def restart_slow(self) -> None:
-        """Make the reads pending again that have begun on a state which is gone."""
+        """Requeue the unfinished reads that started on replica state that has since been dropped."""
         slow = self._executor.take_back(self._gateway)
         _restart_wait(slow, self._node.context.request_clock.now_ms())
         self.queue.pending += slow
 
     def replica_removed(self) -> None:
-        """Make all reads pending again, because the replica is gone or set aside."""
+        """Requeue all reads, because the local replica was removed or has stopped applying entries."""
         queue = self.queue
         queue.reset()
         queue.pending += [request for batch in queue.ready for request in batch.requests]
@@ -309,14 +325,15 @@ class ReadPath:
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()
         queue.time_out(now_ms, config.leader_wait_ms)
-        self.execute()  # A batch may have stood behind one that has timed out.
+        self.execute()  # A ready batch may have been queued behind a batch that timed out.
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:
-            self._ask_again()  # A leader that is about to hand over forgets requests.
-        if queue.slow:  # No event tells that clients have read their replies, and so have freed memory.
+            self._ask_again()  # A leader drops read index requests when it transfers leadership.
+        # Poll, because no event signals that clients have freed memory by reading their replies.
+        if queue.slow:
             self._executor.is_due = True
 
     def _extend_long_reads(self, now_ms: float) -> None:
-        """Count the wait of a forwarded search from its node's last sign of life, and ask for the next."""
+        """Keep forwarded search queries from timing out while the node that runs them answers Pings."""
         node, quiet = self._node, set()
         for batch in self.queue.forwarded.values():
             if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
@@ -329,13 +346,16 @@ class ReadPath:
             node.heartbeat.open_read_round(quiet)
 
     def _is_stuck_at_sibling(self, batch: ReadBatch, now_ms: float) -> bool:
-        """Whether a sibling has died with these reads, hangs, lags behind or can't reach the leader."""
+        """Return whether reads forwarded to another process of this machine are overdue or lost.
+
+        That process may have died, hung, fallen behind or lost contact with the leader.
+        """
         config = self._node.context.config
         is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.leader_wait_ms) / 2
         return bool(batch.sibling) and (is_late or not self._node.links.link_id(batch.sibling))
 
 
 def _restart_wait(requests: Iterable[Request], now_ms: float) -> None:
-    """Let requests wait for a leader as long as new ones: so far they have waited for something else."""
+    """Restart the requests' timeout for reaching a leader, since they were waiting for something else."""
     for request in requests:
         request.submitted_ms = now_ms

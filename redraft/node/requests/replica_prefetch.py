@@ -1,7 +1,7 @@
-"""Finds out what the reads, writes and entries of a replica on disk lack, and has it fetched (`prefetcher`).
+"""Finds the data that an on-disk replica's reads, writes and entries need, and has `prefetcher` read it.
 
-A replica in memory has no `ReplicaPrefetch`, and no other part of the request paths knows about disks.
-Prefetching only changes when something is executed, never its result.
+An in-memory replica has no `ReplicaPrefetch`, and no other part of the request paths knows about disks.
+Prefetching only changes when a command is executed, never its result.
 """
 
 from __future__ import annotations
@@ -24,30 +24,30 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 
 SHORT_READ_BYTES_MAX: Final = 128
-"""A shorter read has too few keys to gain by loading them together."""
+"""Read requests up to this size have too few keys to benefit from loading them together in advance."""
 DELAYED_WRITE_BYTES_MIN: Final = 256
-"""A shorter write has too few keys to be kept out of the log."""
+"""Writes below this size have too few keys to be worth prefetching before they enter the log."""
 DELAYED_WRITES_MAX: Final = 256
-"""Each delayed write has a task.  Further writes enter the log at once."""
+"""The most writes that may wait for prefetching, each in a task.  Further writes are logged at once."""
 SAMPLE_KEYS: Final = 2
-"""This many keys of a write are read to find out whether the store has become cold."""
+"""The number of a write's keys that are sampled to detect that reads have started to hit the disk."""
 AHEAD_ENTRIES_MAX: Final = 16
-"""Fetches begin this far beyond the applied entries."""
+"""How many entries beyond the applied index are prefetched."""
 SLICE_ENTRIES: Final = 16
-"""A replica that catches up applies this many entries in a turn, because each may read from the store."""
+"""The most entries that an on-disk replica applies per turn, since each may read from the store."""
 AHEAD_BYTES_MAX: Final = 1 * MIB
-"""One turn looks at this much of the log."""
+"""The most bytes of log entries that are scanned for prefetching in one turn."""
 
 _Result = TypeVar("_Result")
 
 
 def prefetch_for(replica: Replica, prefetcher: Prefetcher, wake: Action) -> ReplicaPrefetch | None:
-    """Return the prefetch for a replica's present state.  `wake` is called when apply can go on."""
+    """Return a replica's prefetch state, or None if it is in memory.  `wake` is called to resume apply."""
     return None if replica.disk is None else ReplicaPrefetch(replica, replica.disk, prefetcher, wake)
 
 
 class ReplicaPrefetch:
-    """Prefetches for one state of a replica; `close` it when that state is dropped or replaced."""
+    """Prefetches for one on-disk replica.  Close it when the replica's state is dropped or replaced."""
 
     def __init__(self, replica: Replica, engine: DiskEngine, prefetcher: Prefetcher, wake: Action) -> None:
         self._replica = replica
@@ -61,12 +61,12 @@ class ReplicaPrefetch:
         self._by_index: dict[int, Prefetch] = {}
         self._seen_index = 0
         self._ends_slice = False
-        """Whether the slice has had its entries, or one that removes expired keys and so takes long."""
+        """Whether apply must stop for this turn, after enough entries or after a slow expiry entry."""
         self.delays_apply = False
-        """Whether the next entry waits for threads."""
+        """Whether the next entry to apply is waiting for its data to be prefetched."""
 
     def close(self) -> None:
-        """Submit the delayed writes."""
+        """Stop prefetching for the delayed writes, which submits them immediately."""
         for task in list(self.delayed_writes.values()):
             task.cancel()
 
@@ -84,7 +84,10 @@ class ReplicaPrefetch:
     def read(
         self, execute: Callable[[], list[bytes]], requests: bytes, bytes_max: int, *, may_wait: bool
     ) -> list[bytes]:
-        """Execute reads with up to `bytes_max` of replies.  Unless they `may_wait`, raise NotCachedError."""
+        """Execute reads with up to `bytes_max` of replies.
+
+        Raises NotCachedError instead of blocking on the disk, unless `may_wait` is set.
+        """
         self._reader.refuses_waits = not may_wait
         is_short = len(requests) <= SHORT_READ_BYTES_MAX
         try:
@@ -92,7 +95,7 @@ class ReplicaPrefetch:
                 self._replica.preload(requests, None, self._keys_for(bytes_max))
             return execute()
         except NotCachedError:
-            if is_short:  # This raises an error that names more than the first missing thing.
+            if is_short:  # Preloading raises an error that lists all the misses, not just the first.
                 self._replica.preload(requests, None, ALL_KEYS)
             raise
         finally:
@@ -100,7 +103,7 @@ class ReplicaPrefetch:
             self._engine.trim_cache()  # Handlers load keys too.
 
     def read_in_task(self, read: Callable[[], _Result]) -> _Result:
-        """Repeat a function that only reads, until threads have fetched all that it lacks."""
+        """Call a read-only function from a task, prefetching and retrying on each cache miss."""
         prefetch = self.new()
         try:
             while not prefetch.has_given_up:
@@ -115,13 +118,13 @@ class ReplicaPrefetch:
                 self._engine.trim_cache()
 
     def _keys_for(self, reply_bytes: int) -> int:
-        """Return how many keys are worth loading: commands beyond the limit of replies are not executed."""
+        """Return how many keys are worth loading, given that execution stops at the limit on reply bytes."""
         return 2 * reply_bytes // self._reader.value_bytes + 1
 
     def set_apart(
         self, requests: list[Request]
     ) -> tuple[list[Request], list[tuple[Request, NotCachedError]]]:
-        """Return the reads that lack nothing, and the read of each other connection with what it lacks."""
+        """Split reads into those whose data is cached, and per-connection reads with their cache misses."""
         keys_max = self._keys_for(REPLIES_BYTES_MAX)
         misses: list[NotCachedError] = []
 
@@ -135,9 +138,9 @@ class ReplicaPrefetch:
         return [each for warm, _cold in parts for each in warm], list(zip(cold, misses, strict=True))
 
     def fetching(self, slices: Slices) -> Slices:
-        """Return the slices of a long read.  The task that makes them waits while threads fetch for one."""
+        """Wrap the slices of a long read, so that its task waits while threads prefetch each slice's data."""
         reader, has_advanced = self._reader, False
-        current, previous = self.new(), self.new()  # The last page of a slice may reach into the next one.
+        current, previous = self.new(), self.new()  # A slice's last page may extend into the next slice.
         try:
             while True:
                 reader.may_postpone = has_advanced or not current.has_given_up
@@ -163,10 +166,10 @@ class ReplicaPrefetch:
     # ---- writes ----
 
     def submit_write(self, request: Request, submit: Submit) -> None:
-        """Submit clients' writes, but keep those that lack many keys out of the log until they have them.
+        """Submit client writes, first prefetching for any write that has many uncached keys.
 
-        In the log, such a write would delay all later requests of its group.  Its connection has no other
-        request for the group meanwhile, so nothing overtakes it.
+        Once in the log, such a write would delay all later requests of its group.  Its connection has no
+        other request for the group in the meantime, so nothing overtakes it.
         """
         if not self._reader.is_cold and (request.count == 1 or request.count > request.connections):
             self._many_missed_by(request, SAMPLE_KEYS)
@@ -190,7 +193,7 @@ class ReplicaPrefetch:
             missed = None if prefetch.has_given_up else self._many_missed_by(request)
 
     def _many_missed_by(self, write: Request, keys_max: int = ALL_KEYS) -> NotCachedError | None:
-        """Return what a write lacks, unless one round of the threads can fetch it while the log is synced."""
+        """Return a write's cache misses, or None if they are few enough to fetch during the log sync."""
         missed = self._missed_by(write.data, 0, keys_max)
         self._engine.trim_cache()
         if missed is None or len(missed.keys) + len(missed.pages) < JOBS_MAX + write.connections:
@@ -198,7 +201,7 @@ class ReplicaPrefetch:
         return missed
 
     def load_expiring(self, clock_ms: int) -> bool:
-        """Load, in a task, what the next removal of expired keys reads.  False: it takes another step."""
+        """Prefetch, in a task, the data for the next expiry entry.  Return False if more steps are needed."""
         prefetch = self.new()
         while not prefetch.has_given_up:
             try:
@@ -214,7 +217,7 @@ class ReplicaPrefetch:
     # ---- entries ----
 
     def apply(self, bytes_max: int) -> list[BatchResult]:
-        """Do what `Replica.apply` does, up to the first entry that has to wait."""
+        """Apply committed entries like `Replica.apply`, but stop at the first whose data isn't loaded."""
         self._ends_slice = False
         results = self._replica.apply(bytes_max, self._may_apply)
         self._engine.trim_cache()
@@ -224,9 +227,9 @@ class ReplicaPrefetch:
         return results
 
     def look_ahead(self) -> None:
-        """On a cold store, fetch for entries as soon as they are in the log, while it is being synced.
+        """If the store is hitting the disk, prefetch for newly appended entries while the log is synced.
 
-        Each entry is looked at again before it is applied, because the state may have changed.
+        Each entry is checked again before it is applied, because the state may have changed.
         """
         log, applier = self._replica.raft.log, self._replica.applier
         if not self._reader.is_cold or applier.guard.set_aside:
@@ -248,7 +251,10 @@ class ReplicaPrefetch:
         return is_loaded
 
     def _load(self, entry: Entry) -> bool:
-        """Return whether an entry may be applied now.  Otherwise threads fetch for it, or it needs a turn."""
+        """Return whether an entry's data is loaded.
+
+        If not, threads are fetching it or it needs more turns.
+        """
         prefetch = self._by_index.get(entry.index)
         if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):
             return not prefetch.jobs

@@ -1,4 +1,4 @@
-"""Requests on their way to their group's gateway, and the gateways that owe somebody an answer."""
+"""Routes requests to their groups' gateways, times them out, and applies backpressure to clients."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from redraft.node.runtime.context import NodeContext
 from redraft.replica.request import Request, refuse_all
 
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Request bytes waiting in the node beyond which sockets are not read."""
+"""The node stops reading from clients while more than this many bytes of writes are waiting to be sent."""
 
 LARGE_WRITES_BYTES_MAX: Final = 2 * GIB
-"""The same for long requests, whose bytes the node sends in parts."""
+"""The node stops reading from clients while the large writes that it is uploading exceed this size."""
 
 
 class RequestRouter:
@@ -39,35 +39,39 @@ class RequestRouter:
         self.bytes = 0
         """The memory of unanswered writes, as of the last count."""
         self._room = 0
-        """This many bytes can be submitted below all limits; after these or a tick, all are counted."""
+        """The bytes that can be submitted before any limit could be reached and a recount is needed."""
         self.bytes_max = GIB
-        """Beyond it sockets are not read; the node's memory budget sets it."""
+        """The limit on unanswered writes, above which clients aren't read.  The memory budget sets it."""
         self.latches = Latches(gateways, write_window, work.timers, partial(self.submit, has_waited=True))
 
     def submit(self, request: Request, *, has_waited: bool = False) -> None:
-        """Take a request; it is completed later, or within the next flush."""
+        """Route a request to its group.  `has_waited` means that it has already waited for a latch."""
         if self.latches.by_key and not has_waited and self.latches.delays(request):
             return
         if len(request.data) >= LONG_REQUEST_BYTES:
             if self._large_writes.take(request):
                 return
-            request.data = bytes(request.data)  # it may be a buffer (`redraft.server.execution.planner`)
+            # The data may be a mutable buffer (`redraft.server.execution.planner`).
+            request.data = bytes(request.data)
         if request.write:
             self._room -= len(request.data)
         gateway = self._gateways.get(request.group)
-        if gateway is None:  # the group is gone
+        if gateway is None:  # The group has been removed.
             request.submitted_ms = self._context.request_clock.now_ms()
             refuse_all((request,), self._context.refused)
         else:
             gateway.submit(request)
 
     def withdraw(self, request: Request) -> bool:
-        """Take back a write that is in no request batch yet: it is not completed; False: it will be."""
+        """Cancel a write that isn't in a batch yet, without completing it.
+
+        Return False if it is too late.
+        """
         gateway = self._gateways.get(request.group)
         return self.latches.withdraw(request) or (gateway is not None and gateway.proposals.withdraw(request))
 
     def depends_on(self, peers: set[int]) -> bool:
-        """Whether a waiting request may need one of these peers."""
+        """Return whether any waiting request may depend on one of these peers."""
         if self._context.request_clock.is_patient:
             return True
         for gateway in self._work.unanswered:
@@ -84,7 +88,8 @@ class RequestRouter:
         """Fail requests that have waited too long.  A sweep per tick is cheaper than a timer for each."""
         self._room = 0
         work = self._work
-        for gateway in list(work.unanswered):  # An answer may bring the next request, for another gateway.
+        # Copy the set, because a reply may trigger a new request to another gateway.
+        for gateway in list(work.unanswered):
             if gateway.idle and not gateway.proposals.owes_acknowledgement:
                 del work.unanswered[gateway]
             else:
@@ -92,7 +97,7 @@ class RequestRouter:
 
     @property
     def overloaded(self) -> bool:
-        """Whether sockets should not be read for now: too many requests wait, or the node stops."""
+        """Whether to stop reading from clients, because too many writes wait or the node is stopping."""
         if self._context.stopping or self._large_writes.bytes > LARGE_WRITES_BYTES_MAX:
             return True
         if self._room > 0:
@@ -103,13 +108,13 @@ class RequestRouter:
             waiting += proposals.pending_bytes
             for batch in proposals.inflight.values():
                 sent += len(batch.data)
-        self.bytes = waiting + 2 * sent  # a batch is a copy of its requests
+        self.bytes = waiting + 2 * sent  # Sent writes count twice, because a batch is a copy of its requests.
         self._room = min(BACKLOG_BYTES_MAX - waiting, (self.bytes_max - self.bytes) // 2 - waiting)
         return waiting > BACKLOG_BYTES_MAX or self.bytes > self.bytes_max
 
     @property
     def has_writes(self) -> bool:
-        """Whether a write may be anywhere on its way, apart from the steps that end transactions."""
+        """Whether any write may be in progress on this node, apart from the final steps of transactions."""
         return bool(self.latches.by_key or self._large_writes.bytes or self._context.clients.waiting) or any(
             gateway.proposals.has_writes or (gateway.prefetch is not None and gateway.prefetch.delayed_writes)
             for gateway in self._work.unanswered
@@ -117,7 +122,7 @@ class RequestRouter:
 
     @property
     def drained(self) -> bool:
-        """Whether every request taken was answered."""
+        """Whether every accepted request has been answered."""
         return (
             not self.latches.by_key
             and not self._context.clients.waiting

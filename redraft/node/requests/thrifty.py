@@ -1,15 +1,14 @@
-"""Thrifty messaging: a busy leader sends at once to a quorum only, and to the other replicas a little later.
+"""Thrifty messaging: a busy leader sends immediately only to a quorum, and to other replicas later.
 
-Waking up, reading and syncing cost a follower about the same for one small entry as for ten.  So the *spare*
-replicas, which the quorum does not need, get the entries of a tick together, and no read rounds.  If the
-quorum has not answered within `thrifty_delay_ms`, they are asked too, and one of them takes the place of the
-follower that has stalled.
+Waking up, reading and syncing cost a follower about the same for one small entry as for ten.  The *spare*
+replicas, which the quorum doesn't need, therefore receive a whole tick's entries together, and no read
+rounds.  If the quorum hasn't answered within `thrifty_delay_ms`, the spare replicas are contacted too, and
+one of them replaces the stalled follower.
 
-A group that defers entries counts as busy for its read rounds too, even if these are rare.  They prefer the
-followers that get the entries, which are awake anyway.
+A group that defers entries is also thrifty with its read rounds, even if they are rare.  Read rounds prefer
+the followers that receive the entries, since those are awake anyway.
 
-Always true: messages are only delayed or left out, as by a bad network, so safety does not depend on anything
-here.
+Messages are only delayed or omitted, as on a bad network, so safety doesn't depend on this module.
 """
 
 from __future__ import annotations
@@ -24,13 +23,16 @@ from redraft.raft.core import Raft
 from redraft.raft.quorum import majority
 
 JOINED_MIN: Final = 3
-"""A delay that joins fewer messages saves less than it costs to do without the fastest answer."""
+"""A leader defers messages only if that combines at least this many per tick.
+
+With fewer, the savings don't make up for losing the fastest follower's reply.
+"""
 RACE_EVERY_MS: Final = 200.0
-"""Once in this time nobody is spare: the followers that answer first are the next quorum."""
+"""How often a leader sends to all followers at once, so that the fastest ones form the next quorum."""
 
 
 class Thrifty:
-    """Chooses the spare replicas of one group, either for its entries or for its read rounds."""
+    """Chooses the followers that a leader can leave out of its quorum, for entries or for read rounds."""
 
     __slots__ = (
         "_ask_all", "_context", "_last_ms", "_spare", "_timers", "_until_ms", "_up_to_date", "preferred",
@@ -39,19 +41,19 @@ class Thrifty:
     def __init__(
         self, context: NodeContext, timers: Timers, up_to_date: Callable[[Raft], list[int]], ask_all: Action
     ) -> None:
-        """`up_to_date` returns the peers that the quorum may have; `ask_all` is called when it is late."""
+        """`up_to_date` returns the candidates for the quorum.  `ask_all` is called if the quorum is late."""
         self._context = context
         self._timers = timers
         self._up_to_date = up_to_date
         self._ask_all = ask_all
         self._last_ms = self._until_ms = -RACE_EVERY_MS
         self._spare: Collection[int] = ()
-        """The last choice, which stands until `_until_ms`: no longer than a quorum may be late."""
+        """The followers last left out of the quorum.  The choice is reused until `_until_ms`."""
         self.preferred = 0
-        """A peer that gets other messages anyway, so that little is saved if it is spare."""
+        """A peer that is preferred for the quorum because it receives other messages anyway, or 0."""
 
     def spare(self, raft: Raft) -> Collection[int]:
-        """Return the peers that may get a new entry or round later."""
+        """Return the followers that needn't receive the next entry or read round immediately."""
         now_ms, delay_ms = self._context.now_ms(), self._context.config.thrifty_delay_ms
         if now_ms >= self._until_ms:
             race_ms = (self._last_ms // RACE_EVERY_MS + 1) * RACE_EVERY_MS
@@ -65,11 +67,11 @@ class Thrifty:
         return self._spare
 
     def quorum_answered(self) -> None:
-        """Nothing waits for the quorum any more."""
+        """Cancel the timer that would contact the remaining followers, since the quorum has answered."""
         self._timers.cancel(self._ask_all)
 
     def _choose(self, raft: Raft) -> Collection[int]:
-        """Return all peers but some that are up to date, and a quorum together with the leader."""
+        """Pick just enough up-to-date followers for a quorum, and return all other followers."""
         voters, outgoing, _learners = raft.configuration
         needed = majority(len(voters)) - (raft.node_id in voters)
         quorum = [peer for peer in self._up_to_date(raft) if peer in voters]

@@ -1,8 +1,9 @@
-"""Writes on their way into one group: those of this node's clients, and other nodes' where this node leads.
+"""The write path of one group, for local clients and, at the leader, for batches from other nodes.
 
-Requests that wait together become a request batch with a sequence (`redraft.replica.proposals`).  At the
-leader batches become entries, elsewhere they are forwarded to it.  Always true: a write leaves this node only
-in a batch; when the route to the leader changes, every unanswered batch is sent again with the same bytes.
+Requests that are waiting together become a request batch with a sequence number
+(`redraft.replica.proposals`).  The leader turns batches into entries, and other nodes forward their batches
+to it.  A write leaves this node only as part of a batch.  When the route to the leader changes, every
+unanswered batch is resent unchanged.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
 EAGER_SHARE: Final = 4
-"""Requests do not wait for the answer to those before them once they fill an entry divided by this."""
+"""Writes are sent without waiting for earlier replies once they fill 1/4 of a maximum-size entry."""
 
 
 class WritePath:
-    """The writes of one gateway; `proposals` has those of this node's clients."""
+    """Proposes or forwards one group's writes.  `proposals` holds the writes of local clients."""
 
     def __init__(
         self,
@@ -51,10 +52,10 @@ class WritePath:
             node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas
         )
 
-    # ---- on the way ----
+    # ---- proposing and forwarding ----
 
     def propose(self, replica: Replica) -> bool:
-        """At the leader: make entries of what waits; False when the group is being handed to another node."""
+        """Turn waiting writes into log entries.  Return False if a full disk forces a leadership transfer."""
         proposals, config, raft = self.proposals, self._node.context.config, replica.raft
         while (proposals.pending or replica.batches) and self._may_propose(replica):
             if self.returning.missing and self._expects_nodes(replica):
@@ -63,14 +64,14 @@ class WritePath:
                 break
             if replica.wait_queue is not None and proposals.pending_bytes < config.entry_bytes_max:
                 replica.wake_ahead([request.data for request in proposals.pending])
-            # One batch gets in line however long that is, or other nodes could keep this one's clients out.
+            # Always admit one local batch, however long the queue, or peers could starve local clients.
             while proposals.pending and (
                 replica.batches_bytes < config.entry_bytes_max or not proposals.inflight
             ):
                 batch = proposals.next_batch(self._node.context.request_clock.now_ms())
                 if not self._node.health.has_room_for(batch.data):
                     if self._step_aside(replica.group):
-                        return False  # the batch goes to the next leader
+                        return False  # The batch will be sent to the next leader.
                     batch.sends = 1
                     proposals.refuse(batch.sequence, MISCONF)
                     continue
@@ -93,10 +94,11 @@ class WritePath:
         return True
 
     def _may_propose(self, replica: Replica) -> bool:
-        """One small entry at a time, so that what comes meanwhile shares the next; large ones overlap.
+        """Return whether the leader may propose another entry now.
 
-        Measured on two cores, three nodes, 50 clients: one at a time 24k SET/s, four 20k; with pipelines
-        of 16 174k against 128k.
+        Only one small entry is in flight at a time, so that writes arriving meanwhile share the next.  Large
+        entries are pipelined.  Measured with three nodes on two cores and 50 clients, one entry in flight
+        gave 24k SET/s and four gave 20k.  With pipelines of 16, the rates were 174k and 128k.
         """
         if replica.delays_writes:
             return False
@@ -104,13 +106,13 @@ class WritePath:
         config = self._node.context.config
         waiting = replica.batches_bytes + self.proposals.pending_bytes
         if waiting < SMALL_ENTRY_BYTES and replica.applier.applied_index < replica.raft.commit_index:
-            return False  # the clients that are about to be answered should join these
+            return False  # Let the clients that are about to be answered join the next entry.
         return not inflight or (
             waiting >= config.entry_bytes_max // EAGER_SHARE and inflight < config.inflight_entries_max
         )
 
     def _expects_nodes(self, replica: Replica) -> bool:
-        """Whether the next entry waits for the batches of more nodes; a large one does not."""
+        """Return whether the next entry should wait for more nodes' batches.  A large entry never waits."""
         context, missing = self._node.context, self.returning.missing
         if self.proposals.pending:
             missing.discard(context.node_id)
@@ -125,7 +127,7 @@ class WritePath:
             self._node.work.touch(self._gateway)
 
     def forward(self, route: Route) -> None:
-        """Away from the leader: send it what waits."""
+        """Batch the pending writes and send them to the leader on another node."""
         proposals, config = self.proposals, self._node.context.config
         while proposals.pending and (
             (not proposals.inflight and self._is_gathered())
@@ -138,12 +140,15 @@ class WritePath:
             self._send(batch, route)
 
     def resend(self, route: Route) -> None:
-        """There is another route to the leader: send it all that is not answered."""
+        """Resend all unanswered batches after the route to the leader has changed."""
         for batch in list(self.proposals.inflight.values()):
             if self._node.context.drains_writes and not uses_reserve(batch.data):
-                batch.since_ms = -inf  # It times out, or it would count as a write under the new role.
+                # Time the batch out, because resending it would count as a write under the new cluster role.
+                batch.since_ms = -inf
             elif route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
-                batch.sends += 1  # tried here; if it was sent before, another leader may get it yet
+                # Count this attempt.  If the batch was also sent earlier, another leader may still execute
+                # it.
+                batch.sends += 1
                 self.proposals.refuse(batch.sequence, MISCONF)
             else:
                 self._send(batch, route)
@@ -158,13 +163,13 @@ class WritePath:
             self._node.links.send(route[0], self._gateway.group_id, ForwardBatch(batch.data))
 
     def _is_gathered(self, *, alone: bool = False) -> bool:
-        """Whether what waits should go now; otherwise the gateway is pumped again in time."""
+        """Return whether the pending writes should be sent now.  If not, a retry is scheduled."""
         proposals = self.proposals
         alone = alone or proposals.pending_bytes >= SMALL_ENTRY_BYTES
         return self.delay.is_over(count_connections(proposals.pending), alone=alone)
 
     def time_out(self, now_ms: float) -> None:
-        """Answer what waited too long, and let the group forget replies that nobody asks for any more."""
+        """Fail the writes that have waited too long, and acknowledge replies so the group can drop them."""
         config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
         proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms)
@@ -174,7 +179,7 @@ class WritePath:
     # ---- answers ----
 
     def applied(self, results: list[BatchResult], *, leads: bool) -> None:
-        """Batches were applied here: answer this node's clients, and at the leader the other nodes."""
+        """Deliver the replies of applied batches to local clients and, at the leader, to other nodes."""
         context, replica = self._node.context, self._gateway.replica
         if leads and replica is not None and replica.raft.commit_index == replica.raft.log.last_index:
             self._thrifty.quorum_answered()
@@ -201,7 +206,7 @@ class WritePath:
             self.proposals.retry_postponed(self._node.context.request_clock.now_ms())
 
     def on_forward_batch(self, peer: int, message: ForwardBatch) -> None:
-        """A peer forwards a batch, for it thinks that this node leads the group."""
+        """Queue a peer's batch for the log, or answer it at once if it is a duplicate or must be rejected."""
         gateway, data = self._gateway, message.batch
         replica = gateway.replica
         origin, incarnation, sequence = batch_identity(data)
@@ -231,7 +236,7 @@ class WritePath:
         self._node.links.send(peer, self._gateway.group_id, reply)
 
     def on_batch_reply(self, peer: int, message: BatchReply) -> None:
-        """The leader answers a batch of this node."""
+        """Handle the leader's reply to a batch that this node forwarded."""
         if message.origin_incarnation != self._node.context.incarnation:
             return
         if message.status == _DONE:
@@ -243,17 +248,18 @@ class WritePath:
             and (route := self._gateway.route)
             and route[0] == peer
         ):
-            self._node.context.scheduler.call_later(self._forget_route)  # The peer does not lead, or not yet.
+            # The peer isn't the leader, or not yet.
+            self._node.context.scheduler.call_later(self._forget_route)
         if self.proposals.pending or message.status != _DONE:
             self._node.work.touch(self._gateway)
 
     def _forget_route(self) -> None:
-        """Let the next flush send all unanswered batches again."""
+        """Clear the cached route, so that the next flush resends all unanswered batches."""
         self._gateway.route = None
         self._node.work.touch(self._gateway)
 
 
 def _has_all_entries(raft: Raft) -> list[int]:
-    """Return the followers that have what is committed."""
+    """Return the reachable followers that have all committed entries."""
     progress = raft.progress.items()
     return [peer for peer, each in progress if each.reachable and each.match_index >= raft.commit_index]
