@@ -1,1 +1,4 @@
-"""What all parts of a node share: its identity, settings, clocks and health, and the work that is due."""
+"""The foundation that all of a node's components share: settings, clocks, health and scheduling.
+
+Start with `context`, which every component receives, and `scheduler`, which runs the work that has to wait.
+"""

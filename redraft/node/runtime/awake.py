@@ -1,13 +1,27 @@
-"""Which of a node's replicas are awake.  Whatever runs periodically looks only at those; the others rest.
+"""Tracks which replicas are *awake*, so that periodic work can skip the idle, *resting* replicas.
 
-A replica wakes with any input: a request, a message, another leader or placement.  It rests again when it has
-had none for `QUIET_PERIODS`, and no part of the node has anything to do for it.  A part that has something to
-do later, such as removing a key that expires, names the time, and the replica wakes then.
+The idea resembles CockroachDB's quiescent ranges and TiKV's hibernating regions.  A replica rests two to
+three seconds after its last input, unless a component of the node still needs it.  Each component reports
+when it will next need the replica, and the replica wakes at that time.  Totals such as memory use include the
+last known values of the resting replicas.
 
-Always true:
+    A resting   wakes when                                             Code in `redraft.node`
+    ---------   ----------------------------------------------------   ------------------------
+    replica     a request or a message arrives, or a link changes      flush_cycle, node
+    replica     its group's record, the members or a setting changes   control, parts
+    replica     its snapshot or checkpoint is due                      snapshots, hosting
+    replica     its cache must shrink                                  memory.engine_caches
+    follower    its leader steps down                                  raft_timers
+    follower    its leader is silent for `election_timeout_ms`         raft_timers
+    leader      it loses the support of a quorum                       peers.heartbeat
+    leader      its node's disk is full or its clock is wrong          control.leader_balance
+    leader      a key may expire within EXPIRY_MARGIN_MS               raft_timers
+    leader      the median wall clock moves by more than AGREES_MS     raft_timers
 
-- Nothing changes in a resting replica.  Whoever changes one other than by the flush cycle calls `wake`.
-- A replica stays awake for two periods after its last input, so a part that looks every period sees it.
+Invariants:
+
+- A resting replica never changes.  Code that changes a replica outside the flush cycle must call `wake`.
+- A replica stays awake for two periods after its last input, so a job that runs every period sees it.
 """
 
 from __future__ import annotations
@@ -23,16 +37,16 @@ if TYPE_CHECKING:
 
 PERIOD_MS: Final = 1000.0
 QUIET_PERIODS: Final = 3
-"""Including the one with the last input."""
+"""A replica may rest after this many periods, counting the period of its last input."""
 ALWAYS: Final = -inf
 NEVER: Final = inf
 
 Due = Callable[["Replica"], float]
-"""Returns when a part next has to look at a replica that gets no input; ALWAYS keeps it awake."""
+"""Returns the time at which a component next needs an idle replica.  ALWAYS keeps the replica awake."""
 
 
 class Total:
-    """A sum over all replicas, for which only those that are awake are measured."""
+    """A sum over all replicas that measures only awake replicas, and caches the values of resting ones."""
 
     __slots__ = ("_awake", "_by_group", "_measure", "resting")
 
@@ -41,25 +55,24 @@ class Total:
         self._measure = measure
         self._by_group: dict[int, int] = {}
         self.resting = 0
-        """The part of the replicas that rest."""
+        """The cached contribution of the resting replicas to the sum."""
 
     def __call__(self) -> int:
-        """Return the sum."""
         return self.resting + sum(map(self._measure, self._awake.values()))
 
     def keep(self, group: int, replica: Replica) -> None:
-        """A replica begins to rest."""
+        """Cache the value of a replica that is about to rest."""
         if number := self._measure(replica):
             self._by_group[group] = number
             self.resting += number
 
     def forget(self, group: int) -> None:
-        """It rests no longer."""
+        """Drop the cached value of a replica that has woken up."""
         self.resting -= self._by_group.pop(group, 0)
 
 
 class Awake:
-    """One node's.  Each replica is in either `replicas` or `resting`."""
+    """Partitions a node's replicas into active (`replicas`) and idle (`resting`) ones."""
 
     __slots__ = (
         "_alarm_ms", "_alarms", "_dues", "_period_ends_ms", "_totals", "on_remove", "replicas", "rested",
@@ -68,14 +81,14 @@ class Awake:
 
     def __init__(self) -> None:
         self.replicas: dict[int, Replica] = {}
-        """Those that are awake, by group."""
+        """The replicas that are awake, by group ID."""
         self.resting: dict[int, Replica] = {}
         self.version = 0
-        """Changes when a replica comes or goes, or its group gets another record."""
+        """A counter that changes when a replica is added or removed, or its group's record changes."""
         self.rested = 0
-        """Counts the replicas that have begun to rest."""
+        """The number of times that any replica has gone to rest."""
         self.on_remove: list[Callable[[int], object]] = []
-        """Called with the group of a replica that is gone."""
+        """Callbacks that receive the group ID of each removed replica."""
         self._dues: list[Due] = []
         self._totals: list[Total] = []
         self._alarms: SortedList[tuple[float, int]] = SortedList()
@@ -85,11 +98,11 @@ class Awake:
     # ---- for the parts of the node ----
 
     def ask(self, due: Due) -> None:
-        """Ask a part before a replica rests."""
+        """Register a function that is asked, before any replica rests, when the replica is next needed."""
         self._dues.append(due)
 
     def total(self, measure: Callable[[Replica], int]) -> Total:
-        """Return a sum over all replicas."""
+        """Return a callable that sums `measure` over all replicas without visiting the resting ones."""
         total = Total(self.replicas, measure)
         self._totals.append(total)
         for group, replica in self.resting.items():
@@ -97,7 +110,7 @@ class Awake:
         return total
 
     def wake(self, replica: Replica) -> None:
-        """A replica has an input, or is about to be changed."""
+        """Mark a replica as active, because it has input or is about to be changed."""
         replica.quiet_periods = 0
         group = replica.group.group_id
         if self.resting.get(group) is replica:
@@ -108,24 +121,24 @@ class Awake:
                 self._alarms.remove((self._alarm_ms.pop(group), group))
 
     def wake_all(self) -> None:
-        """Something has changed that the parts have answered by, such as a setting."""
+        """Wake all replicas after a change, such as a new setting, that may affect their wake-up times."""
         for replica in list(self.resting.values()):
             self.wake(replica)
 
     # ---- replicas come and go ----
 
     def add(self, replica: Replica) -> None:
-        """A replica is new here."""
+        """Register a new replica, which starts out awake."""
         self.replicas[replica.group.group_id] = replica
         self.version += 1
 
     def regrouped(self, replica: Replica) -> None:
-        """The topology has another record of a replica's group."""
+        """Wake a replica whose group's record in the topology has changed."""
         self.wake(replica)
         self.version += 1
 
     def remove(self, replica: Replica) -> None:
-        """A replica is gone."""
+        """Unregister a replica, and run the `on_remove` callbacks."""
         self.regrouped(replica)
         del self.replicas[replica.group.group_id]
         for removed in self.on_remove:
@@ -134,7 +147,7 @@ class Awake:
     # ---- time ----
 
     def tick(self, now_ms: float) -> None:
-        """Wake the replicas whose time has come, and let those rest that can."""
+        """Wake the replicas whose wake-up time has come, and put idle replicas to rest."""
         while self._alarm_ms and self._alarms[0][0] <= now_ms:
             self.wake(self.resting[self._alarms[0][1]])
         if now_ms < self._period_ends_ms:

@@ -14,19 +14,19 @@ class Clock(Protocol):
     """Monotonic and wall time in milliseconds."""
 
     def now_ms(self) -> float:
-        """Monotonic time, including the time while the machine is suspended.  Valid on this node only."""
+        """Return this node's monotonic time, which includes time while the machine is suspended."""
         ...
 
     def wall_ms(self) -> float:
-        """Milliseconds since the Unix epoch by this machine's clock, which may be adjusted."""
+        """Return the Unix time by this machine's clock, which may jump when it is adjusted."""
         ...
 
     def cpu_ms(self) -> float:
-        """CPU time used by this process."""
+        """Return the CPU time that this process has used."""
         ...
 
     def busy_ms(self) -> float:
-        """The time in which the calling thread has run, or has waited for a core."""
+        """Return the total time that the calling thread has spent running or waiting for a core."""
         ...
 
 
@@ -44,6 +44,6 @@ class SystemClock:
         return time.process_time() * 1000.0
 
     def busy_ms(self) -> float:
-        with suppress(OSError, IndexError):  # Some kernels keep no statistics of the scheduler.
+        with suppress(OSError, IndexError):  # Some kernels keep no scheduler statistics.
             self._queued_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
         return (time.thread_time_ns() + self._queued_ns) / 1e6

@@ -1,4 +1,4 @@
-"""What the parts of a node share: its identity, its settings, its clock, and who serves its clients."""
+"""The state that a node's components share: identity, settings, clocks and hooks into higher layers."""
 
 from __future__ import annotations
 
@@ -21,65 +21,64 @@ from redraft.topology.role import ClusterRole
 
 
 class Clients(Protocol):
-    """Who serves the clients (`redraft.server`), as far as the node calls it."""
+    """The calls that the node makes into the front end (`redraft.server`)."""
 
     @property
     def waiting(self) -> bool:
-        """Whether refused commands wait for their slots to be served."""
+        """Whether any redirected commands are waiting for a group to serve their slots."""
         ...
 
     @property
     def over_memory(self) -> bool:
-        """Whether no more large replies should be made, as clients have not read those that are there."""
+        """Whether unread replies use so much memory that no more large replies should be built."""
         ...
 
     @property
     def held_bytes(self) -> int:
-        """The memory of the clients' buffers."""
+        """The memory used by client buffers."""
         ...
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Take back a request that ends in commands whose slots its group does not serve."""
+        """Redirect the last commands of a request, whose slots its group doesn't serve."""
         ...
 
     def map_changed(self) -> None:
-        """The node has another map of slots, other users or another role."""
+        """React to a change in the slot map, the users or the cluster's role."""
         ...
 
     def published(self, message: Published) -> int:
-        """A client of another node has published a message; returns how many clients received it here."""
+        """Deliver a message published on another node, and return the number of local recipients."""
         ...
 
 
 class NoClients:
-    """Stands in until somebody serves clients."""
+    """A placeholder for the front end until it is attached to the node."""
 
     waiting = False
     over_memory = False
     held_bytes = 0
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Answer that the commands were not executed: nobody sends them to another group."""
+        """Reply that the commands weren't executed, since there is no front end to redirect them."""
         not_executed(request, replies)
 
     def map_changed(self) -> None:
         """Do nothing."""
 
     def published(self, message: Published) -> int:  # noqa: ARG002 - there are no subscribers
-        """Return 0: there are no subscribers."""
         return 0
 
 
 class Transactions(Protocol):
-    """Who carries out transactions over several groups (`redraft.transactions`)."""
+    """The calls that the node makes into the transaction layer (`redraft.transactions`)."""
 
     @property
     def idle(self) -> bool:
-        """Whether it is drained and finishes no abandoned transaction."""
+        """Whether no transaction is in progress, including the recovery of abandoned transactions."""
 
     @property
     def drained(self) -> bool:
-        """Whether no client's commands wait there, and none has locks."""
+        """Whether no transaction of this node's clients is queued or holds locks."""
         ...
 
     def review(self) -> None:
@@ -87,12 +86,15 @@ class Transactions(Protocol):
         ...
 
     def applied(self, replica: Replica, /) -> Sequence[int]:
-        """A replica has applied entries; return the followers that should learn that at once."""
+        """React to a replica's newly applied entries.
+
+        Return the followers that need the commit index now.
+        """
         ...
 
 
 class NoTransactions:
-    """Stands in until somebody carries them out."""
+    """A placeholder for the transaction layer until it is attached to the node."""
 
     idle = drained = True
 
@@ -100,12 +102,11 @@ class NoTransactions:
         """Do nothing."""
 
     def applied(self, _replica: Replica, /) -> Sequence[int]:
-        """Return none: nobody waits for unlocked keys."""
         return ()
 
 
 class NodeContext:
-    """One node's; `config` is replaced when settings change, so read it each time."""
+    """The state shared by a node's components.  Don't cache `config`: changing a setting replaces it."""
 
     __slots__ = (
         "awake",
@@ -133,19 +134,19 @@ class NodeContext:
         self.config = config
         self.node_id = node_id
         self.incarnation = incarnation
-        """Counts the starts of this node, so that messages of an earlier process are recognized."""
+        """The number of times that this node has started, which identifies messages from before a restart."""
         self.clock = clock
         self.now_ms = clock.now_ms
         self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
         self.checkpoints_fail = False
-        """Whether an engine on disk can't write (`redraft.node.hosting.checkpoints`)."""
+        """Whether a disk engine is failing to write checkpoints (`redraft.node.hosting.checkpoints`)."""
         self.started_ms = clock.now_ms()
         self.semantics = semantics.OLDEST
-        """The semantics version that the cluster uses, and so the one of new entries."""
+        """The cluster's current semantics version, which new entries use."""
         self.role = ClusterRole()
         self.drains_writes = False
-        """Whether writes that were admitted under an older role may still be under way on this node."""
+        """Whether writes admitted under the cluster's previous role may still be in progress on this node."""
         self.stopping = False
         self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()
@@ -157,7 +158,7 @@ class NodeContext:
 
     @property
     def evicts(self) -> bool:
-        """Whether a policy is in force that evicts keys."""
+        """Whether this node currently evicts keys when it exceeds `maxmemory`."""
         return (
             self.config.maxmemory_policy != "noeviction"
             and self.semantics >= semantics.RELEASE_0_2
@@ -165,5 +166,5 @@ class NodeContext:
         )
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Give back a request whose group does not serve the slots of its last commands."""
+        """Return a request to the front end, because its group doesn't serve its last commands' slots."""
         self.clients.refused(request, replies)

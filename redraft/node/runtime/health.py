@@ -1,6 +1,6 @@
-"""How this node does: room on disk and in memory, and whether it keeps up.
+"""Measures a node's health: its free disk space, its memory use, and whether it keeps up with its logs.
 
-The peers hear of it with every Ping and Pong.
+Every Ping and Pong carries the result to the peers as flags.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ log = logging.getLogger("redraft.node")
 BACKLOG_ENTRIES_MAX: Final = 64
 LARGE_EXCESS: Final = 0.1
 SHORTFALLS_MAX: Final = 4
-"""For how many measurements a node may exceed its limit by that share, with too few keys to evict."""
+"""A node rejects writes after more than this many consecutive measurements with too few evictable keys.
+
+A measurement counts only if the node exceeds `maxmemory` by more than the fraction LARGE_EXCESS.
+"""
 
 
 def has_backlog(replica: Replica) -> bool:
-    """Whether clients would wait for a replica to apply its log, as they would right after a snapshot."""
+    """Return whether a replica has so many unapplied entries that clients would wait, as after a snapshot."""
     return replica.raft.commit_index - replica.applier.applied_index > BACKLOG_ENTRIES_MAX
 
 
 class Health:
-    """Measures a node's health."""
-
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
@@ -49,42 +50,42 @@ class Health:
         self._disk_full = self._has_backlog = False
         self._log = node_log
         self._rejected_bytes = 0
-        """The size of the last batch that did not fit into the log, until one of that size does."""
+        """The size of the last batch that didn't fit into the log, or 0 once there is room for it."""
         self.over_memory = False
+        """Whether the keys exceed `maxmemory` and eviction can't free enough of them."""
         self._shortfalls = 0
-        """Whether the keys take more than `maxmemory`, and none can be evicted."""
         self.request_memory = UNLIMITED
-        """The memory in the budget of a request (`storage.keyspace.budget`), as of the last measurement."""
+        """The bytes that one request may allocate (`storage.keyspace.budget`), as last measured."""
         self.is_lagging = True
-        """Whether a replica has not applied what was committed at the measurement before the last one."""
+        """Whether, at the last check, a replica hadn't applied what was committed by the check before."""
         self._committed: dict[int, int] | None = None
 
     def has_room(self, size: int) -> bool:
-        """Whether the log has room for so many bytes; for 0, whether it takes any entries.
+        """Return whether the log has room for `size` bytes.  With 0, return whether it accepts any entries.
 
-        The log's space is allocated in advance, so an engine may notice a full disk first.  With more writes
-        apply would have to wait for it, and so would all reads.
+        Log space is preallocated, so an engine may notice a full disk first.  That also counts as no room,
+        because further writes would stall apply, and with it all reads.
         """
         return self._log.has_room(size) and not self._context.checkpoints_fail
 
     @property
     def is_full(self) -> bool:
-        """Whether the node rejects writes for lack of space, although smaller ones may still fit."""
+        """Whether the node is rejecting writes for lack of disk space.  Smaller writes may still fit."""
         return not self.has_room(self._rejected_bytes)
 
     def free_bytes(self) -> int | None:
-        """Return the free space of the disk, None if it does not say."""
+        """Return the free disk space, or None if the file system doesn't report it."""
         return self._log.free_bytes()
 
     def has_room_for(self, batch: bytes) -> bool:
-        """Whether the log has room for a request batch; if not, the disk counts as full."""
+        """Return whether the log has room for a request batch.  If not, mark the disk as full."""
         if self.has_room(len(batch)):
             return True
         self._rejected_bytes = len(batch)
         return uses_reserve(batch) and self._log.has_reserved_room(len(batch))
 
     def measure(self) -> None:
-        """Measure memory and backlogs, and log when the disk became full or has room again."""
+        """Measure memory use and apply backlogs, and log when the disk fills up or has room again."""
         config = self._context.config
         self._has_backlog = any(
             not each.applier.guard.set_aside
@@ -106,14 +107,14 @@ class Health:
         self.over_memory = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
 
     def _lacks_volatile_keys(self, excess: int) -> bool:
-        """Whether the keys that may be evicted, if of average size, are too few for a large excess."""
+        """Return whether a volatile policy has too few keys, at average size, to evict a large excess."""
         config, limit = self._context.config, self._context.share.maxmemory
         if excess <= limit * LARGE_EXCESS or not config.maxmemory_policy.startswith("volatile"):
             return False
         return excess > sum(map(statistics.volatile_bytes, self._replicas.values()))
 
     def measure_lag(self) -> None:
-        """See whether the replicas apply what is committed; after a start that may take long."""
+        """Check whether the replicas keep up with their commit indexes, which may take long after a start."""
         before, replicas = self._committed, self._context.awake.replicas
         self._committed = {group: replica.raft.commit_index for group, replica in replicas.items()}
         self.is_lagging = before is None or any(
@@ -122,11 +123,11 @@ class Health:
         )
 
     def used_bytes(self) -> int:
-        """Return the bytes that the keys of all replicas take; for eviction, those on disk count too."""
+        """Return the size of all local replicas' keys.  Under an eviction policy, keys on disk count too."""
         return self._stored_bytes() if self._context.evicts else self._used_bytes()
 
     def evictable_sizes(self) -> dict[int, int]:
-        """Return the size of each group here that has keys which may be evicted."""
+        """Return the size of each local replica that has evictable keys, by group ID."""
         policy = self._context.config.maxmemory_policy
         return {
             group: replica.stored_bytes
@@ -136,7 +137,7 @@ class Health:
 
     @property
     def flags(self) -> int:
-        """What the peers hear."""
+        """The health flags that this node sends in Ping and Pong."""
         return (
             (OVER_MEMORY if self.over_memory else 0)
             | (DISK_FULL if self.is_full else 0)

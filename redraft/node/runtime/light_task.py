@@ -1,7 +1,7 @@
-"""Tasks without a stack, for waits that every client of a node may be in at once.
+"""Stackless tasks, for waits that all of a node's clients may be in at the same time.
 
 The stacks of 10,000 ordinary tasks take about 80 MB.  A light task is a generator, so it can wait only where
-it yields.  It yields its longest pause in milliseconds, and `resume` may end that pause earlier.
+it yields.  It yields a timeout in milliseconds, and `resume` may end the wait earlier.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ Pausing: TypeAlias = Generator[float, None, _Result]
 
 
 class LightTask:
-    """Runs a generator on the scheduler's deadlines.  The first call of `resume` starts it."""
+    """Runs a generator as a task, using the scheduler's timers.  The first `resume` starts it."""
 
     __slots__ = ("_scheduler", "_steps", "_timer")
 
     def __init__(self, scheduler: Scheduler, steps: Pausing[None]) -> None:
         self._scheduler = scheduler
         self._steps: Pausing[None] | None = steps
-        """It is None while the task runs, and after its end."""
+        """The suspended generator, or None while the task is running and after it has finished."""
         self._timer = 0
 
     def resume(self) -> None:
@@ -37,7 +37,7 @@ class LightTask:
             self._timer = self._scheduler.call_later(self.resume, pause_ms) if pause_ms < inf else 0
 
     def _receive(self, results: list[_Result], result: _Result) -> None:
-        """Serve as the callback of something that the task waits for with `_result`."""
+        """Store a callback's result, and resume the task that is waiting for it in `_result`."""
         results.append(result)
         self.resume()
 

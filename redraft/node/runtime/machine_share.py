@@ -1,8 +1,9 @@
-"""A process's part of the limits that are set for its whole machine (`redraft server --processes`).
+"""Divides machine-wide limits among a machine's processes (`redraft server --processes`).
 
-Clients are spread evenly over the machine's members, and keys by slots.  So a node that becomes a machine
-keeps its limits until the others have joined, and its memory until its keys have moved: it evicts nothing for
-processes that are still empty.  A node without a supervisor has the whole of each limit.
+The client limit is divided evenly among the processes that are members, and memory by their slots.  When a
+single node becomes several processes, it therefore keeps its client limit until the others have joined, and
+its memory until its keys have moved.  It never evicts keys for the sake of processes that are still empty.  A
+node without a supervisor gets each limit in full.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from redraft.topology.slots import slot_count
 
 
 class MachineShare:
-    """Divides the machine's limits by the present topology and settings."""
+    """Computes this process's share of the machine's limits from the current topology and settings."""
 
     def __init__(self, node_id: int, config: Callable[[], Config]) -> None:
         self._node_id = node_id
@@ -25,18 +26,19 @@ class MachineShare:
         self._members: tuple[NodeRecord, ...] = ()
         self._processes: dict[int, NodeRecord] = {}
         self._hosted: Collection[int] = ()
-        self._counted: tuple[int, set[int]] | None = None  # the epoch and groups that `_slots` is of
+        # The slot counts are cached for this topology epoch and set of hosted groups.
+        self._counted: tuple[int, set[int]] | None = None
         self._slots = (0, 0)
         self.room_bytes = 0
-        """The memory that the system leaves for its keys and requests; its memory budget sets this."""
+        """The system memory available for this process's keys and requests.  The memory budget sets it."""
 
     def attach(self, topology: Callable[[], Topology], hosted: Collection[int]) -> None:
-        """`hosted` are the groups that have a replica here, at any time."""
+        """Supply the topology, and `hosted`, a live view of the groups that have a local replica."""
         self._topology, self._hosted = topology, hosted
 
     @property
     def processes(self) -> dict[int, NodeRecord]:
-        """The members on this machine by their ids, including this one, in the order of their numbers."""
+        """The members on this machine, including this node, keyed by node ID and in process order."""
         if self._topology is not None and (topology := self._topology()).nodes is not self._members:
             self._members = topology.nodes
             self._processes = {each.node_id: each for each in processes_of(topology, self._node_id)}
@@ -44,17 +46,17 @@ class MachineShare:
 
     @property
     def maxclients(self) -> int:
-        """The clients that this process serves at most."""
+        """The maximum number of clients of this process."""
         config = self._config()
         return -(-config.maxclients // max(1, min(len(self.processes), config.processes)))
 
     @property
     def maxmemory(self) -> int:
-        """The bytes that its keys may take, at least an even part; 0 for no limit."""
+        """This process's share of `maxmemory`, or 0 if there is no limit."""
         return self.by_slots(self._config().maxmemory)
 
     def by_slots(self, total: int) -> int:
-        """Return this process's part of a machine's memory: that of its slots, and at least an even one."""
+        """Return this process's share of a memory limit: proportional to its slots, but at least even."""
         config = self._config()
         if config.processes < 2 or not total or self._topology is None:
             return total

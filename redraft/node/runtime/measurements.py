@@ -1,4 +1,7 @@
-"""What a node counts for `redraft.server.monitoring`; only the pacer decides by it, by the commit times."""
+"""A node's counters and histograms, for `redraft.server.monitoring`.
+
+Only the commit times affect the node's behavior, through the pacer.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,13 @@ from redraft.base.histogram import Histogram
 
 PENDING_BYTES_MAX: Final = 128 * 1024
 SAMPLE_SIZE: Final = 256
-"""Of the pending uses, 16,384 on a busy node, only so many are looked at."""
+"""The number of key accesses sampled from each buffer, which holds 16,384 on a busy node."""
 
 log = logging.getLogger("redraft.node")
 
 
 class LongOperation(StrEnum):
-    """What may take long, and may have to start over; the values are labels of a metric."""
+    """The kinds of long-running operations that may have to restart.  The values are metric labels."""
 
     SNAPSHOT = "snapshot"
     MIGRATION = "migration"
@@ -34,16 +37,17 @@ class SlotUses:
     def __init__(self) -> None:
         self._pending = bytearray()
         self._counts = Counter[int]()
-        self._random = random.Random(0)  # a fixed stride could keep step with a client's loop
+        # Sample randomly, because a fixed stride could fall in step with a client's loop.
+        self._random = random.Random(0)
 
     def add(self, uses: bytes) -> None:
-        """Count uses (`redraft.accel.usage`)."""
+        """Count key accesses, encoded as in `redraft.accel.usage`."""
         self._pending += uses
         if len(self._pending) >= PENDING_BYTES_MAX:
             self._sample()
 
     def take(self) -> Counter[int]:
-        """Return the uses since the last call, by slot."""
+        """Return the estimated number of key accesses per slot since the last call."""
         self._sample()
         counts, self._counts = self._counts, Counter()
         return counts
@@ -57,18 +61,18 @@ class SlotUses:
 
 @dataclass(slots=True)
 class Measurements:
-    """Since the node's start."""
+    """The statistics accumulated since the node started."""
 
     commit_times: Histogram = field(default_factory=Histogram)
-    """From the proposal of an entry until a quorum has it on disk."""
+    """The time from proposing an entry until a quorum has it on disk, in microseconds."""
     slot_uses: SlotUses = field(default_factory=SlotUses)
     snapshots_written: int = 0
-    """Checkpoints count as snapshots."""
+    """The number of snapshots written, including the checkpoints of disk engines."""
     snapshots_failed: int = 0
     migrated_bytes: int = 0
     restarts: dict[LongOperation, int] = field(default_factory=lambda: dict.fromkeys(LongOperation, 0))
 
     def started_over(self, operation: LongOperation, subject: str, why: str) -> None:
-        """Count and log that a long operation has lost its progress; `subject` is like "group 3"."""
+        """Count and log the restart of a long operation.  `subject` is a label such as "group 3"."""
         self.restarts[operation] += 1
         log.warning("%s: the %s starts over: %s", subject, operation.replace("_", " "), why)

@@ -1,4 +1,4 @@
-"""The log that all groups of a node share, as the node uses it: `storage.wal`, or one in memory in tests."""
+"""The interface of a node's shared log, implemented by `redraft.storage.wal` and, in tests, in memory."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from redraft.raft.log_view import LogView
 
 
 class NodeLog(Protocol):
-    """`flush` and `take_durable` return positions in the log."""
+    """The write-ahead log of all of a node's groups.  `flush` and `take_durable` return log positions."""
 
     def group(self, gid: int) -> LogView: ...
     def has_group(self, gid: int, /) -> bool: ...

@@ -1,14 +1,17 @@
 """Sets the rate of a node's background work: snapshots, migrations, backups, compactions and expiry.
 
-The rate follows the tail latency of clients.  In each period the pacer takes the 99th percentile of three
-signals: the time to commit an entry, the time of the log's fdatasync, and how late the loop runs its ticks.
-A signal's *baseline* is its usual value in periods without background work; long work pauses now and then to
-measure it again.  The rate falls quickly when a signal is well above its baseline, and rises slowly
-otherwise.
+The rate adapts to the clients' tail latency.  In each period, the pacer takes the 99th percentile of three
+signals: commit time, the log's fdatasync time, and the lateness of the event loop's ticks.  A signal's
+*baseline* is its usual value without background work.  Long-running work pauses periodically so that the
+baselines can be remeasured.  The rate falls quickly when a signal is well above its baseline, and rises
+slowly otherwise.
 
-Invariants: there is no limit unless this node or one that sends it a snapshot has clients; outside those
-pauses the rate is never below the floor, so work that pins the log outruns the writes; `snapshot_bytes_per_s`
-caps the budgets of senders, even below the floor.
+Invariants:
+
+- The rate is unlimited unless this node, or a node that is sending it a snapshot, has clients.
+- Outside the pauses the rate never falls below a floor, so work that blocks log compaction outruns the
+  writes.
+- `snapshot_bytes_per_s` caps the budgets of senders, even below the floor.
 """
 
 from __future__ import annotations
@@ -30,37 +33,43 @@ if TYPE_CHECKING:
 
 PERIOD_MS: Final = 200.0
 QUIET_PERIOD_MS: Final = 1000.0
-"""The period while there is no background work."""
+"""The interval between rate adjustments while there is no background work."""
 ROUND_MS: Final = 5000.0
-"""The work pauses for the first period of each round.  Rounds follow the wall clock, so that all nodes pause
-together.  Otherwise each would take the delays that the others cause as normal."""
+"""How often background work pauses for one period, so that baseline latencies can be measured.
+
+The pauses follow the wall clock, so that all nodes pause together.  Otherwise each node would mistake the
+delays caused by the others for its baseline.
+"""
 FLOOR_BYTES_PER_S: Final = 8 * MIB
 REPAIR_BYTES_PER_S: Final = 16 * MIB
-"""The floor of a node that sends or receives a snapshot of a group that lacks a voter."""
+"""The minimum rate of a node that sends or receives a snapshot for a group that is short of a voter."""
 QUIET_BYTES_PER_S: Final = 2 * MIB
-"""Less background work counts as none."""
+"""Background work below this rate is treated as no work when measuring baseline latencies."""
 LOG_FACTOR: Final = 2
-"""Work that pins the log may be this many times as fast as the logs grow, whatever the latency."""
+"""Work that blocks log compaction may always run at this multiple of the logs' growth rate."""
 COMPACTION_FACTOR: Final = 10
-"""Compactions may be this many times as fast as the logs grow, because they write each byte repeatedly."""
+"""Engine compactions may run at this multiple of the logs' growth rate, as they rewrite each byte often."""
 PERCENTILE: Final = 0.99
 TOLERANCE: Final = 2.0
 SLACK_US: Final = 2000
-"""A signal is too high above TOLERANCE times its baseline plus SLACK_US."""
+"""A latency counts as too high when it exceeds TOLERANCE times its baseline plus this margin."""
 DECREASE: Final = 0.7
 INCREASE: Final = 1.1
 SMOOTHING: Final = 0.4
-"""The weight of one period in a baseline, and in the growth of the logs."""
+"""The weight of the latest period in the moving averages of baseline latency and log growth."""
 QUIET_RISE: Final = 0.05
-"""The weight of a period that would raise a baseline outside a pause, when other nodes may be moving data."""
+"""The smaller weight of a period that would raise a baseline latency outside a pause.
+
+At such times, the delay may be caused by other nodes' background work.
+"""
 BURST_MS: Final = 50.0
-"""A budget saves up for this long at most."""
+"""The capacity of a token bucket, expressed as time at the current rate."""
 PEER_FLOOR_MS: Final = 3000.0
-"""How long the floor of a snapshot holds.  A lower one replaces it after half of this time."""
+"""How long a snapshot's minimum rate stays in force.  A lower minimum can replace it after half this time."""
 
 
 class Budget:
-    """A token bucket for one kind of work: move a piece while `available` is positive, and `spend` it."""
+    """A token bucket for one kind of background work.  Work while `available` is positive, and `spend`."""
 
     __slots__ = ("_bytes", "_is_capped", "_pacer", "_pins_log", "_refilled_ms")
 
@@ -72,12 +81,12 @@ class Budget:
 
     @property
     def bytes_per_s(self) -> float:
-        """The present limit; infinite if there is none."""
+        """The budget's current rate limit, or infinity if there is none."""
         return self._pacer.limit(pins_log=self._pins_log, is_capped=self._is_capped)
 
     @property
     def available(self) -> float:
-        """The bytes that may be moved now; negative after a larger piece."""
+        """The number of bytes that may be processed now, which is negative after overspending."""
         rate, now_ms = self.bytes_per_s, self._pacer.now_ms()
         passed_ms, self._refilled_ms = now_ms - self._refilled_ms, now_ms
         if rate == math.inf:
@@ -87,23 +96,23 @@ class Budget:
         return self._bytes
 
     def spend(self, count: int) -> None:
-        """Count bytes that were moved."""
+        """Charge `count` processed bytes to the budget."""
         self._bytes -= count
         self._pacer.spent_bytes += count
 
 
 class _Signal:
-    """Compares the longest durations of each period with a baseline."""
+    """Compares each period's 99th percentile of one latency with its baseline."""
 
     __slots__ = ("_baseline", "_counts")
 
     def __init__(self) -> None:
         self._counts = Histogram().counts
         self._baseline: float | None = None
-        """A mean of buckets, and so of logarithms: a single stall hardly raises it."""
+        """The usual latency as a moving average of logarithmic buckets, so one stall barely raises it."""
 
     def is_high(self, times: Histogram, *, is_baseline: bool, is_paused: bool) -> bool:
-        """End a period; `times` has all durations so far."""
+        """End a period, and return whether its tail latency was too high.  `times` is cumulative."""
         ranks = list(accumulate(map(sub, times.counts, self._counts)))
         self._counts = list(times.counts)
         if ranks[-1] <= 0:
@@ -118,58 +127,65 @@ class _Signal:
 
 
 class Pacer:
-    """Keeps a node's rate.  The driver fills `tick_delays`, and sets `sync_times` and `pace_compactions`."""
+    """Adjusts the rate of a node's background work to the observed latencies.
+
+    The driver fills `tick_delays`, and sets `sync_times` and `pace_compactions`.
+    """
 
     def __init__(self, clock: Clock, cap: Callable[[], int], commit_times: Histogram) -> None:
-        """`cap` returns the operator's limit, 0 for none."""
+        """`cap` returns the operator's rate limit in bytes per second, or 0 if there is none."""
         self.now_ms, self._wall_ms = clock.now_ms, clock.wall_ms
         self._cap = cap
         self._commit_times = commit_times
         self.sync_times: Callable[[], Histogram] = Histogram
         self.pace_compactions: Callable[[float], int] = lambda _bytes_per_s: 0
-        """Sets the rate of the engines' own threads, and returns what they wrote since the last call."""
+        """Sets the rate of the engines' compactions, and returns the bytes written since the last call."""
         self.has_clients = False
         self.tick_delays = Histogram()
         self._signals = _Signal(), _Signal(), _Signal()
         self._rate = math.inf
         self.is_paused = False
-        """Whether the baselines are being measured."""
+        """Whether background work is paused so that baseline latencies can be measured."""
         self.spent_bytes = 0
-        """What all budgets have spent in this period."""
+        """The bytes of background work done in the current period."""
         self._began_ms = self.now_ms()
         self._baseline_round = self._peer_floor_ms = -math.inf
         self._counts: dict[int, tuple[int, int]] = {}
-        """By group: its commands and the size of its log when the period began."""
+        """Maps each group to its command count and log size at the start of the period."""
         self._log_bytes_per_s = self._peer_floor = 0.0
 
     def budget(self, *, pins_log: bool = True, is_capped: bool = True) -> Budget:
-        """Return a budget for one kind of work.  `pins_log`: the logs are not cut until the work ends."""
+        """Return a token bucket for one kind of background work.
+
+        `pins_log` means that the work blocks log compaction, and `is_capped` that the operator's limit
+        applies.
+        """
         return Budget(self, pins_log=pins_log, is_capped=is_capped)
 
     @property
     def bytes_per_s(self) -> float:
-        """The present limit of a snapshot or a backup; infinite if there is none."""
+        """The current rate limit for snapshots and backups, or infinity if there is none."""
         return self.limit(pins_log=True, is_capped=True)
 
     @property
     def log_floor(self) -> int:
-        """The bytes per second that outrun this node's logs."""
+        """The rate, in bytes per second, that background work needs to outrun the growth of the logs."""
         return int(LOG_FACTOR * self._log_bytes_per_s)
 
     def limit(self, *, pins_log: bool, is_capped: bool) -> float:
-        """Return the bytes per second of a budget."""
+        """Return the current rate limit for a kind of background work, in bytes per second."""
         rate = max(self._rate, self.log_floor, self._peer_floor) if pins_log else self._rate
         if self.is_paused:
             rate = QUIET_BYTES_PER_S / 4
         return min(rate, self._cap() or rate) if is_capped else rate
 
     def raise_floor(self, bytes_per_s: int) -> None:
-        """Note that a snapshot of a node with clients is under way, and needs at least this rate."""
+        """Record that a node with clients is transferring a snapshot, which needs at least this rate."""
         if bytes_per_s >= self._peer_floor or self.now_ms() - self._peer_floor_ms > PEER_FLOOR_MS / 2:
             self._peer_floor, self._peer_floor_ms = bytes_per_s, self.now_ms()
 
     def tick(self, now_ms: float, replicas: Mapping[int, Replica]) -> None:
-        """End the period, if it is time; `replicas` are those that are awake."""
+        """Adjust the rate if the period is over.  `replicas` contains the replicas that are awake."""
         period_ms = PERIOD_MS if self.spent_bytes or self.is_paused else QUIET_PERIOD_MS
         if self.spent_bytes and self._rate < math.inf and not self.is_paused and self._is_new_round():
             self.is_paused, self._began_ms = True, now_ms
@@ -183,7 +199,7 @@ class Pacer:
         return self._wall_ms() // ROUND_MS != self._baseline_round
 
     def _judge_signals(self, *, is_baseline: bool) -> bool:
-        """Begin a new period for all signals, and return whether any was too high in the last one."""
+        """Start a new period for all latency signals, and return whether any was too high in the last."""
         times = self._commit_times, self.sync_times(), self.tick_delays
         high = [
             signal.is_high(each, is_baseline=is_baseline, is_paused=self.is_paused)
@@ -192,7 +208,7 @@ class Pacer:
         return any(high)
 
     def forget(self, group: int) -> None:
-        """A replica is gone."""
+        """Drop the counters of a removed replica."""
         self._counts.pop(group, None)
 
     def _count(self, replicas: Mapping[int, Replica]) -> tuple[bool, int]:
@@ -210,7 +226,7 @@ class Pacer:
         return has_clients, grown
 
     def end_period(self, has_clients: bool, log_bytes: int) -> None:
-        """Choose the rate of the next period; the logs have grown by `log_bytes` in this one."""
+        """Choose the next period's rate.  `log_bytes` is the logs' growth in the period just ended."""
         now_ms = self.now_ms()
         passed_s, self._began_ms = (now_ms - self._began_ms) / 1000, now_ms
         moved, self.spent_bytes = self.spent_bytes / passed_s, 0
@@ -230,7 +246,7 @@ class Pacer:
             self._rate = 2 * FLOOR_BYTES_PER_S
         elif is_high:
             self._rate = max(min(self._rate, moved) * DECREASE, FLOOR_BYTES_PER_S)
-        else:  # not far beyond what is used, so that the next decrease takes effect at once
+        else:  # Stay close to the rate actually used, so that the next decrease takes effect immediately.
             self._rate = max(min(self._rate * INCREASE, 2 * moved), FLOOR_BYTES_PER_S)
         self.is_paused = is_paced and self._is_new_round()
 

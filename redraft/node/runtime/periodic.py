@@ -1,4 +1,4 @@
-"""Runs a table of periodic work.  Work that waits for something particular is a task (`scheduler`)."""
+"""Runs a table of periodic jobs.  Work that waits for a specific event is a task instead (`scheduler`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Periodic:
         self._due_ms = [-inf] * len(table)
 
     def extend(self, rows: Sequence[tuple[float, Action]], now_ms: float) -> None:
-        """Add the rows of a higher layer.  Each is first due after its period."""
+        """Add periodic jobs for a higher layer.  Each job first runs one period from now."""
         self._table += rows
         self._due_ms += [now_ms + period_ms for period_ms, _action in rows]
 

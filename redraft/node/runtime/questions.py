@@ -1,4 +1,4 @@
-"""The one way in which the node's own work sends a command to a group and learns the outcome."""
+"""Lets the node's internal tasks send a command to a group and get a typed outcome."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ Submit = Callable[[Request], None]
 
 
 class Status(Enum):
-    """What has become of a command."""
+    """The outcome of a command that was sent to a group."""
 
     DONE = auto()
     FAILED = auto()
-    """The group has executed it, and the reply is the command's own error."""
+    """The group executed the command, and the command returned an error."""
     MOVED = auto()
-    """It was not executed, because the group is gone or does not serve its slots."""
+    """The command wasn't executed, because the group is gone or doesn't serve its slots."""
     UNAVAILABLE = auto()
-    """It was not executed, for lack of a leader, memory or disk space, and may be sent again."""
+    """The command wasn't executed, for lack of a leader, memory or disk space.  It can be retried."""
     UNKNOWN = auto()
-    """No quorum has answered in time.  It may still be executed."""
+    """No quorum answered in time.  The command may have been executed, or may still be."""
 
 
 class Answer(Struct, gc=False):
-    """A group's reply to a `Question`."""
+    """A group's reply to an internal command."""
 
     reply: bytes
     replies: Sequence[bytes] = ()
-    """The replies to all commands that were executed, if the question has several."""
+    """The replies to all executed commands, for a request that contained several."""
 
     @property
     def is_done(self) -> bool:
@@ -46,7 +46,7 @@ class Answer(Struct, gc=False):
 
     @property
     def status(self) -> Status:
-        """What the reply says about the command."""
+        """The command's outcome, as derived from its reply."""
         if self.is_done:
             return Status.DONE
         if self.reply == REFUSED:
@@ -57,12 +57,12 @@ class Answer(Struct, gc=False):
 
     @property
     def bulk(self) -> bytes:
-        """The content of a bulk string."""
+        """The payload of the reply, which must be a RESP bulk string."""
         return self.reply[self.reply.index(b"\n") + 1 : -2]
 
 
 class Question(Request):
-    """One command for one group; `then` gets the answer.  `Request` explains the options."""
+    """An internal command for one group, whose answer is passed to `then`.  `Request` has the options."""
 
     __slots__ = ("_then", "author", "reroutes", "takes_long_replies", "uses_reserve")
 
@@ -78,14 +78,14 @@ class Question(Request):
         reroutes: bool = False,
         uses_reserve: bool = False,
     ) -> None:
-        # Every step of a transaction comes here, so the call of Request.__init__ is saved.
+        # Every step of a transaction comes through here, so skip the call to Request.__init__.
         self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
         self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
         self.takes_long_replies = False
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
-        """Pass the last reply on.  An earlier one is mostly that of `give_priority`."""
+        """Answer with the last reply.  An earlier reply usually belongs to the `give_priority` prefix."""
         self._then(Answer(replies[-1], replies))
 
     def complete_part(self, replies: list[bytes]) -> None:
@@ -94,12 +94,12 @@ class Question(Request):
 
 
 def topology_question(command: Command, then: Callable[[bytes], object]) -> Question:
-    """Return a change of the topology as a request.  `then` gets the reply, for `reason_of` to read."""
+    """Wrap a topology command in a request.  `then` receives the raw reply, which `reason_of` parses."""
     return Question(TOPOLOGY_GROUP, topology_request(command), lambda answer: then(answer.reply), write=True)
 
 
 def send(submit: Submit, group: int, data: bytes, *, write: bool) -> Event[Answer]:
-    """Send a command, and return the event for its answer.  An answer always comes, if only a timeout."""
+    """Send a command to a group, and return an event for its answer, which is at worst a timeout."""
     answered: Event[Answer] = Event()
     submit(Question(group, data, answered.set, write=write))
     return answered
@@ -111,7 +111,7 @@ def ask(submit: Submit, group: int, data: bytes, *, write: bool) -> Answer:
 
 
 class Round(Event[dict[int, bytes]]):
-    """The replies of several groups, by group.  The event is set when the last one has come."""
+    """An event that collects one reply from each of several groups, and is set when all have arrived."""
 
     __slots__ = ("_missing",)
 
@@ -121,7 +121,6 @@ class Round(Event[dict[int, bytes]]):
         self.is_set, self.waiters = not self._missing, {}
 
     def take(self, group: int, answer: Answer) -> None:
-        """Note the answer of one group."""
         self.value[group] = answer.reply
         self._missing -= 1
         if not self._missing:

@@ -1,7 +1,7 @@
-"""A pool of threads for reads of stores: unlike a `Worker`'s, its jobs run many at once and end in any order.
+"""A thread pool for disk reads.  Unlike a `Worker`, it runs jobs concurrently and in any order.
 
-Use it from one thread: call `submit`, and `take_done` whenever `fileno` becomes readable.  Threads start as
-they are needed, so a node that never waits for a disk has none.
+Use it from one thread: call `submit`, and call `take_done` whenever `fileno` becomes readable.  Threads start
+on demand, so a node that never waits for a disk has none.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ THREADS_MAX: Final = 32
 
 
 class ReadThreads:
-    """Implements `redraft.node.requests.prefetcher.Threads`."""
+    """A pool of disk reader threads.  Implements `redraft.node.requests.prefetcher.Threads`."""
 
     __slots__ = ("_done", "_event_fd", "_is_signalled", "_jobs", "_stopping", "_threads", "_unfinished")
 
@@ -37,7 +37,7 @@ class ReadThreads:
         self._unfinished += 1
         if len(self._threads) < min(self._unfinished, THREADS_MAX):
             thread = threading.Thread(target=self._run, name="redraft-reads", daemon=True)
-            with contextlib.suppress(RuntimeError):  # the system allows no more
+            with contextlib.suppress(RuntimeError):  # The system may refuse to start more threads.
                 thread.start()
                 self._threads.append(thread)
         if self._threads:
@@ -46,14 +46,15 @@ class ReadThreads:
             self._run_job(job, done)
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable while `take_done` has something to do."""
+        """Return a file descriptor that is readable while finished jobs await `take_done`."""
         return self._event_fd
 
     def take_done(self) -> None:
-        """Call the callbacks of the jobs that have ended by now."""
+        """Run the callbacks of the jobs that have finished."""
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(self._event_fd)
-        self._is_signalled = False  # before the count is taken, so that no later job is overlooked
+        # Clear the flag before counting, so that no job that finishes later is overlooked.
+        self._is_signalled = False
         for _ in range(len(self._done)):
             done, error = self._done.popleft()
             self._unfinished -= 1
@@ -73,7 +74,7 @@ class ReadThreads:
     def _run(self) -> None:
         while (work := self._jobs.get()) is not None and not self._stopping:
             self._run_job(*work)
-            del work  # it refers to what was read
+            del work  # Don't keep the job's results alive while waiting for the next job.
 
     def _run_job(self, job: Job, done: Done) -> None:
         try:

@@ -1,11 +1,12 @@
-"""The clock by which requests time out.
+"""The clock that request timeouts use.
 
-It stands still while this node, or a peer that a waiting request depends on, is busy with one long operation:
-the requests behind it are answered when it ends, and a client that was told `-TIMEOUT` would only send them
-again.  Other peers don't count, as in a large cluster one of them is always busy.
+It stops while this node, or a peer that a waiting request depends on, is busy with one long operation.  The
+requests behind that operation will be answered when it ends, and a client that got `-TIMEOUT` would only
+resend them.  Other busy peers don't stop the clock, because in a large cluster some node is always busy.
 
-A request depends on the replicas of its group.  Who waits for a lock, a migration or all nodes can't name the
-peer, and reads the clock by `patient_ms`.
+A request depends on the leader and the voters of its group.  A command can't tell which peers it depends on
+if it is in a transaction over several groups, or waits for a lock, a migration or a change of users.  Such a
+command reads the clock with `patient_ms`, which makes every busy peer stop it.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ from math import inf
 from typing import Final
 
 PAUSE_MS: Final = 150.0
-"""A node that has not ticked for this long was busy, or stopped."""
+"""A gap of more than this between two ticks means that the node was busy or suspended."""
 PATIENCE_MS: Final = 1000.0
-"""For how long after a call of `patient_ms` every peer counts."""
+"""For this long after a call to `patient_ms`, any busy peer suspends request timeouts."""
 
 
 class RequestClock:
-    """One node's; `now_ms` never goes back."""
+    """A clock for request timeouts, which excludes the time that nodes spend in long operations."""
 
     __slots__ = ("_clock_ms", "_patient_until_ms", "_pause", "_stopped_ms", "_ticked_ms")
 
@@ -31,25 +32,25 @@ class RequestClock:
         self._stopped_ms = 0.0
         self._patient_until_ms = -inf
         self._pause = (-inf, -inf)
-        """When the last one began and ended."""
+        """The start and end time of this node's last pause between ticks."""
 
     def now_ms(self) -> float:
-        """Return the time without that in which the clock stood still."""
+        """Return the monotonic time minus the time for which request timeouts were suspended."""
         return self._clock_ms() - self._stopped_ms
 
     def patient_ms(self) -> float:
-        """Return `now_ms` to somebody who may depend on any peer, and asks again and again while waiting."""
+        """Return `now_ms`, and let any busy peer suspend timeouts.  Call it repeatedly while waiting."""
         now_ms = self.now_ms()
         self._patient_until_ms = self._clock_ms() + PATIENCE_MS
         return now_ms
 
     @property
     def is_patient(self) -> bool:
-        """Whether every busy peer counts."""
+        """Whether any busy peer suspends request timeouts, even if no request is known to depend on it."""
         return self._clock_ms() < self._patient_until_ms
 
     def tick(self, now_ms: float, *, peer_is_busy: bool) -> bool:
-        """Take note of the time since the last tick; True when this node paused for all of it."""
+        """Account for the time since the last tick, and return whether this node was paused during it."""
         passed_ms, self._ticked_ms = now_ms - self._ticked_ms, now_ms
         paused = passed_ms > PAUSE_MS
         if paused:
@@ -59,12 +60,12 @@ class RequestClock:
         return paused
 
     def attentive_ms(self) -> float:
-        """Return the node's time, or the start of a pause that has just ended: input may be that old."""
+        """Return the current time, or the start of a pause that just ended, as input may be that old."""
         now_ms, (began_ms, ended_ms) = self._clock_ms(), self._pause
         if self.is_late():
             return self._ticked_ms
         return began_ms if now_ms - ended_ms < PAUSE_MS else now_ms
 
     def is_late(self) -> bool:
-        """Whether this node has just ended a pause, and has not ticked since."""
+        """Return whether this node has just resumed from a pause and hasn't ticked since."""
         return self._clock_ms() - self._ticked_ms > PAUSE_MS

@@ -1,17 +1,17 @@
-"""The node's scheduler: work that has to wait runs as a task, and reads as straight code.
+"""The node's cooperative scheduler, which lets work that has to wait be written as sequential code.
 
-A task is a function with a stack of its own (a greenlet), so it can wait at any depth, even inside a Lua
-script.  It runs in the node's thread and gives up control only in `wait`, on which the other ways to wait
-are built.  Nothing needs a lock, and a simulation is deterministic.
+A task is a function with its own stack (a greenlet), so it can wait at any call depth, even inside a Lua
+script.  It runs on the node's thread and yields only in `wait`, on which all other ways to wait are built.
+No locks are needed, and simulations are deterministic.
 
-Always true:
+Invariants:
 
-- A task runs inside the call that spawns it, sets its event or cancels it, as a callback would.  An exception
-  that it does not handle is raised from that call.
+- Like a callback, a task runs inside the call that spawns it, sets its event or cancels it.  An unhandled
+  exception propagates from that call.
 - Tasks wake in the order in which they began to wait.  Deadlines are checked once per tick.
-- A cancelled task never returns from a wait.
+- A canceled task never returns from a wait.
 
-A waiting task keeps about 20 KB, so plain commands and idle clients have none.
+A waiting task uses about 20 KB, so plain commands and idle clients don't get tasks.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from greenlet import getcurrent, greenlet
 from redraft.base.limits import SCRIPT_SLICE_MS
 
 SPARE_STACKS_MAX: Final = 256
-"""Stacks are reused, because making one takes as long as a short script or a read from disk."""
+"""The most task stacks kept for reuse.  Creating a stack takes as long as a short script or a disk read."""
 NEAR_MS: Final = 100.0
-"""The node ticks at its full rate while a deadline is this near."""
+"""The node ticks at its full rate while any timer is due within this time."""
 
 Action = Callable[[], object]
 _Value = TypeVar("_Value")
@@ -41,7 +41,7 @@ class Cancelled(BaseException):
 
 
 class Event(Generic[_Value]):
-    """Something that tasks wait for.  It is either `set` once, with a value, or `notify` is called often."""
+    """An event that tasks can wait for.  Either `set` it once with a value, or `notify` it repeatedly."""
 
     __slots__ = ("is_set", "value", "waiters")
     value: _Value
@@ -51,16 +51,16 @@ class Event(Generic[_Value]):
         self.waiters: dict[Task, None] = {}
 
     def set(self, value: _Value) -> None:
-        """Wake the waiting tasks.  Later waits return at once."""
+        """Store the event's value and wake the waiting tasks.  Later waits return immediately."""
         self.is_set, self.value = True, value
         if self.waiters:
             self.notify()
 
     def notify(self) -> None:
-        """Wake the tasks that are waiting now."""
+        """Wake the tasks that are currently waiting, without setting the event."""
         waiters, self.waiters = self.waiters, {}
         for task in list(waiters):
-            if task in waiters:  # An earlier task may have cancelled it.
+            if task in waiters:  # A task that ran earlier in this loop may have canceled this task.
                 task.resume(True)
 
     def result(self) -> _Value:
@@ -71,7 +71,7 @@ class Event(Generic[_Value]):
 
 
 class Task:
-    """One run of a function, from `Scheduler.spawn`."""
+    """A handle to a function that runs on its own stack, as returned by `Scheduler.spawn`."""
 
     __slots__ = (
         "deferred", "event", "is_cancelled", "is_waiting", "may_write", "only_while", "scheduler",
@@ -87,12 +87,12 @@ class Task:
         self.only_while = only_while
         self.is_cancelled = self.is_waiting = False
         self.event: Event[Any] | None = None
-        """What it is waiting for."""
+        """The event that the task is waiting for, if any."""
         self.deferred: list[Action] = []
 
     @property
     def has_ended(self) -> bool:
-        """Whether its function has returned or was unwound."""
+        """Whether the task's function has returned or was unwound by cancellation."""
         return self not in self.scheduler.tasks
 
     def cancel(self) -> None:
@@ -117,7 +117,7 @@ class Scheduler:
         self._spare_stacks: deque[Any] = deque(maxlen=SPARE_STACKS_MAX)
         self._stack_maker = greenlet(_make_stacks)
         self._deadlines: list[tuple[float, int]] = []
-        """A heap of times and timer numbers.  A cancelled timer stays here for a while, without an action."""
+        """A heap of (deadline, timer number).  Canceled timers are removed lazily."""
         self._actions: dict[int, Action] = {}
         self._timer_numbers = count(1)
 
@@ -128,10 +128,11 @@ class Scheduler:
         only_while: Callable[[], bool] | None = None,
         may_write: bool = False,
     ) -> Task:
-        """Run a function as a task until it first waits.
+        """Start a function as a task, and run it until it first waits.
 
-        The task is cancelled if `only_while` returns False when one of its waits ends.  One that `may_write`
-        for clients has to end before the node writes under a new role (`redraft.node.control.role_fence`).
+        The task is canceled if `only_while` returns False after any of its waits.  Set `may_write` if it
+        writes on behalf of clients.  It must then finish before the node writes under a new cluster role
+        (`redraft.node.control.role_fence`).
         """
         stack = self._spare_stacks.pop() if self._spare_stacks else self._new_stack()
         task = stack.task = Task(self, stack, only_while)
@@ -163,7 +164,7 @@ class Scheduler:
         return timer
 
     def cancel_timer(self, timer: int) -> None:
-        """Drop the action of a timer, unless it has run."""
+        """Cancel a timer.  Does nothing if it has already fired."""
         self._actions.pop(timer, None)
 
     def tick(self) -> None:
@@ -180,11 +181,14 @@ class Scheduler:
 
     @property
     def idle(self) -> bool:
-        """Whether no deadline needs frequent ticks."""
+        """Whether no timer is due soon enough to need frequent ticks."""
         return not self._actions or self._deadlines[0][0] > self.now_ms() + NEAR_MS
 
     def close(self) -> None:
-        """Drop all tasks, as the end of the process would.  The garbage collector can't free their stacks."""
+        """Unwind all tasks without running their deferred actions, as if the process had died.
+
+        This must be explicit, because the garbage collector can't free the stacks of waiting tasks.
+        """
         for task in self.tasks:
             task.is_cancelled, task.deferred = True, []
         for task in list(self.tasks):
@@ -192,10 +196,10 @@ class Scheduler:
 
 
 def _make_stacks() -> None:
-    """Hand out a new stack at each switch.
+    """Create and return a new task stack each time this greenlet is switched to.
 
-    A stack begins at the depth of the code that starts it.  If tasks started stacks, each generation would
-    begin deeper than the last, until one reached the recursion limit.
+    A greenlet inherits the recursion depth of the code that starts it.  If tasks created stacks themselves,
+    each generation would start deeper than the last, and eventually hit the recursion limit.
     """
     while True:
         stack = greenlet(_run_each)
@@ -204,7 +208,7 @@ def _make_stacks() -> None:
 
 
 def _run_each() -> None:
-    """Run one task after another.  In between the stack refers to nothing, so that it can be freed."""
+    """Run tasks on this stack one after another, holding no references in between so it can be freed."""
     while True:
         cast("greenlet", getcurrent().parent).switch()()
 
@@ -213,13 +217,15 @@ def _run_each() -> None:
 
 
 def current_task() -> Task:
-    """Return the task that is running."""
     task: Task = getcurrent().task
     return task
 
 
 def wait(event: Event[Any] | None, timeout_ms: float = inf) -> bool:
-    """Wait for an event, at most until the first tick after a timeout.  Return whether the event came."""
+    """Block the current task until an event fires or a timeout passes.  Return whether the event fired.
+
+    Timeouts are checked at ticks, so 0 waits until the next tick.  Raises Cancelled if the task is canceled.
+    """
     task, has_come = getcurrent().task, event is not None and event.is_set
     if not (has_come or task.is_cancelled):
         waiters = {} if event is None else event.waiters
@@ -253,7 +259,7 @@ def pause_if_due() -> None:
 def wait_until(
     condition: Callable[[], object], timeout_ms: float = inf, *, changed: Event[Any] | None = None
 ) -> bool:
-    """Check a condition now, at every tick and at each `changed`.  Return whether it held in time."""
+    """Wait for a condition, checking at each tick and when `changed` fires.  Return False on timeout."""
     now_ms = current_task().scheduler.now_ms
     until_ms = now_ms() + timeout_ms
     while not condition():
@@ -264,8 +270,8 @@ def wait_until(
 
 
 def defer(action: Action) -> None:
-    """Run an action when the task returns or is cancelled.  The last one deferred runs first.
+    """Run an action when the current task returns or is canceled.  Actions run in reverse order.
 
-    Unlike a `finally` block, it does not run when a simulated process dies.  It must not wait.
+    Unlike a `finally` block, the action doesn't run when a simulated process dies.  It must not wait.
     """
     current_task().deferred.append(action)

@@ -1,4 +1,4 @@
-"""Timers that are shorter than a tick, which the flush cycle runs.  They delay and hurry batches."""
+"""Timers with a finer resolution than the tick, which the flush cycle runs to time the sending of batches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SOON: Final = -math.inf
 
 
 class Timers:
-    """The short timers of a node.  An action has at most one timer."""
+    """A node's sub-tick timers, keyed by their action, so each action has at most one timer."""
 
     def __init__(self) -> None:
         self._at_ms: dict[Action, float] = {}
@@ -19,7 +19,7 @@ class Timers:
         """No timer is due before this time."""
 
     def start(self, action: Action, at_ms: float) -> None:
-        """Run an action at a time, unless its timer is running already."""
+        """Schedule an action for `at_ms`, unless it is already scheduled."""
         at_ms = self._at_ms.setdefault(action, at_ms)
         self.due_ms = min(self.due_ms, at_ms)
 
