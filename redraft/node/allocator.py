@@ -1,7 +1,7 @@
-"""Tells the C library to keep freed memory that the next batches will need, or to return it.
+"""Tunes glibc's allocator to keep freed memory for the next batches, and measures and trims the heap.
 
-By default glibc returns it to the kernel once 128 KiB are free.  A busy node then pays a page fault for every
-page of its entries and messages: a tenth of its time with pipelines.
+By default glibc returns memory to the kernel once 128 KiB are free.  A busy node then takes a page fault for
+every page of its entries and messages, which costs a tenth of its time under pipelined load.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from typing import Final
 from redraft.base.limits import MIB
 
 KEPT_BYTES_MAX: Final = 16 * MIB
-"""Free memory at the end of the heap."""
+"""The amount of free memory that malloc may keep at the top of the heap."""
 MAPPED_BYTES_MIN: Final = 4 * MIB
-"""A block of this size is mapped by itself, and returned as soon as it is freed."""
+"""Allocations of at least this size get their own mapping, which is unmapped as soon as they are freed."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
 def keep_freed_memory() -> None:
-    """Set the thresholds of this process; does nothing with another allocator."""
+    """Raise malloc's trim and mmap thresholds for this process, if the C library has `mallopt`."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES_MAX)
@@ -29,10 +29,11 @@ def keep_freed_memory() -> None:
 
 
 class ProcessHeap:
-    """Implements `redraft.node.memory.heap_feedback.Heap`."""
+    """The real heap of this process, as a `redraft.node.memory.heap_feedback.Heap`."""
 
     def __init__(self) -> None:
-        self._statm = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)  # clients may use up the files
+        # The file stays open, because clients may later use up all file descriptors.
+        self._statm = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
         self._malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
     def resident_bytes(self) -> int:
@@ -41,10 +42,9 @@ class ProcessHeap:
         return (int(resident) - int(shared)) * resource.getpagesize()
 
     def trim(self) -> None:
-        """Return the free pages inside the heap to the system; does nothing with another allocator."""
+        """Return free heap pages to the kernel, if the C library has `malloc_trim`."""
         if self._malloc_trim is not None:
             self._malloc_trim(ctypes.c_size_t(KEPT_BYTES_MAX))
 
     def close(self) -> None:
-        """Close its file."""
         os.close(self._statm)

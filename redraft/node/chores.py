@@ -20,7 +20,7 @@ SECOND_MS: Final = 1000.0
 
 
 def chores_of(node: NodeParts) -> Periodic:
-    """Return the table."""
+    """Return a node's periodic jobs with their periods, in the order in which they run."""
     context, now_ms = node.context, node.context.now_ms
     return Periodic([
         # Requests
@@ -42,7 +42,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (SELDOM_MS, node.snapshots.free_logs),
         (SELDOM_MS, node.snapshots.writing_due.start),
         (SECOND_MS, node.weigher.weighing.start),
-        # Memory.  Its checkpoints come last, or the work above would wait for ever under many writes.
+        # Memory.  Checkpoints start last, or they would starve the storage jobs above under heavy writes.
         (10 * SECOND_MS, node.memory.read_system),
         (heap_feedback.CHECK_MS, node.memory.check_heap),
         (SECOND_MS, node.memory.review),

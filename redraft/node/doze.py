@@ -1,12 +1,14 @@
-"""A node dozes while all its replicas rest and it gets nothing but heartbeats and load reports.
+"""Dozing, the mode in which a completely idle node wakes up as rarely as possible.
 
-It then ticks once for each heartbeat, and does its other periodic work only every `CHORES_MS`.  Any other
-input ends that at once, and so does a leader that falls silent: no timer is later than on a node that is
-merely idle.
+A node ticks every TICK_MS while it is busy, and every IDLE_TICK_MS while it is idle (`redraft.node.driver`).
+It *dozes* once all its replicas rest (`redraft.node.runtime.awake`) and it has had no command or waiting
+client for QUIET_MS.  A dozing node ticks once per heartbeat, and does its other periodic work only every
+CHORES_MS.  Any input other than heartbeats and load reports ends the doze immediately, as does a silent
+leader, so no timeout fires later than on a node that is merely idle.
 
-Dozing nodes tick at the same moments of the median wall clock.  So each wakes once for its own heartbeat,
-the answers and the heartbeats of its peers: waking costs more than the work.  A node that stops dozing leaves
-that step by a random time.
+Waking up costs more than the work itself.  Dozing nodes therefore align their ticks on the cluster's median
+wall clock, so that one wake-up handles a node's own heartbeat, the replies and its peers' heartbeats.  When a
+doze ends, the next tick comes after a random delay, so that followers don't all campaign together.
 """
 
 from __future__ import annotations
@@ -17,35 +19,35 @@ from typing import Final
 from redraft.base.limits import TICK_MS
 
 DOZE_TICK_MS: Final = 100
-"""At most; a node that does not tick for 150 ms counts as busy."""
+"""The longest tick period of a dozing node.  After 150 ms without a tick, a node is considered busy."""
 CHORES_MS: Final = 500.0
 QUIET_MS: Final = 2000.0
-"""How long after an input a node may doze."""
+"""How long a node must have been without work before it starts to doze."""
 SHIFT_MS_MAX: Final = 0.4 * TICK_MS
-"""How much earlier or later a heartbeat may be, to get in step with the others."""
+"""How far a heartbeat may be moved, in either direction, to align it with those of other nodes."""
 
 
 class Doze:
-    """One node's.  Only a driver lets it begin (`Node.doze_if_possible`)."""
+    """Tracks whether an idle node is dozing.  Only the driver starts a doze (`Node.doze_if_possible`)."""
 
     __slots__ = ("_chores_ms", "_roused_ms", "has_skipped", "is_on")
 
     def __init__(self) -> None:
         self.is_on = False
         self.has_skipped = False
-        """Whether the last tick did no chores, and so has begun no work."""
+        """Whether the last tick skipped the periodic jobs, and therefore started no new work."""
         self._roused_ms = self._chores_ms = -inf
 
     def rouse(self, now_ms: float) -> None:
-        """The node has an input."""
+        """Stop dozing, and restart the idle period that must pass before the next doze."""
         self.is_on, self._roused_ms = False, now_ms
 
     def begin_if_quiet(self, now_ms: float) -> None:
-        """The node has nothing to do."""
+        """Start dozing if the node has been idle for at least QUIET_MS."""
         self.is_on = now_ms - self._roused_ms >= QUIET_MS
 
     def skips_chores(self, now_ms: float) -> bool:
-        """Whether this tick is for heartbeats and elections only."""
+        """Return whether this tick should skip all periodic work except heartbeats and elections."""
         self.has_skipped = self.is_on and now_ms - self._chores_ms < CHORES_MS - TICK_MS
         if not self.has_skipped:
             self._chores_ms = now_ms
@@ -53,7 +55,7 @@ class Doze:
 
 
 def until_next_tick_ms(heartbeat_ms: float, median_wall_ms: float) -> float:
-    """Return how long a dozing node sleeps after a tick."""
+    """Return how long a dozing node should sleep, so that its ticks converge on those of its peers."""
     ticks = ceil(heartbeat_ms / DOZE_TICK_MS)
     period_ms, shift_ms_max = heartbeat_ms / ticks, SHIFT_MS_MAX / ticks
     late_ms = (median_wall_ms + period_ms / 2) % period_ms - period_ms / 2

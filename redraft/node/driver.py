@@ -1,8 +1,8 @@
-"""Runs a node's logic on a real machine: on the reactor, with its clock, the log's events and the worker's.
+"""Connects a node's logic to the real event loop, its timer, the log writer and the worker thread.
 
-It also keeps Python's garbage collector off the keys: the objects of a replica's state live as long as the
-replica, but each full collection would visit them all.  With 1,000,000 keys that expire that was a
-pause of 40 to 75 ms, and is 3 to 13 ms now that they are frozen (`gc.freeze`).
+The driver also hides replica state from Python's garbage collector with `gc.freeze`.  These objects are
+long-lived, yet every full collection would visit them.  With 1,000,000 expiring keys, freezing cuts the pause
+from 40-75 ms to 3-13 ms.
 """
 
 from __future__ import annotations
@@ -33,25 +33,27 @@ from redraft.storage.snapshot.worker import Worker
 IDLE_TICK_MS = 50
 """How often an idle node ticks, until it dozes (`redraft.node.doze`)."""
 DISK_FAILURES = frozenset((errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.EUCLEAN, errno.ESTALE))
-"""Errors of a file system that is gone or damaged, whichever file a call was for."""
+"""The errno values that indicate a missing or damaged file system, rather than a problem with one file."""
 SWITCH_INTERVAL_S = 0.0005
-"""How long the loop waits for a worker to hand over the interpreter's lock.  It may wait after every system
-call, and Python's default is 5 ms."""
+"""How long the event loop waits before it asks a worker thread to release the GIL.
+
+The loop may have to wait after every system call, so Python's default of 5 ms is too long.
+"""
 HAND_OVER_S = 2.0
-"""How long a graceful stop waits until others lead all groups and all requests are answered."""
+"""How long a graceful stop waits for leadership transfers and pending requests to finish."""
 
 log = logging.getLogger("redraft.node")
 
 
 class LogEvents(Protocol):
-    """The log's notification descriptor, and how long its syncs took."""
+    """The log writer as the driver sees it: a descriptor that signals progress, and sync latencies."""
 
     def fileno(self) -> int: ...
     def sync_times(self) -> Histogram: ...
 
 
 class Driver:
-    """Runs one node on one reactor."""
+    """Calls a node's `tick` and `flush` from the event loop, and adapts the tick rate to the load."""
 
     __slots__ = (
         "_dozes", "_failed", "_installed", "_node", "_reactor", "_ticks", "_timers", "clients_are_quiet",
@@ -66,16 +68,16 @@ class Driver:
         worker: Worker,
         failed: Callable[[Exception], None] = lambda _error: None,
     ) -> None:
-        """`failed` is called with the error that ends the node, before its files are closed."""
+        """Attach a node to the event loop.  `failed` receives any fatal error before files are closed."""
         self._failed = failed
         self._node = node
         self._installed = node.hosted.installed_count
         self._reactor = reactor
         self._timers = node.work.timers
         self._dozes = False
-        """Whether the next tick is that of a dozing node."""
+        """Whether the next tick is scheduled at the slow rate of a dozing node."""
         self.sleep_ms: float = IDLE_TICK_MS
-        """The longest time between the last tick and the next that is no delay."""
+        """The longest expected gap between the last tick and the next.  Any excess counts as a delay."""
         self.clients_are_quiet: Callable[[], bool] = lambda: True
         self._ticks: list[Callable[[], None]] = [node.tick]
         reactor.register(
@@ -87,17 +89,17 @@ class Driver:
         node.context.pacer.pace_compactions = pace_compactions
 
     def add_tick(self, tick: Callable[[], None]) -> None:
-        """Call `tick` every TICK_MS too."""
+        """Register another function to be called at each of the node's ticks."""
         self._ticks.append(tick)
 
     async def run(self) -> None:
-        """Run until cancelled, or until a RedraftError ends the node: its log or its engine has failed."""
+        """Run the node until canceled.  Raises RedraftError if its log or a storage engine fails."""
         keep_freed_memory()
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         gc.collect()
         gc.freeze()
         self._reactor.start_ticker(TICK_MS / 1000, self._tick)
-        self._reactor.wake()  # a sole voter's election is under way
+        self._reactor.wake()  # A sole voter has already started its election.
         try:
             await self._reactor.run()
         except (RedraftError, OSError) as error:
@@ -108,9 +110,9 @@ class Driver:
             raise
 
     async def hand_over(self) -> None:
-        """Before a stop: take no more requests, hand over what this node leads, answer what was taken.
+        """Prepare to shut down: stop accepting requests, transfer leadership and answer pending requests.
 
-        Waits a bounded time for that.
+        Gives up after HAND_OVER_S.
         """
         with trio.move_on_after(HAND_OVER_S) as scope, self._reactor.prioritize_tasks():
             while not (self._node.hand_over() and self._node.drained):
@@ -138,7 +140,7 @@ class Driver:
         installed = self._node.hosted.installed_count
         if installed != self._installed:
             self._installed = installed
-            gc.freeze()  # the new state's objects live long, too
+            gc.freeze()  # The objects of a newly installed snapshot are long-lived too.
         self._plan_tick()
 
     def _stays_quiet(self) -> bool:
@@ -148,7 +150,7 @@ class Driver:
         return node.doze.is_on
 
     def _end_doze(self) -> None:
-        """Get out of step with the peers: followers that tick at the same moments split their votes."""
+        """Resume normal ticks at a random offset, since followers that tick together split their votes."""
         self._dozes = False
         self._reactor.set_interval(TICK_MS / 1000)
         self._reactor.tick_in(random.random() * TICK_MS / 1000)

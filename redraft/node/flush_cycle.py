@@ -1,11 +1,25 @@
-"""What a node does at the end of each turn: all that follows from its inputs, in the order that is safe.
+"""The flush cycle: acts on a node's inputs at the end of each event loop turn, in a safe order.
 
-1. *Pump*: requests become request batches, and batches become entries or go to the leader.
-2. *Collect*: what the cores decided leaves.  Liveness first, so that a peer knows whom it supports before it
-   is asked for a vote; then messages, and entries go to the followers before the own log is synced (Raft
-   thesis §10.2.1); then the log.  What claims that something is durable waits until it is.
-3. *Apply*: committed entries change the state; confirmed reads are executed, while the next round is under
-   way.  Both answer clients, which may bring the next requests; so it is pumped and collected again.
+1. *Pump*: requests are combined into batches, which are proposed as entries or forwarded to the leader.
+2. *Collect*: the output of the Raft cores is carried out.  Liveness messages go first, so that a peer knows
+   which leader it supports before it is asked for a vote.  Raft messages follow, so that followers receive
+   entries before the leader's log is synced (thesis §10.2.1).  The log is flushed last.  A message that
+   promises durability is held back until the sync completes.
+3. *Apply*: committed entries are applied, and confirmed reads are executed while the next read round is in
+   flight.  The replies may release further requests, so steps 1 and 2 then run again.
+
+The event loop never writes the log itself, not even with `io_submit`, which can also block on a hung disk.
+At a thrifty leader of three nodes, a lone SET needs 21 system calls and a GET needs 9, not counting ticks and
+the spare replica:
+
+    Thread            Woken by                System calls                                Needed for
+    leader            the request             epoll_wait, recv, send; futex for a write   both
+    follower          the entry               epoll_wait, recv, futex                     SET
+    both log writers  the batch               futex, pwrite, fdatasync, write             SET
+    leader            its sync                epoll_wait                                  SET
+    follower          its sync                epoll_wait, send                            SET
+    follower          the read round          epoll_wait, recv, send                      GET
+    leader            the follower's answer   epoll_wait, recv, send                      both
 """
 
 from __future__ import annotations
@@ -26,21 +40,24 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 
 class NextFlush(IntEnum):
-    """When the next flush is due."""
+    """When the flush cycle needs to run again."""
 
     ON_INPUT = 0
-    """When something comes in, or at `Timers.due_ms`."""
+    """Flush again when input arrives or the next timer is due."""
     SOON = 1
-    """Within a fraction of a millisecond, also if nothing comes: requests are being gathered."""
+    """Flush again within a fraction of a millisecond, even without input, because a batch is filling."""
     NOW = 2
-    """At once: there is more to apply."""
+    """Flush again immediately, because work remains."""
 
 
 ON_INPUT, SOON, NOW = NextFlush
 
 
 class FlushCycle:
-    """Call `run` after every turn, and `release_durable` when the log's writer reports progress."""
+    """Sends a node's messages, writes its log and applies its committed entries.
+
+    Call `run` after every turn, and `release_durable` when the log writer reports progress.
+    """
 
     def __init__(self, node: NodeParts, node_log: NodeLog) -> None:
         self._work = node.work
@@ -59,16 +76,17 @@ class FlushCycle:
         self._blocked_keys = node.blocked_keys
         self._context = node.context
         self._repairs_end = node_log.flush()
-        """The log's position after what was repaired when the replicas were opened."""
+        """The log position just after the repairs that were written when the replicas were opened."""
         self._durable = 0
         self._slow_entries = SlowEntries()
         self._gated: deque[tuple[int, Replica, Output]] = deque()
-        """(log position, replica, output): what must not leave before the log is durable up to there."""
+        """Raft outputs that wait for a log sync, each with the log position that must be durable first."""
 
     def run(self) -> NextFlush:
-        """Do all that follows from the inputs since the last call; says when to be called again."""
+        """Act on all inputs since the last call, and return when the next call is needed."""
         work, blocked_keys, rounds = self._work, self._blocked_keys, self._read_rounds
-        if blocked_keys.due:  # before the next entry, which reserves keys for those that have to wait
+        # Wake clients before proposing the next entry, which reserves keys for those that are still blocked.
+        if blocked_keys.due:
             blocked_keys.wake()
         if work.timers.due_ms < inf and (now_ms := self._now_ms()) >= work.timers.due_ms:
             work.timers.run(now_ms)
@@ -92,7 +110,10 @@ class FlushCycle:
         return SOON if work.timers.due_ms == timers.SOON else ON_INPUT
 
     def _send(self) -> None:
-        """Pump and collect.  Most turns have work for one step only, so each is skipped without a call."""
+        """Batch the waiting requests, and carry out the Raft cores' output.
+
+        Most turns have work for only one step, so each step is guarded to save a call.
+        """
         work = self._work
         if work.to_pump:
             self._read_rounds.open_round = 0
@@ -115,7 +136,7 @@ class FlushCycle:
         outputs: list[tuple[Replica, Output]] = []
         wrote = False
         for replica in replicas:
-            replica.wake_ms = 0.0  # its deadline may be another now
+            replica.wake_ms = 0.0  # The replica's Raft deadline may have changed.
             if replica.quiet_periods:
                 self._context.awake.wake(replica)
             output = replica.raft.take_output()
@@ -133,36 +154,36 @@ class FlushCycle:
                 work.to_apply[self._gateways[group]] = None
         if outputs:
             if links.due:
-                links.flush()  # first, as the log's thread may take this core when it wakes up
+                links.flush()  # Send first, because the log writer may take over this core when it wakes.
             position = self._log.flush()
             for replica, output in outputs:
                 self._gated.append((position, replica, output))
                 if output.wrote and (prefetch := self._gateways[replica.group.group_id].prefetch) is not None:
                     prefetch.look_ahead()
             if not wrote and len(self._gated) == len(outputs):
-                # Nothing waits for the disk, unless the repairs of the start still do.
+                # No sync is outstanding, except possibly for the repairs made at startup.
                 is_repaired = self._durable >= self._repairs_end
                 self.release_durable(position if is_repaired else self._log.take_durable())
 
     def release_durable(self, durable: int) -> None:
-        """The log is durable up to a position: send what waited for that, and tell the cores."""
+        """Send the messages that waited for the log to be durable up to this position, and notify Raft."""
         gated, self._durable = self._gated, durable
         while gated and gated[0][0] <= durable:
             _position, replica, output = gated.popleft()
             group = replica.group.group_id
             if self._replicas.get(group) is not replica:
-                continue  # it was dropped meanwhile
+                continue  # The replica was removed in the meantime.
             for peer, message in output.messages_after_sync:
                 self._links.send(peer, group, message)
             if output.wrote:
                 raft, (index, term, saved_term) = replica.raft, output.stable
                 replica.synced = index, term
-                # Only leaders and candidates count themselves.
+                # Only leaders and candidates count their own log toward a quorum.
                 if raft.role is not FOLLOWER and raft.durable(index, term, saved_term):
                     self._work.stepped(replica)
 
     def _announce_slow_entries(self, gateways: Iterable[GroupQueues]) -> None:
-        """Tell followers that a slow entry is committed: they should apply it together with the leader."""
+        """Send the commit index before applying a slow entry, so that followers apply it in parallel."""
         announced = False
         for gateway in gateways:
             replica = gateway.replica
@@ -179,14 +200,15 @@ class FlushCycle:
             self._links.flush()
 
     def _send_commit_index(self, replica: Replica, peers: Iterable[int]) -> None:
-        """Let followers apply what this leader has, rather than with its next message."""
+        """Send followers the commit index now, instead of with the leader's next message."""
         for peer in peers:
             replica.raft.send_commit_index(peer)
         self._work.to_collect[replica] = None
 
     def _apply_entries(self) -> None:
         work, blocked_keys = self._work, self._blocked_keys
-        self._announce_slow_entries(work.to_apply)  # This comes first, because it adds its groups again.
+        # This call can add groups to `to_apply`, so it must precede the swap.
+        self._announce_slow_entries(work.to_apply)
         gateways, work.to_apply = work.to_apply, {}
         for gateway in gateways:
             if (replica := gateway.replica) is None:

@@ -1,4 +1,4 @@
-"""Which part of a node takes which message of a peer."""
+"""Routes each type of peer message to the component of the node that handles it."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ from redraft.replica.replica import Replica
 from redraft.topology.role import ClusterRole
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
-"""Takes the peer, the group and the message."""
+"""A message handler, called with the sender's node ID, the group ID and the message."""
 
 
 def message_handlers(node: NodeParts) -> dict[type, Handler]:
@@ -81,7 +81,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
     def on_support(peer: int, group: int, message: Any) -> None:
         node.heartbeat.step(peer, group, message)
-        node.heartbeat.flush()  # The answer does not wait for the end of the turn.
+        node.heartbeat.flush()  # Queue the reply now instead of at the end of the turn.
 
     def on_pong(peer: int, group: int, message: Pong) -> None:
         node.heartbeat.step(peer, group, message)
@@ -95,7 +95,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         SnapshotRefusal: node.snapshots.sender.on_refusal,
         SnapshotFloor: lambda _peer, _group, message: node.context.pacer.raise_floor(message.bytes_per_s),
         **dict.fromkeys((LeaderClaims, Support, WithdrawSupport), on_support),
-        Ping: node.heartbeat.step,  # at the end of the turn one Pong answers all that came together
+        # At the end of the turn, one Pong answers all Pings that arrived together.
+        Ping: node.heartbeat.step,
         Pong: on_pong,
         Busy: lambda peer, _group, message: node.heartbeat.on_busy(peer, message),
         Missed: node.heartbeat.on_missed,
@@ -138,10 +139,10 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
 
 class RaftMessages:
-    """Hands Raft's messages to the replica of their group.
+    """Passes Raft messages to their group's local replica.
 
-    One may be the first that this node hears of a replica that it should have: entries or a snapshot of a
-    leader make a blank one, unless a split is about to make it.
+    A leader's entries or snapshot may be the first sign that this node should host a replica.  They then
+    create an empty replica, unless a split is about to create it.
     """
 
     def __init__(self, node: NodeParts) -> None:
@@ -155,7 +156,7 @@ class RaftMessages:
         self._work = node.work
 
     def on_message(self, peer: int, group: int, message: Any) -> None:
-        """Take a message of another replica's core."""
+        """Pass a Raft message to the group's replica, creating an empty replica if appropriate."""
         replica = self._replicas.get(group)
         if replica is None:
             if self._divisions.defers(group, peer, partial(self.on_message, peer, group, message)):
@@ -164,10 +165,11 @@ class RaftMessages:
             if is_vote or type(message) is AppendEntries:
                 replica = self._add_missing(group)
         if type(message) is TimeoutNow and self._context.request_clock.is_late():
-            return  # it waited here for long: the leader has given the transfer up
+            return  # The message sat unread during a pause, so the leader has abandoned the transfer.
         if replica is not None:
             if type(message) is RequestVote and self._context.request_clock.is_late():
-                self._heartbeat.resume((replica,), self._context.now_ms())  # Its Pings may be unread.
+                # This node was paused, so the leader's Pings may still be unread.
+                self._heartbeat.resume((replica,), self._context.now_ms())
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)
 
@@ -175,14 +177,14 @@ class RaftMessages:
         return self._hosted.add_blank(group) if self._topology.may_host(group) else None
 
     def _snapshot_taker(self, peer: int, group: int) -> Replica | None:
-        """Return the replica for a snapshot; None if it takes none now, and the leader has to ask again."""
+        """Return the replica that should receive a snapshot, or None if the leader must retry later."""
         replica = self._replicas.get(group)
         if replica is None:
             return None if self._divisions.defers(group, peer, lambda: None) else self._add_missing(group)
         return None if self._divisions.lends(group) else replica
 
     def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
-        """Take a chunk of a leader's snapshot, or its description."""
+        """Handle a leader's snapshot offer or a chunk of its snapshot."""
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
         replica = self._snapshot_taker(peer, group)
         if replica is not None:
@@ -191,7 +193,7 @@ class RaftMessages:
             self._work.stepped(replica)
 
     def on_install_snapshot_reply(self, peer: int, group: int, message: InstallSnapshotReply) -> None:
-        """A follower says how much of a snapshot it has."""
+        """Handle a follower's report of how much of a snapshot it has received."""
         replica = self._replicas.get(group)
         if replica is not None:
             if replica.raft.on_install_snapshot_reply(peer, message, self._context.now_ms()):

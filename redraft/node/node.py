@@ -1,8 +1,9 @@
-"""The node's logic: frames, requests, durability and ticks in; frames, log records and replies out.
+"""The node's state machine, which turns inputs into peer messages, log writes and client replies.
 
-Synchronous and without I/O of its own, so that a whole cluster can run in one process: sockets are
-`PeerLink`s, the disk is a `NodeLog`, time is a `Clock`.  The driver calls the `on_…` methods as things
-happen, and then `flush` once, which does everything that follows.
+The inputs are peer messages, client requests, completed syncs and ticks.  The node is synchronous and does no
+I/O of its own, so that a whole cluster can run in one process.  Sockets are abstracted as `PeerLink`, the
+disk as `NodeLog` and time as `Clock`.  The driver calls the `on_…` methods as events occur, and then calls
+`flush` once to act on them all.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 
 _ROUTINE = frozenset((Ping, Pong, LoadReport))
-"""Messages that let a node doze on."""
+"""The message types that don't wake a dozing node."""
 
 
 class Node(NodeParts):
-    """Passes each input to the parts that it concerns."""
+    """The entry point of a node's logic, which passes each input to the components that need it."""
 
     def __init__(
         self,
@@ -67,7 +68,7 @@ class Node(NodeParts):
         self._handlers = message_handlers(self)
         self._flush_cycle = FlushCycle(self, node_log)
         self.flush = self._flush_cycle.run
-        """Does all that follows from the inputs since the last flush; says when to be called again."""
+        """Acts on all inputs since the last flush, and returns when the next flush is needed."""
         self.doze = Doze()
         self._chores = chores_of(self)
         self._beat_ms = 0.0
@@ -76,14 +77,14 @@ class Node(NodeParts):
     # ---- inputs ----
 
     def on_frame(self, peer: int, group: int, message: object) -> None:
-        """Take one message of a peer; a group this node does not know is ignored."""
+        """Handle a message from a peer.  Messages for unknown groups are ignored."""
         if self.doze.is_on and type(message) not in _ROUTINE:
             self.doze.rouse(self.context.now_ms())
         if group in self.gateways or group == NO_GROUP:
             self._handlers[type(message)](peer, group, message)
 
     def on_link_up(self, peer: int, link: PeerLink) -> None:
-        """A link to `peer` is established; everything sent on an older one may be lost."""
+        """Handle a new link to a peer.  Anything sent on an earlier link may have been lost."""
         if peer in self.links.by_peer:
             self.on_link_down(peer)
         self.links.add(peer, link)
@@ -102,12 +103,13 @@ class Node(NodeParts):
         self.publisher.link_up(peer)
 
     def on_link_down(self, peer: int) -> None:
-        """The link to `peer` broke: its process is gone, or the network is."""
+        """Handle the loss of the link to a peer, whether the peer or the network failed."""
         if not self.links.remove(peer):
             return
         now_ms = self.context.now_ms()
         for replica in self.replicas.values():
-            replica.raft.consult_liveness()  # what it promised on this link, it promised
+            # A promise not to vote that was made on this link must outlast the link.
+            replica.raft.consult_liveness()
         self.heartbeat.link_down(peer, now_ms)
         self.blocked_keys.link_down(peer)
         self.change_feed.link_down(peer)
@@ -123,11 +125,11 @@ class Node(NodeParts):
         self.questions.link_down(peer)
 
     def on_durable(self) -> None:
-        """The log's writer reports progress; raises StorageFailedError when a write or sync failed."""
+        """Handle progress of the log writer.  Raises StorageFailedError if a write or sync failed."""
         self._flush_cycle.release_durable(self._log.take_durable())
 
     def tick(self) -> None:
-        """Every TICK_MS: elections, heartbeats, time-outs, and what a node does by itself."""
+        """Run the timer-driven work: elections, heartbeats, timeouts and periodic jobs."""
         now_ms, work, awake = self.context.now_ms(), self.work, self.context.awake
         request_clock = self.context.request_clock
         busy = self.liveness.busy_peers(now_ms)
@@ -153,7 +155,7 @@ class Node(NodeParts):
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is going on that needs frequent ticks."""
+        """Whether the node has no work in progress that needs frequent ticks."""
         return (
             self.requests.drained
             and not (
@@ -171,7 +173,7 @@ class Node(NodeParts):
         )
 
     def doze_if_possible(self) -> bool:
-        """After a tick: begin or go on to doze if there is nothing to do; return whether the node dozes."""
+        """Start or continue dozing after a tick if the node is idle, and return whether it dozes."""
         doze, now_ms = self.doze, self.context.now_ms()
         if self.context.awake.replicas or not self.raft_timers.allow_sleep(now_ms):
             doze.rouse(now_ms)
@@ -191,13 +193,13 @@ class Node(NodeParts):
         return self.requests.drained and self.context.transactions.idle
 
     def hand_over(self) -> bool:
-        """For a graceful stop: hand every led group to a living voter; True once none is left."""
+        """Transfer all leaderships to live voters for a graceful stop.  Return True once none is left."""
         if not self.context.stopping:
             self.context.stopping = True
-            self.heartbeat.open_round()  # the peers hear of it, and hand nothing back
+            self.heartbeat.open_round()  # Announce the stop, so that peers don't transfer leadership back.
             self.topology.cache.try_to_save()
         return self.leader_balance.hand_over()
 
     def close(self) -> None:
-        """Drop the tasks."""
+        """Cancel all of the node's tasks."""
         self.context.scheduler.close()

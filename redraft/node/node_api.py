@@ -1,4 +1,7 @@
-"""What the front end may ask of a node.  All of it is synchronous, and for the reactor's thread only."""
+"""The node's interface to the front end.
+
+All calls are synchronous, and must be made on the event loop's thread.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 
 class NodeApi:
-    """A thin layer: everything is done by the part of the node that owns it."""
+    """A facade that delegates each of the front end's calls to the responsible component of the node."""
 
     def __init__(self, node: NodeParts, startup: StartupState) -> None:
         self.initial_topology = startup.initial_topology
@@ -64,7 +67,7 @@ class NodeApi:
         self.crash_loops = node.crash_loops
         self.replicas = node.replicas
         self.awake_replicas = node.context.awake.replicas
-        """Includes all in which a transaction has not ended."""
+        """The replicas that periodic work visits, which include all with an unfinished transaction."""
         node.context.awake.ask(_due_for_recovery_ms)
         self.scheduler = node.context.scheduler
         self.read_executor = node.read_executor
@@ -75,40 +78,46 @@ class NodeApi:
         self.wall_ms = node.heartbeat.wall_ms
 
     def script_record(self, key: bytes) -> bytes | None:
-        """Return a record of `redraft.replica.stored_scripts`, if this node has a replica of the topology."""
+        """Return a stored script record from the local topology replica, or None if there is none.
+
+        `redraft.replica.stored_scripts` defines the keys.
+        """
         replica = self._node.replicas.get(TOPOLOGY_GROUP)
         return local_reads.latest_record(replica, key) if replica is not None else None
 
     def leader_time(self, group: int) -> tuple[int, int] | None:
-        """Return a group's clock and its offset from Unix time if this node leads it, as far as it knows."""
+        """Return a group's clock and its offset from Unix time, or None unless this node leads the group.
+
+        Both are in milliseconds.  Leadership is not confirmed with a quorum.
+        """
         replica = self._node.replicas.get(group)
         if replica is None or not replica.leads or replica.clock is None:
-            return None  # a new leader has no clock until it has applied its own first entry
+            return None  # A new leader has no clock until it has applied its own first entry.
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
 
     def expire_keys(self, group: int) -> None:
-        """Remove the expired keys of a group that this node leads now, instead of at the next tick."""
+        """Remove a locally led group's expired keys immediately, instead of at the next tick."""
         self._node.gateways[group].expire_keys()
 
     def refusal_of(self, group: int) -> bytes:
-        """Return the reply to all requests for a group that is set aside; it is empty for other groups."""
+        """Return the error reply of a group that is set aside after a crash loop, or else empty bytes."""
         gateway = self._node.gateways.get(group)
         return gateway.refusal if gateway is not None else b""
 
     def silent_ms_of(self, peer: int) -> float:
-        """Return how long ago a peer has answered, or has said that it is busy with a long operation."""
+        """Return the time since a peer last answered a heartbeat or reported that it is busy."""
         self.heartbeat.watch(peer)
         state, now_ms = self._node.liveness.peer(peer), self.now_ms()
         return now_ms - max(state.alive_ms(now_ms, self.config.heartbeat_ms), state.busy_ms)
 
     def is_gone(self, group: int) -> bool:
-        """Whether a group existed once, and does not any more."""
+        """Return whether a group once existed and has since been removed."""
         return group < self._topology.current.next_group_id and group not in self._topology.records
 
     @property
     def request_memory(self) -> int:
-        """The bytes that one request may need on this node (`redraft.storage.keyspace.budget`)."""
+        """The number of bytes that one request may allocate here (`redraft.storage.keyspace.budget`)."""
         return self._node.health.request_memory
 
     @property
@@ -117,7 +126,7 @@ class NodeApi:
         return self.heartbeat.is_any_over_memory(member.node_id for member in self.members)
 
     def is_group_over_memory(self, group: int) -> bool:
-        """Whether this node votes in a group of which a voter is over `maxmemory`."""
+        """Return whether this node is a voter of the group and any of its voters is over `maxmemory`."""
         gateway = self._node.gateways.get(group)
         return (
             gateway is not None
@@ -127,17 +136,17 @@ class NodeApi:
 
     @property
     def quorum_size(self) -> int:
-        """How many disks have every acknowledged write, at least."""
+        """The minimum number of disks that hold each acknowledged write."""
         return 1 if self._topology.reconfiguring else min(len(group.voters) for group in self.groups) // 2 + 1
 
     def applied_index(self, group: int) -> int:
-        """Return the last entry that this node's replica of a group has applied, 0 without a replica."""
+        """Return the applied index of a group's local replica, or 0 if there is no local replica."""
         replica = self._node.replicas.get(group)
         return replica.applier.applied_index if replica is not None else 0
 
     @property
     def clients(self) -> Clients:
-        """Who serves the clients."""
+        """The front end's hooks, through which the node learns about client connections."""
         return self._context.clients
 
     @clients.setter
@@ -146,7 +155,7 @@ class NodeApi:
 
     @property
     def transactions(self) -> Transactions:
-        """Who carries out transactions over several groups."""
+        """The component that coordinates transactions over several groups."""
         return self._context.transactions
 
     @transactions.setter
@@ -155,11 +164,10 @@ class NodeApi:
 
     @property
     def config(self) -> Config:
-        """The settings in force."""
         return self._context.config
 
     def reconfigure(self, config: Config) -> None:
-        """Put changed settings in force; only live ones may differ."""
+        """Apply new settings.  Only settings that can change at runtime may differ."""
         self._context.config = config
         self._node.settings_changed()
         self._node.eviction.ask_for_room()
@@ -171,22 +179,22 @@ class NodeApi:
 
     @property
     def role(self) -> ClusterRole:
-        """The newest role of the cluster that this node knows."""
+        """The cluster's role, such as standby, as last known to this node."""
         return self._context.role
 
     @property
     def drains_writes(self) -> bool:
-        """Whether new commands on data must wait, because those of an older role are still under way."""
+        """Whether data commands must wait until those admitted under the previous cluster role finish."""
         return self._context.drains_writes
 
     @property
     def share(self) -> MachineShare:
-        """This process's part of its machine's limits."""
+        """This process's share of the machine-wide limits."""
         return self._context.share
 
     @property
     def overloaded(self) -> bool:
-        """Whether sockets should not be read for now: too many requests wait, or the node starts or stops."""
+        """Whether to stop reading from clients, because of a request backlog, startup or shutdown."""
         upgrade = self._node.semantics_upgrade
         return self._node.requests.overloaded or (
             self._context.semantics < upgrade.newest and upgrade.is_learning
@@ -194,49 +202,46 @@ class NodeApi:
 
     @property
     def leaders_version(self) -> int:
-        """Another number than before when `leader_of` may have another answer for any group."""
+        """A counter that changes whenever any group's leader may have changed."""
         return self._node.leaders.version
 
     @property
     def topology(self) -> Topology:
-        """The topology as of now."""
         return self._topology.current
 
     @property
     def cluster(self) -> ClusterMap:
-        """The cluster map as of now."""
         return self._topology.cluster
 
     @property
     def group_of_slot(self) -> Sequence[int]:
-        """The owner of each slot; another object whenever anything in it changed."""
+        """The group that owns each slot.  Any change replaces the object, so callers can compare identity."""
         return self._topology.group_of_slot
 
     @property
     def members(self) -> Sequence[Member]:
-        """All nodes of the cluster, this one included."""
+        """All nodes of the cluster, including this node."""
         return self._topology.cluster.members
 
     @property
     def groups(self) -> Sequence[Group]:
-        """All groups of the cluster."""
         return self._topology.cluster.groups
 
     @property
     def migrations(self) -> Sequence[MigrationRecord]:
-        """The migrations of slots under way."""
+        """The slot migrations in progress."""
         return self._topology.current.migrations
 
     def status(self, *, own: bool = False) -> dict[str, Any]:
-        """Return the state of nodes and groups, in JSON's types; with `own`, only of the replicas here."""
+        """Return the status of nodes and groups as JSON data.  `own` limits it to local replicas."""
         return status_of(self._node, own=own)
 
     def status_in_parts(self) -> tuple[dict[str, Any], Iterator[dict[str, Any]]]:
-        """Return the state with no `groups`, and their items, which may be taken in later turns."""
+        """Return the status without `groups`, and an iterator over the groups to consume in later turns."""
         return status_in_parts(self._node)
 
     def info(self) -> dict[str, dict[str, object]]:
-        """Return what INFO shows of the node, by section."""
+        """Return the node's INFO fields, by section."""
         return info_of(self._node)
 
 

@@ -1,4 +1,7 @@
-"""The long operations of a node, with their progress and time left.  Only reads; nothing is decided by it."""
+"""Reports a node's long-running operations, with their progress and estimated time left.
+
+The reports are for monitoring only.  No decision depends on them.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,14 @@ from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.storage.engine.disk_engine import DiskEngine
 
 KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defrag", "freeing")
-"""They are labels of metrics."""
+"""The kinds of long-running operations, which are also used as metric labels."""
 
 
 class Operations:
-    """The node calls `current` every second, so that the first who asks gets an estimate."""
+    """Tracks the progress of long-running operations.
+
+    The node calls `current` every second, so that even the first query gets an estimate of the time left.
+    """
 
     def __init__(
         self,
@@ -37,7 +43,7 @@ class Operations:
         self._countdowns: dict[str, Countdown] = {}
 
     def current(self) -> list[Operation]:
-        """Return what is under way."""
+        """Return the operations in progress, and update their estimates of the time left."""
         context, operations = self._context, list(self._find())
         known, self._times_left = self._times_left, {}
         for each in operations:
@@ -48,7 +54,7 @@ class Operations:
         return operations
 
     def migrations(self) -> list[dict[str, Any]]:
-        """Return the status of each migration that is carried out here, with `remaining_s`."""
+        """Return the status of the migrations and splits run by this node.  Migrations get `remaining_s`."""
         statuses = self._migrations.status()
         left_s = {each.subject: each.left_s for each in self.current()} if statuses else {}
         timed = [each | {"remaining_s": left_s[f"migration {each['id']}"]} for each in statuses]

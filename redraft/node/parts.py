@@ -1,4 +1,4 @@
-"""Puts the parts of a node together.  Each gets just what it uses, and `redraft.node.node` drives them."""
+"""Assembles a node from its components, giving each only the dependencies that it uses."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ from redraft.topology.map_builder import topology_group
 
 
 class NodeParts:
-    """The parts are public for the code that drives them, shows them or tests them."""
+    """A node's components, exposed to the code that drives, monitors or tests them."""
 
     def __init__(
         self,
@@ -76,8 +76,8 @@ class NodeParts:
         read_threads: Threads | None = None,
         witness: Witness | None = None,
     ) -> None:
-        """`read_threads` read from stores on disk; by default the worker of the snapshots does."""
-        # Groups, links, and who leads what.
+        """Build the components.  `read_threads` does disk reads, and defaults to the snapshot worker."""
+        # Groups, links and leadership
         self._log = node_log
         self.gateways: dict[int, GroupGateway] = {}
         self.replicas: dict[int, Replica] = {}
@@ -104,7 +104,7 @@ class NodeParts:
             work=work,
         )
 
-        # Requests, and the replicas that this node has.
+        # Request paths and local replicas
         write_window = BatchWindow(work.timers, context.now_ms, WRITE_CLIENTS_MAX)
         self.requests = RequestRouter(context, gateways, work, write_window)
         client = TopologyClient(context, self.requests.submit)
@@ -224,7 +224,7 @@ class NodeParts:
             work=work,
         )
 
-        # What a node does by itself, and for its clients.
+        # Background work and services for clients
         self.progress = PeerProgress(context, replicas, links)
         self.crash_loops = CrashLoops(
             context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
@@ -291,18 +291,18 @@ class NodeParts:
         self.questions = PeerQuestions(context, links, heartbeat)
 
     def settings_changed(self) -> None:
-        """Let the next command go by the new settings."""
+        """Propagate changed settings immediately, so that they apply to the next command."""
         self.context.awake.wake_all()
         was_over_memory = self.health.over_memory
         self.health.measure()
         if self.health.over_memory != was_over_memory:
-            self.heartbeat.open_round()  # leaders decide about -OOM
+            self.heartbeat.open_round()  # Tell the leaders, because they decide whether to reply -OOM.
         self.memory.review()
         self.key_usage.resize()
         self.change_feed.refresh()
 
     def free_memory(self) -> None:
-        """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""
+        """Free some of the memory that replicas no longer use.  Freeing it all would stall clients."""
         work = self.work
         gateways, work.to_free = work.to_free, {}
         for gateway in gateways:
@@ -313,19 +313,19 @@ class NodeParts:
 
     @property
     def unborn_groups(self) -> set[int]:
-        """The groups that are yet to be split off; they have no leader and no replicas."""
+        """The groups that pending splits will create.  They have no leader or replicas yet."""
         migrations = self.topology.current.migrations
         return {each.target for each in migrations if each.in_place and not each.accepted}
 
     @property
     def ready(self) -> bool:
-        """Whether every group has a leader that this node can reach, but for those yet to be split off."""
+        """Whether this node can reach every group's leader, ignoring groups that a split will create."""
         unborn = self.unborn_groups
         return all(
             each.find_route() is not None or each.group_id in unborn for each in self.gateways.values()
         )
 
     def has_leader(self, group: int) -> bool:
-        """Whether this node can reach a leader of a group."""
+        """Return whether this node can reach a group's leader."""
         gateway = self.gateways.get(group)
         return gateway is not None and gateway.find_route() is not None

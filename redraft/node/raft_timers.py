@@ -1,10 +1,13 @@
-"""The timers of a node's Raft cores and group clocks, and when those let a replica rest (`runtime.awake`).
+"""Runs the timers of a node's Raft cores and group clocks, and decides when they let a replica rest.
 
-- A follower rests while it supports a leader whose heartbeats arrive.  It wakes when the support ends, or an
-  election timeout after the last heartbeat: its own timeout is never shorter, so it campaigns on time.  Its
-  timer has not been kept, so when the support ends it gets the random part of a timeout from then on.
-- A leader rests while it waits for no reply, a quorum supports it (`Heartbeat.beat` goes on checking that),
-  and its clock agrees with the wall clocks.  It wakes when those step or drift.
+A resting replica is not ticked (`redraft.node.runtime.awake`).
+
+- A follower rests while it supports a leader whose heartbeats keep arriving.  It wakes when that support
+  ends, or `election_timeout_ms` after the last heartbeat.  Its randomized timeout is never shorter, so it
+  still campaigns on time.  Its timer is stale when support ends, so it then waits for only the random part of
+  a timeout.
+- A leader rests while it awaits no reply, a quorum supports it (`Heartbeat.beat` keeps checking that), and
+  its group clock agrees with the wall clocks.  It wakes when the wall clocks step or drift.
 """
 
 from __future__ import annotations
@@ -26,8 +29,6 @@ from redraft.replica.replica import Replica
 
 
 class RaftTimers:
-    """One node's."""
-
     __slots__ = (
         "_changes", "_context", "_followed", "_gateways", "_heard_until_ms", "_heartbeat", "_liveness",
         "_wall_offset_ms", "_work", "was_thrifty",
@@ -48,18 +49,18 @@ class RaftTimers:
         self._heartbeat = heartbeat
         self._work = work
         self.was_thrifty = False
-        """Whether spare replicas waited for the last tick."""
+        """Whether any leader was deferring entries to followers outside its quorum at the last tick."""
         self._followed: set[int] = set()
-        """Includes the leaders of all resting followers."""
+        """A superset of the nodes that lead this node's resting followers."""
         self._heard_until_ms = inf
-        """Until then none of these is silent for an election timeout."""
+        """The earliest time at which a resting follower's leader can have been silent for a full timeout."""
         self._changes = liveness.change_count
         self._wall_offset_ms = 0.0
-        """The median wall clock minus monotonic time, when the clocks of resting leaders agreed with it."""
+        """The median wall clock minus monotonic time, as of the last check of resting leaders' clocks."""
         context.awake.ask(self._due_ms)
 
     def tick(self, now_ms: float) -> None:
-        """Let the cores act whose time has come."""
+        """Tick the Raft cores whose deadlines have passed."""
         if self._is_leader_silent(now_ms) or self._changes != self._liveness.change_count:
             self._wake_followers(now_ms)
         self.was_thrifty = False
@@ -68,10 +69,10 @@ class RaftTimers:
                 self._tick(replica, now_ms)
 
     def campaign_early(self, peer: int = 0) -> None:
-        """At the start, or with a new link to `peer`: hold the elections that need not wait for a timeout.
+        """Start the elections that needn't wait for a timeout, at startup or on a new link to `peer`.
 
-        A sole voter leads at once.  In a new group only the preferred leader campaigns, so no vote is split,
-        and it asks again whenever it can reach one more voter.
+        A sole voter becomes leader immediately.  In a new group only the preferred leader campaigns, which
+        avoids split votes, and it retries whenever another voter becomes reachable.
         """
         context = self._context
         for replica in list(context.awake.replicas.values()):
@@ -81,11 +82,11 @@ class RaftTimers:
                 self._work.stepped(replica)
 
     def allow_sleep(self, now_ms: float) -> bool:
-        """Whether no resting follower will have to wake before a dozing node has ticked again."""
+        """Return whether the node can doze until its next tick without delaying a follower's election."""
         return not self._is_leader_silent(now_ms + 2 * DOZE_TICK_MS)
 
     def _is_leader_silent(self, at_ms: float) -> bool:
-        """Whether a resting follower's leader is silent for too long by then, unless it is heard before."""
+        """Return whether a resting follower's leader will time out by `at_ms` if no heartbeat arrives."""
         if at_ms >= self._heard_until_ms:
             heard_ms = min(map(self._liveness.heard_ms, self._followed), default=inf)
             self._heard_until_ms = heard_ms + self._context.config.election_timeout_ms
@@ -98,7 +99,8 @@ class RaftTimers:
         if raft.next_deadline_ms() > now_ms:
             replica.wake_ms = raft.next_deadline_ms()
             return
-        if raft.role is FOLLOWER:  # a leader that is heard from is no input: the follower may go on to rest
+        # A heartbeat from the leader doesn't count as input, so that the follower can come to rest.
+        if raft.role is FOLLOWER:
             raft.consult_liveness()
             if raft.deadline_ms > now_ms:
                 return
@@ -108,11 +110,12 @@ class RaftTimers:
             claim = self._liveness.claimed_leader(replica.group.group_id, since_ms)
             raft.leader_claimed(*claim, now_ms)
         self._work.stepped(replica)
-        if replica.batches:  # they may have waited for a transfer that was given up
+        # The batches may have been waiting for a leadership transfer that has now timed out.
+        if replica.batches:
             self._work.to_pump[self._gateways[replica.group.group_id]] = None
 
     def follow_clocks(self) -> None:
-        """At the leaders: remove the keys that have expired, and follow the wall clocks."""
+        """In the groups that this node leads, remove expired keys and adjust to wall clock changes."""
         awake, now_ms = self._context.awake, self._context.now_ms()
         offset_ms = self._heartbeat.wall_ms() - now_ms
         if abs(offset_ms - self._wall_offset_ms) > AGREES_MS:
@@ -140,7 +143,7 @@ class RaftTimers:
                     raft.leader_heard(now_ms - self._context.config.election_timeout_ms)
 
     def _watch_leader(self, replica: Replica, now_ms: float) -> bool:
-        """Watch a follower's leader in its place; False if it has none that is heard from."""
+        """Monitor a leader on behalf of a resting follower.  Return False if there is no live leader."""
         raft = replica.raft
         heard_ms = self._liveness.leader_contact_ms(raft.leader_id, replica.group.group_id, raft.term)
         until_ms = heard_ms + self._context.config.election_timeout_ms

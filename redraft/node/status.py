@@ -1,8 +1,8 @@
-"""A node's state as REDRAFT STATUS and INFO show it: read-only, in JSON's types.
+"""Builds the node's part of REDRAFT STATUS and INFO, as JSON-compatible data.
 
-`nodes` has one item for each member, `groups` one for each group, with its `replicas` as the leader sees
-them.  Only a cluster in which a machine has several processes has `machines`, and says of each node which
-process of which machine it is.
+`nodes` has an item for each member, and `groups` an item for each group, including its `replicas` if this
+node is the leader.  `machines`, and each node's machine and process number, appear only if some machine runs
+several processes.
 """
 
 from __future__ import annotations
@@ -26,21 +26,22 @@ from redraft.topology.records import NodeRecord
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SHOWN_LOCKS_MAX: Final = 16
-"""Transactions of one group."""
+"""The maximum number of lock-holding transactions that the status lists per group."""
 SHOWN_KEYS_MAX: Final = 3
 SHOWN_KEY_BYTES: Final = 64
 
 
 def status_of(node: NodeParts, *, own: bool = False) -> dict[str, Any]:
-    """Return the node's state now; `own` leaves out the members, and groups without a replica here."""
+    """Return the node's status.  `own` omits the members and the groups that have no local replica."""
     status, groups = status_in_parts(node, own=own)
     return status | {"groups": list(groups)}
 
 
 def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, Any], Iterator[dict[str, Any]]]:
-    """Return the state with no `groups`, and their items, which may be taken in later turns.
+    """Return the status without `groups`, and an iterator over the groups to consume in later turns.
 
-    Slots and voters are those of this moment, so they fit the members; the rest is as of each item's turn.
+    Slots and voters are captured now, so they are consistent with the members.  All other fields of a group
+    are read when the iterator reaches it.
     """
     context, cluster, moving = node.context, node.topology.cluster, set(node.topology.reconfiguring)
     groups = [each for each in cluster.groups if not own or each.group_id in node.replicas]
@@ -79,7 +80,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
 
 
 def _migrations_status(node: NodeParts) -> list[dict[str, Any]]:
-    """All migrations of slots; how far one is only the node knows that carries it out."""
+    """Describe all slot migrations, with progress for the migrations that this node runs."""
     progress = {each["id"]: each for each in node.operations.migrations()}
     return [
         {
@@ -179,7 +180,7 @@ def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, 
 
 
 def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
-    """The oldest transactions with locks; `keys` is null for one that has all keys of its slots."""
+    """Describe the oldest transactions that hold locks.  `keys` is None if whole slots are locked."""
     votes = replica.transactions.votes
     locking = [(name, vote) for name, vote in votes.items() if vote.phase in LOCKING]
     return [

@@ -1,17 +1,20 @@
-"""The protocol between a node with blocked clients and the leaders at which they wait; both of its ends.
+"""Both ends of the protocol between a node with blocked clients and the leaders of their keys' groups.
 
-    Wait(ticket, request)    to the leader: put it into the wait queue (`redraft.replica.wait_queue`)
-    Wake, Reserved           to the node: try it again; with Reserved an element is kept for it
-    Wait, CancelWait         to the leader: the try has found nothing; the request is gone
-    Waiting(tickets)         to the leader, every RESTATE_MS: these are all that wait
+A *ticket* identifies a blocked request.  The messages are:
 
-Only the log takes something from a group, so a node that dies takes nothing with it.
+    Wait(ticket, request)    to the leader: add the request to the wait queue (`redraft.replica.wait_queue`)
+    Wake, Reserved           to the node: retry the request; Reserved also sets an element aside for it
+    Wait, again              to the leader: the retry found nothing
+    CancelWait               to the leader: the request has ended
+    Waiting(tickets)         to the leader, every RESTATE_MS: the full list of the node's blocked requests
 
-Always true: no state relies on one message.  A leader drops the tickets that Waiting leaves out, wakes those
-that it does not know, and forgets a request that it has woken after WOKEN_MS_MAX.  So any loss heals within
-WOKEN_MS_MAX + RESTATE_MS.  After a change of leader or link a node sends all its requests again at once.
+A wake-up removes no data.  Only the retry does, through the log, so no element is popped for a dead node.
 
-Must not know: clients.  A request that was woken for nothing waits again.
+No state depends on a single message.  A leader drops the tickets that Waiting omits, wakes the tickets that
+it doesn't know, and forgets a woken request after WOKEN_MS_MAX.  Any loss therefore heals within WOKEN_MS_MAX
++ RESTATE_MS.  When the leader or the link changes, a node immediately resends all its requests.
+
+This module knows nothing about client connections.  After a spurious wake-up, a request simply waits again.
 """
 
 from __future__ import annotations
@@ -40,22 +43,25 @@ from redraft.replica.replica import Replica
 from redraft.replica.wait_queue import Ticket, Waiter, WaitQueue
 
 INCARNATION_SHIFT: Final = 32
-"""The upper half of a ticket is this node's incarnation: one of an earlier process wakes nobody now."""
+"""A ticket's upper 32 bits are the node's incarnation, so a ticket from before a restart wakes no client."""
 JUST_NOW: Final = inf
-"""The start of a wait that begins with the call.  The leader queues such requests as they arrive: times in
-whole milliseconds, on a link with delays, could put one before an earlier one."""
+"""The start time to pass for a client that has only just blocked.
+
+The leader queues such requests in order of arrival.  Real start times could reorder them, because they are
+rounded to milliseconds and skewed by network delay.
+"""
 SILENT_MS_MAX: Final = 10 * RESTATE_MS
-"""A leader forgets the requests of a node that has not named them within this time."""
+"""A leader drops a node's blocked requests if the node hasn't refreshed them within this time."""
 
 _M = TypeVar("_M")
 Wakeup = Callable[["BlockedRequest"], None]
 
 
 class BlockedRequest(Struct):
-    """A request that waits at one group; `wake` is called when there may be something for it.
+    """A blocking command that waits at one group.  `wake` is called when a retry may succeed.
 
-    `woken` says that it was, and that it has not waited again since.  Then `is_reserved` says whether an
-    element is kept for it, and `is_ahead` whether that element was only about to be pushed.
+    `woken` is set from that call until the request waits again.  In that state, `is_reserved` says whether an
+    element is set aside for the request, and `is_ahead` whether it was woken before the push was applied.
     """
 
     ticket: int
@@ -69,7 +75,7 @@ class BlockedRequest(Struct):
 
 
 class BlockedKeys:
-    """Registers this node's blocked clients, and wakes those of the groups that it leads."""
+    """Registers this node's blocked clients with leaders, and wakes clients of the groups that it leads."""
 
     def __init__(
         self,
@@ -88,22 +94,25 @@ class BlockedKeys:
         self._last_ticket = context.incarnation << INCARNATION_SHIFT
         self._by_group: dict[int, dict[int, BlockedRequest]] = {}
         self._routes: dict[int, Route | None] = {}
-        """By group, where its blocked requests were sent to."""
+        """Maps each group to the leader and link to which its blocked requests were last sent."""
         self._writers: dict[bytes, int] = {}
-        """By key, how many of this node's requests may write it."""
+        """Maps each key to the number of this node's blocked requests that may write it."""
         self.wait_queues: dict[int, WaitQueue] = {}
-        """Of the groups that this node leads, where requests wait."""
+        """The queues of blocked requests in the groups that this node leads, by group ID."""
         self.due: dict[int, None] = {}
-        """Groups whose queue `wake` has to look at, as after an entry was applied."""
+        """The groups whose wait queues `wake` must check, for example because they applied an entry."""
         self._ended: list[Ticket] = []
-        """Their holds end after the next look: they may have moved an element to a blocked client."""
+        """The tickets of finished requests, whose holds on keys are released only after the next wake-ups.
+
+        A finished BLMOVE may have moved its element to a key on which another client is blocked.
+        """
         self._heard_ms: dict[tuple[int, int], float] = {}
         """When a node has last spoken of its requests at a group."""
 
     # ---- for this node's clients ----
 
     def wait(self, group: int, command: BlockingCommand, since_ms: float, wake: Wakeup) -> BlockedRequest:
-        """Let a request wait; `wake` is called once, when there may be something.
+        """Register a blocked request with a group's leader.  `wake` is called once a retry may succeed.
 
         `since_ms` is when the client began to wait, or JUST_NOW.
         """
@@ -118,13 +127,13 @@ class BlockedKeys:
         return blocked
 
     def wait_again(self, blocked: BlockedRequest) -> None:
-        """There was nothing after all: let it be woken again."""
+        """Put a woken request back to waiting, because its retry found nothing."""
         if blocked.woken:
             blocked.woken = False
             self._send_waits(blocked.group, (blocked,), self._context.now_ms())
 
     def cancel(self, blocked: BlockedRequest) -> None:
-        """The request does not wait any more."""
+        """Unregister a blocked request, here and at its group's leader."""
         for key in blocked.command.written:
             if others := self._writers.pop(key) - 1:
                 self._writers[key] = others
@@ -136,7 +145,7 @@ class BlockedKeys:
             self._send(route[0], group, CancelWait(blocked.ticket), self.on_cancel_wait)
 
     def _send_waits(self, group: int, requests: Iterable[BlockedRequest], now_ms: float) -> None:
-        """Send requests to the group's leader; all of them, if the route is a new one."""
+        """Send blocked requests to a group's leader.  If the leader or link is new, resend them all."""
         gateway = self._gateways.get(group)
         route = gateway.find_route() if gateway is not None else None
         if self._routes.get(group) != route:
@@ -154,12 +163,12 @@ class BlockedKeys:
                 )
 
     def follow_leaders(self) -> None:
-        """Send all requests again to the groups that have a new leader or link."""
+        """Resend the blocked requests of each group whose leader or link has changed."""
         for group in list(self._by_group):
             self._send_waits(group, (), self._context.now_ms())
 
     def restate(self) -> None:
-        """Tell the leaders again which requests wait, and all nodes in which slots."""
+        """Resend this node's list of blocked requests to each leader, and their slots to all nodes."""
         self.reservations.restate(self._writers)
         for group, route in list(self._routes.items()):
             if (
@@ -170,7 +179,7 @@ class BlockedKeys:
                 self._send(route[0], group, Waiting(list(self._by_group[group])), self.on_waiting)
 
     def on_wake(self, peer: int, group: int, message: Wake | Reserved, *, is_ahead: bool = False) -> None:
-        """There may be something for a request that waits here; a node that stops tries no more."""
+        """Wake a local blocked request, or cancel its ticket if it has ended or the node is stopping."""
         blocked = self._by_group.get(group, {}).get(message.ticket)
         if blocked is None or self._context.stopping:
             self._send(peer, group, CancelWait(message.ticket), self.on_cancel_wait)
@@ -182,14 +191,14 @@ class BlockedKeys:
     # ---- at the leaders ----
 
     def on_wait(self, peer: int, group: int, message: Wait) -> None:
-        """A request of another node waits."""
+        """Add a peer's blocked request to the group's wait queue."""
         self.reservations.called(peer, group)
         command = BlockingCommand(split_request(message.request))
         self._add((peer, message.ticket), group, command, message.waited_ms)
 
     def _add(self, ticket: Ticket, group: int, command: BlockingCommand, waited_ms: int) -> None:
         if (replica := self._led(group)) is None:
-            return  # its node will know the leader soon
+            return  # The sender will resend the request when it learns of the new leader.
         if group not in self.wait_queues:
             self.wait_queues[group] = WaitQueue(
                 self._context.now_ms,
@@ -209,11 +218,13 @@ class BlockedKeys:
         return self._group_clock_ms(replica) if replica.clock is not None else replica.applier.clock_ms
 
     def on_cancel_wait(self, peer: int, group: int, message: CancelWait) -> None:
-        """A request does not wait any more."""
         self._drop(peer, group, (message.ticket,))
 
     def on_waiting(self, peer: int, group: int, message: Waiting) -> None:
-        """A node names all its requests.  One that is not known here is woken, and so waits again."""
+        """Reconcile the wait queue with a peer's full list of blocked requests.
+
+        Unlisted requests are dropped.  Unknown tickets are woken, which makes the peer register them again.
+        """
         if self._led(group) is None:
             return
         self._heard_ms[peer, group] = self._context.now_ms()
@@ -224,7 +235,7 @@ class BlockedKeys:
             self._send(peer, group, Wake(ticket), self.on_wake)
 
     def link_down(self, peer: int) -> None:
-        """Forget a peer's requests: it sends them again on its next link."""
+        """Drop a disconnected peer's blocked requests.  The peer resends them when it reconnects."""
         for group in self.wait_queues:
             self._drop(peer, group, self._tickets_of(peer, group))
 
@@ -240,7 +251,7 @@ class BlockedKeys:
             self.due[group] = None
 
     def wake(self) -> None:
-        """Wake the requests for which there is something now."""
+        """Wake the blocked requests that can now be served, in the groups whose queues are due."""
         while self.due:
             due, self.due = self.due, {}
             ended, self._ended = self._ended, []
@@ -258,7 +269,8 @@ class BlockedKeys:
             self.reservations.woken(group, replica.raft.progress, writers)
         for waiter in woken:
             self._send_wake(group, waiter)
-        if replica.applier.applied_index == replica.raft.last_index:  # else it is due again
+        # While entries remain unapplied, applying them will trigger another check.
+        if replica.applier.applied_index == replica.raft.last_index:
             gateway = self._gateways[group]
             if not (replica.batches or gateway.writes.proposals.pending) and queue.reserves_in_vain(
                 replica.applier
@@ -276,7 +288,7 @@ class BlockedKeys:
         self._send(node_id, group, message, partial(self.on_wake, is_ahead=waiter.is_ahead))
 
     def sweep(self) -> None:
-        """Look for changes that no entry has named, and drop the queues of groups with another leader."""
+        """Check wait queues for changes that no entry reported, and drop them where leadership was lost."""
         for group, queue in list(self.wait_queues.items()):
             if (replica := self._led(group)) is not None:
                 queue.sweep(replica.applier)
@@ -287,10 +299,10 @@ class BlockedKeys:
                     self._replicas[group].wait_queue = None
 
     def forget_silent_nodes(self) -> None:
-        """Drop the requests that their nodes have not restated."""
+        """Drop the blocked requests of nodes that have stopped refreshing them."""
         now_ms = self._context.now_ms()
         for (peer, group), heard_ms in list(self._heard_ms.items()):
-            if self._context.semantics < semantics.RELEASE_0_3:  # nobody sends Waiting yet
+            if self._context.semantics < semantics.RELEASE_0_3:  # Nodes don't send Waiting yet.
                 self._heard_ms[peer, group] = now_ms
             elif now_ms - heard_ms > SILENT_MS_MAX:
                 del self._heard_ms[peer, group]
@@ -301,7 +313,7 @@ class BlockedKeys:
         return replica if replica is not None and replica.leads else None
 
     def _send(self, node_id: int, group: int, message: _M, take: Callable[[int, int, _M], None]) -> None:
-        """Send a message to another node, or let this one take it."""
+        """Send a message to a node.  If that is this node, call the handler `take` directly."""
         if node_id == self._context.node_id:
             take(node_id, group, message)
         else:

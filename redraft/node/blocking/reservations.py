@@ -1,26 +1,35 @@
-"""Reservations: a blocked client gets its element before anybody else sees it.
+"""Reservations, which give a blocked client its element before any other client can see it.
 
-**The rule.  An element that arrives for a blocked client is reserved for it until that client has tried
-again.  Meanwhile a command that could see or change the element waits, for RESERVED_MS_MAX at most.**
+**An element that arrives for a blocked client is reserved until that client has retried its command.
+Meanwhile, any command that could see or change the element waits, for at most RESERVED_MS_MAX.**
 
-The group enforces the rule: its leader names the keys in its entries (`redraft.replica.wait_queue`), and all
-replicas refuse other commands on them (`redraft.commands.blocking.reserved_keys`).  The woken client's try,
-and a command that has waited long enough, pass (`Request.give_priority`).  Each node adds what one group
-can't see, and the rest of the code asks this file three questions:
+The rule also delays scripts, transactions and the rest of the pipeline that pushed the element, but not
+commands whose long arguments were uploaded in advance.
 
-- *May a new command start?*  (`holding`, `after`)  A leader that wakes clients puts a *hold* on the keys that
-  they will write, at all nodes, together with the reply to the push.  So whoever knows of the push finds the
-  element at the destination of a BLMOVE.  BLPOP, BRPOP and a push to the other end of their list pass: they
-  don't change what a woken client gets.  A client whose try was in the entry of the push needs no hold.
-  For a pop of one key the group's own refusals suffice.  So such a hold goes only to its replicas and to the
-  nodes that have `called` it lately; any other node gets it before the answer to its first request.  Nobody
-  refuses commands on a destination, or on the other keys of a pop of several.
-- *When is a refused command sent again?*  (`refused`, `is_released`, `done`)  When the leader's holds on its
-  keys have ended.  A busy queue always has one, so a command that is refused twice takes a hold of its own.
-- *May scripts or transactions share a batch?*  (`has_waiters`)  A batch is one step to the group, so where
-  clients wait, a push must not share it with a command that looks at the key.
+The group enforces the rule.  Its leader lists the reserved keys in its entries
+(`redraft.replica.wait_queue`), and all replicas reject other commands on them
+(`redraft.commands.blocking.reserved_keys`).  The woken client's retry is exempt, as is a command that has
+waited long enough (`Request.give_priority`).  This module covers what a single group can't see, by answering
+three questions:
 
-All of this only orders commands, and all of it expires: a lost message loses no element and stops nobody.
+- *May a new command start?*  (`holding`, `after`)  Along with its reply to the push, a leader that wakes
+  clients sends all nodes a *hold*: a notice to delay new commands on the keys that those clients will write.
+  Any client that knows of the push therefore finds the element at the destination of a BLMOVE.  BLPOP, BRPOP
+  and pushes to the other end of the list are exempt, because they can't change what a woken client gets.  No
+  hold is needed if the retry is in the same entry as the push.
+- *When is a rejected command resent?*  (`refused`, `is_released`, `done`)  It is resent when the leader's
+  holds on its keys have ended.  A busy queue is never without a hold, so a command that is rejected twice
+  places a hold of its own.
+- *May scripts or transactions share a batch?*  (`has_waiters`)  A group applies such a batch in one step, so
+  a push to a key with blocked clients must not share it with a command that reads the key.
+
+For a pop from a single key, the group's own rejections are enough.  Its hold therefore goes only to the
+group's replicas and to nodes that recently sent the group a request (`called`).  Any other node receives the
+hold before the reply to its first request.  All other holds are broadcast, because no group rejects commands
+on a move's destination or on the remaining keys of a multi-key pop.
+
+Reservations and holds only affect the order of commands, and they expire, so a lost message can neither lose
+an element nor block a client forever.
 """
 
 from __future__ import annotations
@@ -43,58 +52,64 @@ from redraft.replica.state.request_slots import named_keys
 from redraft.replica.wait_queue import Ticket
 
 RESTATE_MS: Final = 1000.0
-"""How often a node says again where its clients wait.  The slots count for three times as long."""
+"""How often a node refreshes its blocked requests and their slots.  Slots expire after three periods."""
 CALLER_MS: Final = 3 * RESTATE_MS
-"""How long after its last request to a group a node gets that group's holds."""
+"""A node receives a group's Hold messages for this time after its last request to the group."""
 _POPS: Final = frozenset(at for at, row in enumerate(COMMANDS) if row.blocks and row.blocks.push_behind)
 
 HoldId = tuple[int, int]
-"""A node, and its number for the hold: positive for woken clients, negative for a refused command."""
+"""Identifies a hold (a notice to delay commands on some keys) by its sender and its number.
+
+The number is positive if the hold is for woken clients, and negative if it is for a rejected command.
+"""
 
 
 class _HeldKeys(NamedTuple):
     since_ms: float
     names: frozenset[bytes]
-    """Without the prefix of a database, as clients send them."""
+    """The key names as clients send them, without the database prefix."""
     slots: frozenset[int]
     passing: frozenset[int]
-    """The commands that need not wait, by their indexes in the command table."""
+    """The commands that are exempt from the delay, as indexes into the command table."""
 
 
 class _Wakeup(NamedTuple):
-    """A hold of this node as a leader."""
+    """A Hold message that this node sent as leader, to delay other commands until woken clients retry."""
 
     group: int
     message: Hold
     requests: dict[Ticket, BlockingCommand]
-    """The woken requests that have not tried yet."""
+    """The woken requests that haven't been retried yet."""
     peers: set[int] | None
-    """The nodes that have got the hold, or None if all have."""
+    """The nodes to which the Hold message was sent, or None if it was broadcast."""
 
 
 class Reservations:
-    """What a node knows of reservations.  `holds` and `waited_slots` are empty while no pop waits."""
+    """A node's view of which keys are reserved for blocked clients.
+
+    `holds` and `waited_slots` are empty while no client is blocked in a pop.
+    """
 
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context
         self._links = links
         self.holds: dict[HoldId, _HeldKeys] = {}
         self.waited_slots: dict[int, float] = {}
-        """The slots in which blocked clients will write, with the time until which each counts."""
+        """Maps each slot that a blocked client of any node will write to the time when that expires."""
         self._announced: set[int] = set()
         self._waiting: list[tuple[list[HoldId], Callable[[], None]]] = []
         self._wakeups: dict[int, _Wakeup] = {}
-        """By the number of the hold."""
+        """The active holds that this node has placed for woken clients, by hold number."""
         self._refused: dict[Hashable, int] = {}
-        """This node's refused requests, with the number of their hold, or 0."""
+        """Maps each rejected local request to the number of the hold that it placed, or 0 if none."""
         self._last_number = 0
         self._called_ms: dict[int, dict[int, float]] = {}
-        """By group and peer, the time of the last request."""
+        """The time of each peer's last request to each group, indexed by group and then by peer."""
 
     # ---- new commands ----
 
     def holding(self, requests: bytes) -> list[HoldId]:
-        """Return the holds for which whole requests have to wait."""
+        """Return the active holds on keys that must end before these encoded requests may start."""
         commands = scan_args(requests)[0]
         numbers, slots = set(commands[::3]), set(commands[1::3])
         has_other_slots = min(slots, default=0) < 0
@@ -110,7 +125,7 @@ class Reservations:
         ]
 
     def after(self, holds: list[HoldId], then: Callable[[], None]) -> None:
-        """Call `then` when these holds have ended; later ones do not count, so nobody starves."""
+        """Call `then` once these holds on keys have ended.  Later holds are ignored, to avoid starvation."""
         if self.holds.keys().isdisjoint(holds):
             then()
         else:
@@ -119,7 +134,10 @@ class Reservations:
     # ---- refused commands ----
 
     def refused(self, request: Hashable, keys: Collection[bytes]) -> None:
-        """A request was refused for these keys, perhaps because they are reserved; `done` must follow."""
+        """Record that a request was rejected, possibly because its keys are reserved.
+
+        The second rejection places a hold, which delays new commands on the keys until `done` is called.
+        """
         if request not in self._refused:
             self._refused[request] = 0
         elif not self._refused[request]:
@@ -128,34 +146,34 @@ class Reservations:
             self._refused[request] = hold.number
 
     def is_released(self, keys: Collection[bytes]) -> bool:
-        """Whether no woken client is about to use one of these keys."""
+        """Return whether no woken client is about to use any of these keys."""
         return all(
             number < 0 or held.names.isdisjoint(map(name_of, keys))
             for (_, number), held in self.holds.items()
         )
 
     def done(self, request: Hashable) -> None:
-        """A request that may have been refused has its replies."""
+        """Forget an answered request, and release any hold that it placed on its keys."""
         if number := self._refused.pop(request, 0):
             self._tell(Hold(number, []))
 
     # ---- batches ----
 
     def has_waiters(self, slots: Iterable[int]) -> bool:
-        """Whether a client of any node may be blocked in one of these slots."""
+        """Return whether a client of any node may be blocked on one of these slots."""
         return bool(self.waited_slots) and not self.waited_slots.keys().isdisjoint(slots)
 
     # ---- for `redraft.node.blocking.blocked_keys` ----
 
     def announce(self, keys: Iterable[bytes]) -> None:
-        """Tell all nodes that a blocked client of this one will write these keys."""
+        """Tell all nodes the slots of the keys that a local blocked client will write."""
         slots = set(map(key_slot, keys))
         if not self._announced.issuperset(slots) and self._context.semantics >= semantics.RELEASE_0_2:
             self._announced.update(slots)
             self._tell(WaitedSlots(sorted(slots)))
 
     def restate(self, keys: Iterable[bytes]) -> None:
-        """Announce the slots of all clients that still wait here, and forget those that nobody has named."""
+        """Reannounce the slots of the clients that are still blocked here, and drop expired records."""
         now_ms = self._context.now_ms()
         self.waited_slots = {slot: until for slot, until in self.waited_slots.items() if until > now_ms}
         self._called_ms = {
@@ -167,7 +185,7 @@ class Reservations:
         self.announce(keys)
 
     def called(self, peer: int, group: int) -> None:
-        """A peer sends a group requests, or has blocked clients there."""
+        """Record that a peer is using a group, and send it any of the group's Hold messages it lacks."""
         if group not in self._called_ms:
             self._called_ms[group] = {}
         self._called_ms[group][peer] = self._context.now_ms()
@@ -181,7 +199,10 @@ class Reservations:
         return [peer for peer, called_ms in self._called_ms.get(group, {}).items() if called_ms > since_ms]
 
     def woken(self, group: int, replicas: Iterable[int], requests: Mapping[Ticket, BlockingCommand]) -> None:
-        """This leader wakes requests.  One that takes what another has moved extends that one's hold too."""
+        """Tell nodes to delay new commands on the keys that these newly woken requests will write.
+
+        A request that is woken by an earlier BLMOVE's element also prolongs the hold of that BLMOVE.
+        """
         if self._context.semantics < semantics.RELEASE_0_2:
             return
         for earlier in self._wakeups.values():
@@ -193,20 +214,21 @@ class Reservations:
         pushes = {each.blocks.push_behind if each.destination is None else b"" for each in requests.values()}
         hold = self._new_hold(1, keys, pushes.pop() if len(pushes) == 1 else b"")
         is_refused = all(each.destination is None and len(each.keys) == 1 for each in requests.values())
-        knows_callers = self._context.semantics >= semantics.RELEASE_0_3  # Waiting nodes call every second.
+        # From release 0.3 on, a node with blocked clients contacts the group every second.
+        knows_callers = self._context.semantics >= semantics.RELEASE_0_3
         peers = {*replicas, *self._callers(group)} if is_refused and knows_callers else None
         self._tell(hold, peers)
         self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)
 
     def tried(self, ticket: Ticket) -> None:
-        """A woken request has its element, waits again, or is gone."""
+        """Record that a woken request was retried or canceled, and end the holds that waited only for it."""
         for number, wakeup in list(self._wakeups.items()):
             wakeup.requests.pop(ticket, None)
             if not wakeup.requests and self._wakeups.pop(number, None) is not None:
                 self._tell(Hold(number, []), wakeup.peers)
 
     def expire_holds(self) -> None:
-        """End the holds that take too long."""
+        """End the holds on keys that have lasted longer than RESERVED_MS_MAX."""
         for (node_id, number), held in list(self.holds.items()):
             if self._context.now_ms() - held.since_ms > RESERVED_MS_MAX:
                 if node_id == self._context.node_id:
@@ -222,13 +244,13 @@ class Reservations:
         return Hold(number, sorted(named), push)
 
     def _tell(self, message: Hold | WaitedSlots, peers: Iterable[int] | None = None) -> None:
-        """Send a message to this node, and to all peers or to those that know of a hold."""
+        """Deliver a message to this node and to `peers`, or to all peers if that is None."""
         for peer in self._links.by_peer if peers is None else peers:
             self._links.send(peer, NO_GROUP, message)
         self.on_message(self._context.node_id, NO_GROUP, message)
 
     def on_message(self, peer: int, _group: int, message: Hold | WaitedSlots) -> None:
-        """A node has blocked clients; or a hold begins or ends."""
+        """Record the slots in which a node has blocked clients, or the start or end of a hold on keys."""
         if isinstance(message, WaitedSlots):
             self.waited_slots.update(dict.fromkeys(message.slots, self._context.now_ms() + 3 * RESTATE_MS))
         elif message.keys:

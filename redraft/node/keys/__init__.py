@@ -1,1 +1,1 @@
-"""What a node does about keys outside the log: it reports changes, and chooses what to evict."""
+"""Reports key changes to other nodes (`change_feed`), and chooses the keys to evict (`eviction`)."""

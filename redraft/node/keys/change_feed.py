@@ -1,15 +1,17 @@
-"""Tells a node what all groups change, for its tracking clients and for keyspace notifications.
+"""The change feed: delivers all groups' key changes for client tracking and keyspace notifications.
 
-While any node listens, every replica records what it applies and keeps the last seconds of it.  A leader
-sends that to the listeners before the replies of the same entries; a new one repeats what it has kept.  A
-listener also uses its own replicas, whichever is first, and tells repetitions by their log indexes.
+While any node listens, every replica records the keys that it changes, and keeps a few seconds of history.  A
+leader sends an entry's changes to the listeners before it sends the entry's replies, and a new leader resends
+its history.  A listener also takes changes from its own replicas if they are faster, and drops duplicates by
+log index.
 
-With keyspace notifications all nodes listen, but only those with subscribers or tracking clients *ask* for
-the changes.  The others get them within a `BroadcastBudget`, and nothing is promised to them.
+When keyspace notifications are enabled, all nodes listen, but only nodes with matching subscribers or
+tracking clients *ask* for the changes.  The others receive them on a best-effort basis, within a
+`BroadcastBudget`.
 
-Always true: a listener that asks gets each change once, in the order of the group's log, and before this node
-answers the write.  Or it is told that changes may be lost: after a gap, when a link breaks, when groups come
-or go, and again and again while a group's leader is out of touch.
+A listener that asks receives each change exactly once, in log order, and before its node answers the write.
+Otherwise it is notified that changes may have been lost.  That happens after a gap, when a link breaks, when
+groups are added or removed, and repeatedly while a group's leader is unreachable.
 """
 
 from __future__ import annotations
@@ -33,24 +35,24 @@ from redraft.replica.state.change_recorder import change_bytes
 from redraft.topology.state import TOPOLOGY_GROUP
 
 KEPT_MS: Final = 5000.0
-"""How long a replica keeps changes: longer than a failover takes."""
+"""How long a replica keeps its history of key changes.  This must outlast a failover."""
 
 
 class ChangeListener(Protocol):
-    """Who gets the changes at this node."""
+    """The local consumer of key changes."""
 
     def changed(self, change: KeyChange, author: int) -> None:
-        """Take a change; `author` is that of the request which made it (`Request.author`), or 0."""
+        """Handle a key change.  `author` is `Request.author` of the local request that made it, or 0."""
 
     def missed(self, keys: list[bytes]) -> None:
-        """Reads at this node have not found these keys."""
+        """Handle key misses: reads at this node didn't find these keys."""
 
     def lost(self) -> None:
-        """Any key may have changed without notice."""
+        """Handle a gap in the change feed, during which any key may have changed."""
 
 
 class ChangeFeed:
-    """Receives changes for this node's listener, and sends those of its replicas to other nodes."""
+    """Receives key changes for the local listener, and sends local replicas' changes to other nodes."""
 
     def __init__(
         self, context: NodeContext, gateways: Mapping[int, GroupGateway], links: Links, heartbeat: Heartbeat
@@ -64,41 +66,41 @@ class ChangeFeed:
         self.has_room: Callable[[int], bool] = lambda peer: (
             links.queued_bytes(peer) < context.config.peer_queue_bytes_max // 2
         )
-        """Whether the link to a peer takes changes now."""
+        """Returns whether a peer's send queue has room for more key changes."""
         self._is_tracking = self._is_subscribed = self._asks = False
         self._asks_since_ms = 0.0
         self._budget = BroadcastBudget(context.now_ms)
         self._event_classes = ""
-        """While there are any, all nodes listen."""
+        """The enabled classes of keyspace events.  If there are any, all nodes listen for changes."""
         self._peers: dict[int, float] = {}
-        """Those that ask, and since when."""
+        """Maps each peer that has asked for key changes to the time from which it is owed them."""
         self._away: set[int] = set()
-        """Those that have not said whether they ask since their link broke."""
+        """The peers whose link broke and that haven't yet said whether they want key changes."""
         self._backlogs: dict[int, ChangeBacklog] = {}
         self._delivered: dict[int, int] = {}
-        """By group, the index through which the listener knows."""
+        """Maps each group to the last log index whose changes were delivered to the local listener."""
         self._groups: set[int] = set()
         self._in_touch_ms = 0.0
 
     # ---- who listens ----
 
     def set_tracking(self, *, on: bool) -> None:
-        """Listen even without keyspace notifications, or no longer."""
+        """Record whether this node has tracking clients, which need changes even without notifications."""
         self._is_tracking = on
         self.refresh()
 
     def set_subscribed(self, is_subscribed: bool) -> None:
-        """Whether a client may be subscribed to keyspace notifications; delivers nothing in this call."""
+        """Record whether a client may be subscribed to keyspace notifications.  Never calls the listener."""
         self._is_subscribed = is_subscribed
         self._ask()
 
     @property
     def is_complete(self) -> bool:
-        """Whether the listener gets all changes that follow a read which begins now."""
+        """Whether the listener will receive every key change that follows a read started now."""
         return all(group in self._delivered for group in self._gateways if group != TOPOLOGY_GROUP)
 
     def refresh(self) -> None:
-        """Follow the settings."""
+        """Start or stop listening for and recording key changes, according to the current settings."""
         context = self._context
         is_upgraded = context.semantics >= semantics.RELEASE_0_2
         before, self._event_classes = (
@@ -118,7 +120,7 @@ class ChangeFeed:
 
     @property
     def _must_ask(self) -> bool:
-        """Whether notifications go only to the nodes that ask; older releases expect them everywhere."""
+        """Whether nodes must ask for keyspace events.  Before release 0.3, all nodes expect to get them."""
         return self._context.semantics >= semantics.RELEASE_0_3
 
     def _ask(self) -> None:
@@ -130,7 +132,7 @@ class ChangeFeed:
                 self._links.send(peer, NO_GROUP, Listen(asks))
 
     def on_listen(self, peer: int, _group: int, message: Listen) -> None:
-        """A peer begins or ceases to ask."""
+        """Start or stop sending key changes to a peer, as it requests."""
         self._away.discard(peer)
         if message.is_on:
             self._peers[peer] = self._heartbeat.sent_since_ms(peer) - message.for_ms
@@ -140,15 +142,15 @@ class ChangeFeed:
         self._begin_again(peer)
 
     def link_up(self, peer: int) -> None:
-        """A peer does not know yet whether this node asks."""
+        """Tell a newly connected peer whether this node wants key changes."""
         if self._asks:
             self._links.send(peer, NO_GROUP, Listen(True, int(self._context.now_ms() - self._asks_since_ms)))
-            self._lost()  # groups may have come and gone meanwhile
+            self._lost()  # Groups may have been created and removed while the link was down.
         elif self._event_classes:
             self._links.send(peer, NO_GROUP, Listen(False))
 
     def link_down(self, peer: int) -> None:
-        """What was sent may be lost, both ways."""
+        """Stop sending changes to a disconnected peer, and warn the local listener of a possible gap."""
         self.on_listen(peer, NO_GROUP, Listen(False))
         if self._event_classes:
             self._away.add(peer)
@@ -170,7 +172,7 @@ class ChangeFeed:
                 self.publish(gateway.replica)
 
     def publish(self, replica: Replica) -> None:
-        """Pass on what a replica has recorded, and let it record from now on."""
+        """Deliver the key changes that a replica has recorded, and start its recording if necessary."""
         group = replica.group.group_id
         if group == TOPOLOGY_GROUP:
             return
@@ -203,7 +205,7 @@ class ChangeFeed:
             own,
         ):
             if node not in sent:
-                # A subscriber is owed the events since its node has asked, and must get no earlier ones.
+                # A subscriber must get all events since its node asked for them, and no earlier events.
                 is_owed = is_selective and node != own and bool(self._event_classes)
                 after, kept = backlog.after(self._peers[node] if is_owed else -inf)
                 message = KeysChanged(group, after, through, not is_owed, kept)
@@ -217,13 +219,14 @@ class ChangeFeed:
                 self.on_changes(own, NO_GROUP, message)
             elif self.has_room(node):
                 self._links.send(node, NO_GROUP, message)
-            else:  # a gap: groups need the link
+            else:  # Report a gap instead, to leave room on the link for Raft.
                 self._links.send(node, NO_GROUP, KeysChanged(group, through, through, False, []))
 
     def _broadcast(self, message: KeysChanged) -> None:
-        """Send changes to the peers that don't ask: they may be about to.
+        """Send key changes to the peers that haven't asked for them, in case they are about to.
 
-        Not to those that were away: they may be owed earlier changes, which they would skip after these.
+        Peers that have just reconnected are skipped.  They may be owed earlier changes, which they would drop
+        as duplicates after receiving these.
         """
         others = len(self._links.by_peer) - len(self._peers)
         if others > 0 and self._budget.take(message.group, others, sum(map(change_bytes, message.changes))):
@@ -234,7 +237,7 @@ class ChangeFeed:
     # ---- at a listener ----
 
     def on_changes(self, _peer: int, _group: int, message: KeysChanged) -> None:
-        """Deliver what is new."""
+        """Pass key changes to the local listener, dropping duplicates and reporting gaps."""
         if not self.is_listening or self.listener is None:
             return
         group = message.group
@@ -261,7 +264,7 @@ class ChangeFeed:
             self.listener.lost()
 
     def check_leaders(self) -> None:
-        """Follow new leaders, and find out whether changes may go unnoticed."""
+        """Publish for newly elected leaders, and warn the listener if key changes may be going unreported."""
         now_ms = self._context.now_ms()
         self.refresh()
         self._publish_all()

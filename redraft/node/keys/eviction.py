@@ -1,9 +1,9 @@
-"""Eviction: keeps each node within `maxmemory`, by entries of its groups.
+"""Eviction, which keeps each node within `maxmemory` by deleting keys through its groups' logs.
 
-A node that is over its limit asks the leaders of its groups to shrink these, all by the same share.  The
-request names a size, so it does no harm that several replicas ask, or ask again.  The leader proposes one
-entry with keys after the other (`redraft.replica.state.eviction`).  Meanwhile clients may add only part of
-what these free, so no load outruns eviction.
+A node over its limit asks each group's leader to evict the same fraction.  The request states a target size,
+so repeated requests and requests from several replicas are harmless.  The leader proposes one entry of keys
+at a time (`redraft.replica.state.eviction`).  Meanwhile, clients may refill only part of the freed space, so
+writes can't outrun eviction.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import Sampler
 
 KEPT_FREE_SHARE: Final = 4
-"""Clients may not use a quarter of what an entry frees, until the group has reached its size."""
+"""Until a group reaches its target size, writes may not refill 1/4 of the space that eviction frees."""
 REQUEST_MS: Final = 250.0
-"""How long a request holds.  A node repeats it at every tick, until it has room or a higher limit."""
+"""How long an eviction request stays valid.  A node repeats it at every tick while over its limit."""
 
 
 class Eviction:
-    """One node's requests for room, and the evictions of the groups that it leads."""
+    """Requests evictions when this node is over `maxmemory`, and runs them in the groups that it leads."""
 
     def __init__(
         self,
@@ -54,12 +54,12 @@ class Eviction:
         self._usage = usage
         self._samplers: defaultdict[int, Sampler] = defaultdict(Sampler)
         self._asked: dict[int, tuple[int, float]] = {}
-        """By shrinking group, the size in its last request, and the time of that request."""
+        """Maps each evicting group to its latest target size in bytes and the time of that request."""
         self.shrinking: dict[int, Event[None]] = {}
-        """By group, the event that is notified when it has applied entries."""
+        """Maps each evicting group to an event that is notified whenever the group applies entries."""
 
     def ask_for_room(self) -> None:
-        """Ask the groups to shrink if this node is over its limit."""
+        """Ask the groups' leaders to evict keys if this node is over `maxmemory`."""
         context, limit = self._context, self._context.share.maxmemory
         if not (limit and context.evicts) or (excess := self._health.used_bytes() - limit) <= 0:
             return
@@ -71,11 +71,11 @@ class Eviction:
                 continue
             if route[0] == context.node_id:
                 self.on_request(context.node_id, group, request)
-            elif not self._health.is_lagging:  # else its sizes are of the past
+            elif not self._health.is_lagging:  # A lagging node's sizes are out of date.
                 self._links.send(route[0], group, request)
 
     def on_request(self, _peer: int, group: int, message: EvictRequest) -> None:
-        """A replica asks for room."""
+        """Set a group's target size and start evicting keys, if this node is its leader."""
         replica = self._gateways[group].replica
         if replica is not None and replica.can_propose:
             self._asked[group] = message.stored_bytes, self._context.now_ms()
@@ -86,7 +86,7 @@ class Eviction:
                 )
 
     def advance(self, group: int) -> None:
-        """Go on with a shrinking group, which has applied entries."""
+        """Resume a group's eviction task after the group has applied entries."""
         self.shrinking[group].notify()
 
     def _is_wanted(self, group: int, replica: Replica, term: int) -> bool:
@@ -99,21 +99,24 @@ class Eviction:
         )
 
     def _shrink(self, gateway: GroupGateway, replica: Replica) -> None:
-        """Propose one eviction after another, until the group has the size that was last asked for."""
+        """Propose eviction entries one at a time, until the group is down to its latest target size."""
         group, raft = gateway.group_id, replica.raft
         applied = self.shrinking[group] = Event()
         defer(partial(self._end, group, replica))
-        ceiling = replica.stored_bytes  # Writes wait while the group is larger.
+        ceiling = replica.stored_bytes  # Writes are delayed while the group exceeds this size.
         while True:
             self._work.touch(gateway)
-            for peer in raft.progress:  # Otherwise they ask other groups for room that is made already.
+            # Followers must apply evictions promptly, or they ask other groups for space that is already
+            # free.
+            for peer in raft.progress:
                 raft.send_commit_index(peer)
             size, target = replica.stored_bytes, self._asked[group][0]
             if size <= target or not (self._context.evicts and self._health.has_room(0)):
                 return
             replica.delays_writes = size > ceiling
             if gateway.route is not None and gateway.route == gateway.find_route():
-                gateway.writes.propose(replica)  # They go first, as they would wait for an entry in flight.
+                # Propose client writes first, since they would otherwise wait for the eviction entry.
+                gateway.writes.propose(replica)
             index = raft.last_index + 1
             if not (count := self._propose(group, replica, size - target)):
                 return

@@ -1,10 +1,10 @@
-"""How much a node sends to peers that have no subscriber for it, as far as it knows.
+"""A rate limit on messages sent to peers that have no known subscriber for them.
 
-Programs often subscribe and go on without waiting for the confirmation, so a message may be published before
-its node knows of the subscriber.  Therefore a node sends to all peers while that is cheap.
+Applications often subscribe without waiting for the confirmation, so a message may be published before its
+node learns of the subscriber.  A node therefore broadcasts to all peers as long as that is cheap.
 
-Always true: over time a node sends at most FRAMES_PER_S such frames, whatever its load and its cluster's
-size.  Nothing that is promised to a confirmed subscription depends on them.
+On average, a node sends at most FRAMES_PER_S such frames, regardless of load and cluster size.  No guarantee
+to a confirmed subscription depends on them.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import Final
 FRAMES_PER_S: Final = 1000
 BURST_FRAMES: Final = 128
 FRAME_BYTES: Final = 4096
-"""A larger frame counts as several."""
+"""A message is charged one extra frame of the broadcast budget for every this many bytes."""
 BUSY_MS: Final = 1000.0
-"""How long, at most, a topic that has exhausted the budget leaves it to the others."""
+"""The longest time for which a topic isn't broadcast after it has exhausted the budget."""
 BUSY_TOPICS_MAX: Final = 1024
 
 
@@ -29,10 +29,10 @@ class BroadcastBudget:
         self._frames: float = BURST_FRAMES
         self._filled_ms = self._busy_until_ms = now_ms()
         self._busy: set[int] = set()
-        """The hashes of topics, as names may be long."""
+        """The topics that have exhausted the budget, stored as hashes because names may be long."""
 
     def take(self, topic: Hashable, peers: int, size: int) -> bool:
-        """Whether a message of `size` bytes may go to `peers` more nodes; if so, it is counted."""
+        """Charge the budget for sending `size` bytes to `peers` nodes, or return False if it is used up."""
         now_ms = self._now_ms()
         if now_ms >= self._busy_until_ms:
             self._busy_until_ms = now_ms + BUSY_MS
@@ -42,7 +42,7 @@ class BroadcastBudget:
         self._frames = min(BURST_FRAMES, self._frames + (now_ms - self._filled_ms) * FRAMES_PER_S / 1000)
         self._filled_ms = now_ms
         frames = peers * (1 + size // FRAME_BYTES)
-        if self._frames >= min(frames, BURST_FRAMES):  # what exceeds a burst leaves a debt
+        if self._frames >= min(frames, BURST_FRAMES):  # A cost above the burst size leaves a debt.
             self._frames -= frames
             return True
         if len(self._busy) < BUSY_TOPICS_MAX:

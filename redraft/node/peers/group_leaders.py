@@ -1,4 +1,4 @@
-"""Who leads each group, as far as this node knows: by its replicas, and by the claims of peers."""
+"""Tracks each group's leader, from the local replicas and from the announcements of peers."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ log = logging.getLogger("redraft.node")
 
 
 class GroupLeaders:
-    """Follows the leaders of all groups; `liveness` hears of every change before its next message leaves."""
+    """Tracks all groups' leaders, and reports each change to `liveness` before it sends another message."""
 
     def __init__(self, node_id: int, incarnation: int, replicas: Mapping[int, Replica]) -> None:
         self._replicas = replicas
         self._changes = 0
         self.new_leaders = 0
-        """How often a replica here has learned of a new leader."""
+        """The number of times that a local replica has learned of a new leader."""
         self.led: dict[int, Replica] = {}
-        """The replicas that lead their groups, by group."""
+        """The local replicas that are leaders, by group ID."""
         self.liveness = Liveness(node_id, self._follows, incarnation=incarnation)
         self.on_elected: Callable[[Collection[int]], object] = lambda _peers: None
-        """Gets the other replicas of a group that this node has begun to lead."""
+        """Called with the node IDs of a group's other replicas when this node becomes its leader."""
 
     def _follows(self, peer: int, group: int, term: int) -> bool:
-        """Whether this node's replica follows that peer as the group's leader in that term."""
+        """Return whether the group's local replica follows `peer` as its leader in `term`."""
         replica = self._replicas.get(group)
         return replica is not None and replica.raft.term == term and replica.raft.leader_id == peer
 
     def changed(self, replica: Replica) -> None:
-        """A replica has another leader, or another term, than before."""
+        """Record that a local replica's leader or term has changed."""
         raft, group = replica.raft, replica.group.group_id
         self._changes += 1
         self.liveness.changed_groups.add(group)
@@ -49,7 +49,7 @@ class GroupLeaders:
         self.liveness.update_support(group)
 
     def removed(self, group: int) -> None:
-        """This node has no replica of a group any more."""
+        """Record that this node no longer hosts a replica of a group."""
         self.liveness.changed_groups.add(group)
         self.led.pop(group, None)
         self.liveness.stop_leading(group)
@@ -57,20 +57,19 @@ class GroupLeaders:
 
     @property
     def version(self) -> int:
-        """Another number than before when `leader_of` may have another answer for any group."""
+        """A counter that changes whenever any group's leader may have changed."""
         return self._changes + self.liveness.change_count + self.liveness.claims_heard
 
     def take_changed(self) -> set[int]:
-        """Return the groups for which `leader_of` may have another answer than at the last call."""
+        """Return the groups whose leader may have changed since the last call."""
         changed, self.liveness.changed_groups = self.liveness.changed_groups, set()
         return changed
 
     def leader_of(self, group: int) -> int:
-        """Return the node that leads a group, 0 if unknown."""
+        """Return the node ID of a group's leader, or 0 if it is unknown."""
         replica = self._replicas.get(group)
         return replica.raft.leader_id if replica is not None else self.liveness.claimed_leader(group)[0]
 
     def leads(self, group: int) -> bool:
-        """Whether this node leads a group."""
         replica = self._replicas.get(group)
         return replica is not None and replica.leads

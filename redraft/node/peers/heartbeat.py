@@ -1,15 +1,16 @@
-"""The heartbeats between this node and its peers, and what follows from their answers.
+"""Node-level heartbeats, which provide failure detection, CheckQuorum, leases and a common clock.
 
-A liveness round (`redraft.raft.liveness`) stands for a heartbeat of every group that is led from here.  By
-the answers a leader knows that it still leads (CheckQuorum, thesis §6.2; read indexes and leases, §6.4), and
-the node which peers answer.  The median of all wall clocks is the time that group clocks follow.
+One liveness round (`redraft.raft.liveness`) is a heartbeat for every group that this node leads.  The replies
+show which peers are alive, and confirm leadership (CheckQuorum, thesis §6.2; read indexes and leases, §6.4).
+They also carry the peers' wall clocks, whose median the group clocks follow.
 
-Most peers of a large cluster are seldom asked (`ping_schedule`).  Such a peer counts as answering until it
-leaves a Ping unanswered.  The topology's leader asks all nodes, and tells all when it begins to miss one;
-each then asks that one itself.  So nobody is taken for silent on another node's word.
+In a large cluster, most peers are rarely pinged (`ping_schedule`).  A peer is considered alive until it
+leaves a Ping unanswered for MISSED_MAX heartbeats, and its silence is counted from one heartbeat before that
+Ping.  The topology's leader pings all nodes, and broadcasts Missed when a node stops answering.  Each
+receiver then pings that node itself, so no node is considered silent on another node's word.
 
-A thousand groups need not be counted at each heartbeat: as long as nothing changed that could cost one its
-supporters, the oldest of the peers' last answers is good enough for all.
+A heartbeat doesn't have to recount the quorum of every group.  As long as nothing has changed that could cost
+a leader its supporters, the oldest of the peers' latest replies is a valid contact time for all groups.
 """
 
 from __future__ import annotations
@@ -31,22 +32,29 @@ from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 
 MISSED_MAX: Final = 2
-"""A peer that left more heartbeats unanswered is not counted on."""
+"""A peer is considered unresponsive once it has missed more than this many heartbeats."""
 FRESH_HEARTBEATS: Final = 2
-"""With a peer whose last answer is older, groups are counted one by one: most may do without it."""
+"""If any peer's last reply is older than this many heartbeats, each group's quorum is checked separately.
+
+Most groups may still have a quorum without that peer.
+"""
 
 
 class Contact(NamedTuple):
-    """How well this node reaches a peer; itself it always reaches."""
+    """The state of this node's connection to a peer.  A node always counts as connected to itself."""
 
     linked_ms: float
-    """For how long the link has been up; 0 without one."""
+    """How long the link has been up, or 0 if there is no link."""
     silent_ms: float
-    """For how long it has not answered: a heartbeat at most if it owes no answer, or since this node runs."""
+    """How long the peer has been silent.
+
+    This is at most one heartbeat if no Ping is outstanding.  If the peer has never answered, it is this
+    node's uptime.
+    """
     queued_bytes: int
-    """What waits to be sent to it."""
+    """The number of bytes waiting to be sent to the peer."""
     answers: bool
-    """Whether there is a link, and heartbeats are answered on it."""
+    """Whether the peer is connected and answers heartbeats."""
 
 
 class Heartbeat:
@@ -67,22 +75,23 @@ class Heartbeat:
         self._health = health
         self._stepped = stepped
         self._flags = health.flags
-        """As of the last tick or heartbeat; read rounds are too many to measure for each."""
+        """This node's health flags, cached at each tick because read rounds are too frequent to recompute."""
         self._answered_ms: dict[int, float] = {}
-        """By peer: until when it answered on earlier links."""
+        """Maps each peer to the last time that it was known to be alive on a previous link."""
         self._schedule = PingSchedule(context, links, leaders)
-        leaders.on_elected = self.open_read_round  # their links may have been quiet
+        # A new leader pings its followers immediately, because it may not have pinged them recently.
+        leaders.on_elected = self.open_read_round
         self._missed: set[int] = set()
-        """At the topology's leader: the nodes that did not answer as of the last heartbeat."""
+        """The nodes that were unresponsive at the last heartbeat.  Only the topology's leader tracks them."""
         self._vouched = (-1, NEVER_MS)
-        """The liveness changes and the oldest answer at the last heartbeat that was good enough for all."""
+        """The liveness change count and the oldest reply's time, as of when all replies were last recent."""
         self._resumed_ms = NEVER_MS
         self._excused_ms: dict[int, tuple[tuple[int, float], float]] = {}
-        """By group: the term and the last contact before a pause of this node, and when that ended."""
+        """Maps each group to ((term, last contact time), end time) for this node's last excused pause."""
         self.on_claims: Callable[[int], None] = lambda _version: None
-        """Called with the version of LeaderClaims as they are sent: the keepalives of a busy node have it.
+        """Called with the version of each LeaderClaims message as it is sent, for use in keepalives.
 
-        A new leader may be busy at once, with an entry that its predecessor has not finished.
+        This can't wait for a tick, because a new leader may immediately be busy with its predecessor's entry.
         """
         self.wall_offset_ms = 0.0
         """The median of the linked nodes' wall clocks minus this node's own."""
@@ -90,52 +99,54 @@ class Heartbeat:
     # ---- rounds ----
 
     def open_round(self, peers: Iterable[int] | None = None) -> int:
-        """Open a round for these peers or all, which leaves with the next `flush`; returns its number."""
+        """Start a heartbeat round to `peers` (by default all), and return its number.  `flush` sends it."""
         self.note_health()
         context = self._context
         return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags, peers)
 
     def open_read_round(self, peers: Collection[int]) -> int:
-        """The same without a look at this node's health."""
+        """Start a heartbeat round to `peers` using the cached health flags, and return its number."""
         context = self._context
         return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags, peers)
 
     def note_health(self) -> None:
-        """Take note of what the peers are to hear of this node.
+        """Refresh the health flags that heartbeats carry, and schedule a Ping to all peers on a change.
 
-        A change is news even if it is undone before the next heartbeat: a quiet peer may have heard of it.
+        That Ping is needed even if the change is undone before the next heartbeat, because a rarely pinged
+        peer may already have seen the change.
         """
         before, self._flags = self._flags, self._health.flags
-        if (before ^ self._flags) & ~LAGGING:  # that one changes often, and concerns only this node's leaders
+        # LAGGING changes often, and matters only to the leaders that this node follows.
+        if (before ^ self._flags) & ~LAGGING:
             self._schedule.has_news = True
 
     def on_busy(self, peer: int, message: Busy) -> None:
-        """A peer is alive, although it does not answer."""
+        """Handle a keepalive from a peer that is too busy to answer heartbeats."""
         self._liveness.on_busy(peer, message, self._context.now_ms())
 
     def on_missed(self, _peer: int, _group: int, message: Missed) -> None:
-        """The topology's leader misses these nodes: see whether they answer here."""
+        """Schedule a Ping to each node that the topology's leader reports as unresponsive."""
         self._schedule.watched.update(message.nodes)
 
     def link_down(self, peer: int, now_ms: float) -> None:
-        """The link to a peer broke."""
+        """Remember when a disconnected peer was last alive, and reset its liveness state."""
         self._answered_ms[peer] = self._alive_ms(peer, now_ms)
         self._liveness.link_down(peer, now_ms)
 
     def step(self, peer: int, _group: int, message: Any) -> None:
-        """Take a peer's liveness message."""
+        """Handle a liveness message from a peer."""
         context = self._context
         self._liveness.step(peer, message, context.now_ms(), context.clock.wall_ms(), self._flags)
 
     def flush(self) -> None:
-        """Send what is due to peers."""
+        """Queue the pending liveness messages on their links."""
         for peer, message in self._liveness.take_messages():
             self._links.send(peer, NO_GROUP, message)
             if type(message) is LeaderClaims:
                 self.on_claims(message.version)
 
     def beat(self, now_ms: float) -> None:
-        """Open a round; tell the groups led from here when their quorum last answered, and set the clock."""
+        """Start the periodic heartbeat round, run CheckQuorum, and update the median wall clock."""
         self.note_health()
         self.open_read_round(self._schedule.take(now_ms))
         self._check_quorums(now_ms)
@@ -144,7 +155,7 @@ class Heartbeat:
         self._report_missed(now_ms)
 
     def _report_missed(self, now_ms: float) -> None:
-        """At the topology's leader: tell all peers of the nodes that have just stopped answering."""
+        """If this node leads the topology, tell all peers which nodes have just stopped answering."""
         replica = self._leaders.led.get(TOPOLOGY_GROUP)
         if replica is None or self._context.semantics < RELEASE_0_3:
             self._missed.clear()
@@ -157,7 +168,7 @@ class Heartbeat:
                 self._links.send(peer, NO_GROUP, Missed(new))
 
     def _check_quorums(self, now_ms: float) -> None:
-        """Tell leaders when their quorum last answered; those that rest only if it may be in doubt."""
+        """Tell each local leader when its quorum last answered.  Skip idle leaders if nothing changed."""
         liveness, awake = self._liveness, self._context.awake
         floor_ms, changes = min(liveness.oldest_contact_ms(), now_ms), liveness.change_count
         fresh = now_ms - floor_ms <= FRESH_HEARTBEATS * self._context.config.heartbeat_ms
@@ -187,7 +198,7 @@ class Heartbeat:
     # ---- pauses of this node ----
 
     def resume(self, replicas: Iterable[Replica], now_ms: float) -> None:
-        """This node was busy or stopped for a while: its peers' messages wait, so it judges nobody yet."""
+        """Extend the election timers after this node was paused, since heartbeats may still be unread."""
         self._resumed_ms = now_ms
         for replica in replicas:
             raft = replica.raft
@@ -197,15 +208,15 @@ class Heartbeat:
                 raft.leader_heard(self._excuse(replica, contact_ms))
 
     def sent_since_ms(self, peer: int) -> float:
-        """Return since when this node may have acted without knowing of what a peer has just told it."""
+        """Estimate the earliest time at which a peer may have sent the message that was just received."""
         context = self._context
         return context.request_clock.attentive_ms() - self._liveness.peer(peer).rtt_ms
 
     def _excuse(self, replica: Replica, contact_ms: float) -> float:
-        """Return the last contact, or the end of a pause after it; once for each contact.
+        """Return a replica's last contact time, moved forward to the end of a later pause of this node.
 
-        Otherwise a node that is cut off and pauses again and again would never act.  A contact that goes
-        back, as when support is withdrawn, is no new one.
+        Only one pause is excused per contact, or a partitioned node that keeps pausing would never time out.
+        A contact time that moves backward, as when support is withdrawn, doesn't count as a new contact.
         """
         if contact_ms >= self._resumed_ms:
             return contact_ms
@@ -218,7 +229,7 @@ class Heartbeat:
     # ---- what a leader may claim ----
 
     def lease_holds(self, replica: Replica) -> bool:
-        """Whether a quorum promised, within the lease, to elect nobody else."""
+        """Return whether a leader's lease is valid: a quorum recently promised to elect no other node."""
         raft, context = replica.raft, self._context
         if raft.transferred_in_term:
             return False
@@ -230,7 +241,7 @@ class Heartbeat:
         return self._context.clock.wall_ms() + self.wall_offset_ms
 
     def group_clock_ms(self, replica: Replica) -> int:
-        """Return the time of a group that is led from here."""
+        """Return the current time on the clock of a group that this node leads."""
         assert replica.clock is not None
         context = self._context
         if context.role.is_standby:
@@ -240,14 +251,14 @@ class Heartbeat:
     # ---- what is known of peers ----
 
     def is_over_memory(self, group: Group) -> bool:
-        """Whether a voter of a group is over its memory limit, so that growing commands must be refused."""
+        """Return whether this node or a voter of the group is over `maxmemory`, so data must not grow."""
         return self.is_any_over_memory(group.voters)
 
     def is_any_over_memory(self, nodes: Iterable[int]) -> bool:
-        """Whether this node or one of those is over its memory limit."""
+        """Return whether this node or any of `nodes` is over `maxmemory`."""
         peers = self._liveness.peers
-        for node in nodes:  # for every entry: cheaper than a generator
-            if node in peers and peers[node].flags & OVER_MEMORY:  # without a link it has no flags
+        for node in nodes:  # This runs for every entry, and a loop is cheaper than a generator.
+            if node in peers and peers[node].flags & OVER_MEMORY:  # A disconnected peer has no flags.
                 return True
         return self._health.over_memory
 
@@ -255,27 +266,33 @@ class Heartbeat:
         return self._context.config.heartbeat_ms * (MISSED_MAX + 1)
 
     def _alive_ms(self, peer: int, now_ms: float) -> float:
-        """Return until when a peer counts as having answered, on this link or an earlier one."""
+        """Return the last time at which a peer was considered alive, on any link."""
         context = self._context
         alive_ms = self._liveness.peer(peer).alive_ms(now_ms, context.config.heartbeat_ms)
         return alive_ms if alive_ms > NEVER_MS else self._answered_ms.get(peer, context.started_ms)
 
     def in_touch(self, peer: int) -> bool:
-        """Whether a peer has just answered.  For replicas of groups led here: others are seldom asked."""
+        """Return whether a peer has recently answered a Ping.
+
+        Use this only for replicas of the groups that this node leads, because other peers are rarely pinged.
+        """
         return self._context.now_ms() - self._liveness.peer(peer).contact_ms <= self._patience_ms()
 
     def answers(self, peer: int) -> bool:
-        """Whether a peer answers when it is asked: a link may look up long after the network has failed."""
+        """Return whether a peer answers its Pings.  A link can look healthy long after the network fails."""
         now_ms, interval_ms = self._context.now_ms(), self._context.config.heartbeat_ms
         return now_ms - self._liveness.peer(peer).alive_ms(now_ms, interval_ms) <= self._patience_ms()
 
     def watch(self, peer: int) -> bool:
-        """Return `answers`, and let the next heartbeat go to the peer.  Call it while waiting for one."""
+        """Include a peer in the next heartbeat, and return whether it is responsive.
+
+        Call this repeatedly while waiting for the peer.
+        """
         self._schedule.watched.add(peer)
         return self.answers(peer)
 
     def contact(self, peer: int) -> Contact:
-        """Return how well this node reaches a peer.  This does not wake a quiet link."""
+        """Return the state of the connection to a peer, without causing a Ping to it."""
         context = self._context
         now_ms = context.now_ms()
         if peer == context.node_id:

@@ -1,7 +1,8 @@
-"""Published messages that not all peers got, kept for subscriptions of which this node has not heard yet.
+"""Retains published messages that weren't sent to all peers, for subscriptions that become known late.
 
-Always true: a message is kept from one tick to the next at least, so the node reads its links in between;
-unless many follow, it is kept for KEPT_MS.  It is handed out once for each peer, in the order of publishing.
+A message is retained at least from one tick to the next, so the node always reads its links before dropping
+it.  Unless the buffers fill up, it is retained for at least KEPT_MS.  Each peer receives a retained message
+at most once, in publication order.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ from redraft.node.transport.node_messages import Published
 
 KEPT_MS: Final = 2000.0
 KEPT_BYTES_MAX: Final = 2 << 20
-"""The size of each of the two generations."""
+"""The size limit of each of the two buffers of retained messages."""
 MESSAGE_BYTES: Final = 300
-"""What a message counts for, besides its channel and its text."""
+"""The memory overhead charged for each retained message, on top of its channel name and payload."""
 
 _Generation = dict[bytes, list[tuple[int, float, Published, list[int]]]]
-"""By channel: a number in the order of publishing, the time, the message, and the peers that have it."""
+"""Maps each channel to its messages, as (sequence number, time, message, peers that were sent it)."""
 
 
 class KeptMessages:
-    """The kept messages of a node, in an older and a newer generation."""
+    """A node's recently published messages, retained in an older and a newer generation."""
 
     def __init__(self) -> None:
         self._new: _Generation = {}
@@ -31,15 +32,15 @@ class KeptMessages:
         self._begun_ms = 0.0
 
     def has(self, channel: bytes) -> bool:
-        """Whether a message of this channel is kept."""
+        """Return whether any message of this channel is retained."""
         return channel in self._new or channel in self._old
 
     def channels(self) -> list[bytes]:
-        """Return the channels with messages."""
+        """Return the channels that have retained messages."""
         return list(self._old | self._new)
 
     def add(self, message: Published, peers: Iterable[int], now_ms: float) -> bool:
-        """Keep a message that only these peers get; False if there is no room."""
+        """Retain a message that is sent only to `peers`.  Return False if there is no room."""
         size = self._bytes + len(message.channel) + len(message.message) + MESSAGE_BYTES
         if size > KEPT_BYTES_MAX:
             return False
@@ -49,7 +50,7 @@ class KeptMessages:
         return True
 
     def take(self, peer: int, channels: Iterable[bytes]) -> list[tuple[float, Published]]:
-        """Return the messages of these channels that a peer lacks, with their times; now it has them."""
+        """Return (time, message) for these channels' messages that a peer lacks, and mark them as sent."""
         found = []
         for channel in channels:
             for generation in (self._old, self._new):
@@ -60,10 +61,9 @@ class KeptMessages:
         return [(time_ms, message) for _, time_ms, message in sorted(found)]
 
     def clear(self) -> None:
-        """All peers have all messages."""
         self._old, self._new, self._bytes = {}, {}, 0
 
     def rotate(self, now_ms: float) -> None:
-        """Drop the older generation when it is time, or when room gets scarce."""
+        """Drop the older generation of messages once the newer is KEPT_MS old or more than half full."""
         if now_ms - self._begun_ms >= KEPT_MS or self._bytes > KEPT_BYTES_MAX // 2:
             self._old, self._new, self._bytes, self._begun_ms = self._new, {}, 0, now_ms

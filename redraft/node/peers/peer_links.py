@@ -1,4 +1,8 @@
-"""The links to this node's peers: one for each peer at most, in order and without loss until it closes."""
+"""The links to this node's peers, as the node's logic sees them.
+
+There is at most one link per peer, and it loses no messages until it closes.  Messages arrive in order, with
+the exceptions described in `redraft.node.transport.send_queue`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from redraft.base.limits import DEFERRED_BYTES_MAX
 
 
 class PeerLink(Protocol):
-    """An established link to one peer; `link_id` is a number that no other link of this process has."""
+    """An established link to a peer.  `link_id` is unique within this process."""
 
     link_id: int
 
@@ -26,7 +30,7 @@ class PeerLink(Protocol):
 
 
 class Links:
-    """One node's links, by peer."""
+    """A node's current links, with a record of which ones need flushing."""
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
         self.by_peer: dict[int, PeerLink] = {}
@@ -35,30 +39,29 @@ class Links:
         self.role_epochs: defaultdict[int, int] = defaultdict(int)
         """The epoch of the cluster's role that each peer has last reported."""
         self.due: set[int] = set()
-        """Peers whose messages leave with the next flush."""
+        """The peers whose queued messages will be sent by the next flush."""
         self._deferred: set[int] = set()
-        """Peers whose messages may wait for the next tick."""
+        """The peers whose queued messages can wait until the next tick."""
         self.has_deferred = False
-        """Whether messages waited for the last tick."""
+        """Whether the last tick found any deferred messages to send."""
 
     def add(self, peer: int, link: PeerLink) -> None:
-        """A link to `peer` is established."""
         self.by_peer[peer] = link
         self._since_ms[peer] = self._now_ms()
 
     def remove(self, peer: int) -> bool:
-        """The link to `peer` broke; False when there was none."""
+        """Forget the link to a peer, and return whether there was a link."""
         return self.by_peer.pop(peer, None) is not None
 
     def send(self, peer: int, group: int, message: Any) -> None:
-        """Queue a message for a peer; without a link it is lost, as on any network."""
+        """Queue a message for a peer, or silently drop it if the peer is not connected."""
         link = self.by_peer.get(peer)
         if link is not None:
             link.send(group, message)
             self.due.add(peer)
 
     def defer(self, peer: int, group: int, message: Any) -> None:
-        """Queue a message that leaves with the next one that is sent to the peer, or after the next tick."""
+        """Queue a message to be sent along with the next message to the peer, or after the next tick."""
         link = self.by_peer.get(peer)
         if link is not None:
             link.send(group, message)
@@ -68,32 +71,32 @@ class Links:
                 self._deferred.add(peer)
 
     def release_deferred(self) -> None:
-        """Let all deferred messages leave with the next flush."""
+        """Schedule all deferred messages for the next flush."""
         self.has_deferred = bool(self._deferred)
         self.due |= self._deferred
         self._deferred.clear()
 
     def link_id(self, peer: int) -> int:
-        """Return the id of the link to a peer, 0 when there is none; a new link has another."""
+        """Return the ID of the link to a peer, or 0 if there is none.  Reconnecting changes the ID."""
         link = self.by_peer.get(peer)
         return link.link_id if link is not None else 0
 
     def semantics(self, peer: int) -> int:
-        """Return the newest semantics version that a peer knows, 0 when there is no link to it."""
+        """Return the newest semantics version that a peer supports, or 0 if it is not connected."""
         link = self.by_peer.get(peer)
         return link.semantics if link is not None else 0
 
     def queued_bytes(self, peer: int) -> int:
-        """Return how much is queued for a peer and not yet passed to the network."""
+        """Return the number of bytes queued for a peer and not yet written to its socket."""
         link = self.by_peer.get(peer)
         return link.queued_bytes if link is not None else 0
 
     def age_ms(self, peer: int) -> float:
-        """Return for how long the link to a peer has been up, 0 when there is none."""
+        """Return how long the link to a peer has been up, or 0 if there is no link."""
         return self._now_ms() - self._since_ms[peer] if peer in self.by_peer else 0.0
 
     def flush(self) -> None:
-        """Hand what is queued to the network, except for peers that have only deferred messages."""
+        """Write queued messages to the network, except for peers that have only deferred messages."""
         due = self.due
         while due:
             link = self.by_peer.get(due.pop())

@@ -1,4 +1,7 @@
-"""How far the replicas of all nodes are, for what waits for more than a quorum: WAIT, CONFIG SET, probes."""
+"""Polls peers for their replicas' log positions, for callers that need more than a quorum.
+
+WAIT, CONFIG SET and health probes are such callers.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,12 @@ from redraft.replica.replica import Replica
 
 
 def index_of(replica: Replica) -> int:
-    """Return the last entry that a replica has on disk and has applied."""
+    """Return the index of the last entry that a replica has both synced and applied."""
     return min(replica.applier.applied_index, replica.synced_index)
 
 
 class PeerProgress:
-    """The last answers of the linked peers."""
+    """Caches the latest log positions reported by each connected peer."""
 
     def __init__(self, context: NodeContext, replicas: Mapping[int, Replica], links: Links) -> None:
         self._context = context
@@ -28,7 +31,7 @@ class PeerProgress:
         self.replies: dict[int, ProgressReply] = {}
 
     def ask(self, peers: Collection[int] | None = None) -> None:
-        """Bring `replies` up to date: those of these peers or all soon; with all, this node's at once."""
+        """Request fresh log positions from `peers`.  None means all peers, and also updates this node's."""
         if peers is None:
             self.replies[self._context.node_id] = self._own()
             peers = self._links.by_peer
@@ -38,11 +41,11 @@ class PeerProgress:
                 self._links.send(peer, NO_GROUP, ProgressRequest())
 
     def can_ask(self, peer: int) -> bool:
-        """Whether a peer is linked, and the cluster is new enough for the question."""
+        """Return whether a peer is connected and the cluster's version supports ProgressRequest."""
         return peer in self._links.by_peer and self._context.semantics >= semantics.RELEASE_0_2
 
     def nodes_at(self, group: int, index: int) -> set[int]:
-        """Return the nodes that have a group's entry on disk, and have applied it."""
+        """Return the nodes that have synced and applied a group's log up to `index`."""
         return {node for node, reply in self.replies.items() if reply.indexes.get(group, -1) >= index}
 
     def _own(self) -> ProgressReply:
@@ -54,15 +57,12 @@ class PeerProgress:
         )
 
     def on_request(self, peer: int, _group: int, _message: ProgressRequest) -> None:
-        """A peer asks."""
         self._links.send(peer, NO_GROUP, self._own())
 
     def on_reply(self, peer: int, _group: int, message: ProgressReply) -> None:
-        """A peer answers."""
         self._asked.discard(peer)
         self.replies[peer] = message
 
     def link_down(self, peer: int) -> None:
-        """A peer may be gone."""
         self._asked.discard(peer)
         self.replies.pop(peer, None)

@@ -1,8 +1,8 @@
-"""Asks peers about their clients, and answers them.  What questions mean is up to `redraft.server`.
+"""A simple RPC mechanism between nodes.  `redraft.server` defines what the questions mean.
 
-Always true: whoever asks is called back once, within its time and a tick.  A peer gets questions in the
-order in which they were asked, and none while its link is congested: asking must not cost a link.  The
-exception to both is a small question that is *insisted* on.
+The caller's callback runs exactly once, at most one tick after the timeout.  A peer receives questions in the
+order in which they were asked.  Questions are held back while the link is congested, so that they never
+overflow and close it.  A small question asked with `insists` is exempt from both of these last two rules.
 """
 
 from __future__ import annotations
@@ -21,13 +21,15 @@ from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion, Res
 from redraft.node.transport.node_messages import NO_GROUP
 
 ANSWER_MS_MAX: Final = 1000.0
-"""How long a peer is waited for, unless it is silent."""
+"""The default time to wait for a peer's answer to a question."""
 SILENT_MS_MAX: Final = 3000.0
-"""The clients of a peer that is silent for longer don't count.  A few missed heartbeats mean
-nothing: one long command, there or here, is enough for that."""
+"""A peer that has been silent for longer than this is presumed dead, and its clients are ignored.
+
+A few missed heartbeats prove nothing, because one long command on either node can cause them.
+"""
 
 Results = dict[int, int | bytes]
-"""The results of the peers that have answered."""
+"""Maps each peer that answered a question to its result."""
 
 
 class _Asked(NamedTuple):
@@ -37,7 +39,7 @@ class _Asked(NamedTuple):
 
 
 class PeerQuestions:
-    """The open questions of a node.  `answer` gets a peer and the subject that it asks about."""
+    """Tracks a node's outstanding questions to peers, and answers theirs with `answer(peer, subject)`."""
 
     def __init__(self, context: NodeContext, links: Links, heartbeat: Heartbeat) -> None:
         self._context = context
@@ -47,12 +49,12 @@ class PeerQuestions:
         self._last_number = 0
         self.answer: Callable[[int, Subject], Result] = lambda _peer, _subject: None
         self.answer_later: dict[type[Subject], Callable[[Any, Callable[[Result], None]], None]] = {}
-        """Replaces `answer` for subjects that take time.  It gets a function that sends the result."""
+        """Asynchronous handlers by question type.  Each gets the question and a callback for the result."""
         self.on_link_down: list[Callable[[int], None]] = []
-        """These get a peer whose link has broken, and drop what they keep for that link."""
+        """Callbacks that receive a disconnected peer's ID, and drop the state that they keep for its link."""
 
     def link_ids(self) -> dict[int, int]:
-        """Return the peers that take questions, each with a number that changes when some may be lost."""
+        """Map each peer that supports questions to its link ID.  A new ID means possible message loss."""
         if self._context.semantics < semantics.RELEASE_0_3:
             return {}
         return {
@@ -62,16 +64,16 @@ class PeerQuestions:
         }
 
     def link_id(self, peer: int) -> int:
-        """Return that number for any peer, 0 without a link."""
+        """Return the ID of the link to a peer, or 0 if there is no link."""
         return self._links.link_id(peer)
 
     def has_room(self, peer: int) -> bool:
-        """Whether a question to a peer of `link_ids` would be sent now."""
+        """Return whether a peer's link is up and uncongested, so that a question would be sent now."""
         link = self._links.by_peer.get(peer)
         return link is not None and not is_congested(link, self._context.config)
 
     def is_silent(self, peer: int) -> bool:
-        """Whether a peer is taken for dead, though its link may look up."""
+        """Return whether a peer is presumed dead, even if its link appears to be up."""
         contact = self._heartbeat.contact(peer)
         return not contact.answers and contact.silent_ms > SILENT_MS_MAX
 
@@ -83,10 +85,11 @@ class PeerQuestions:
         *,
         insists: bool = False,
     ) -> None:
-        """Ask peers of `link_ids`; `then` is called at once if none is waited for.
+        """Send each peer its question, and call `then` with the answers that arrive in time.
 
-        With `insists` a congested link is used too, and the time does not run out while a living peer's link
-        has a backlog.
+        The peers must be among `link_ids`.  `then` is called immediately if there is no peer to wait for.
+        With `insists`, congested links are used too, and the timeout is extended while a live peer's link has
+        a backlog.
         """
         number = self._last_number = self._last_number + 1
         sent = list(subjects if insists else filter(self.has_room, subjects))
@@ -100,7 +103,7 @@ class PeerQuestions:
             then({})
 
     def _watch(self, number: int, deadline_ms: float, insists: bool) -> None:
-        """Send heartbeats to the peers that owe an answer, and give up when they are late."""
+        """Keep pinging the peers that haven't answered a question, and give up at its deadline."""
         if (asked := self._asked.get(number)) is None:
             return
         context = self._context
@@ -117,7 +120,6 @@ class PeerQuestions:
             self._asked.pop(number).then(asked.results)
 
     def on_question(self, peer: int, _group: int, message: PeerQuestion) -> None:
-        """A peer asks."""
         send = partial(self._send_answer, peer, self.link_id(peer), message.number)
         if later := self.answer_later.get(type(message.subject)):
             later(message.subject, send)
@@ -125,14 +127,15 @@ class PeerQuestions:
             send(self.answer(peer, message.subject))
 
     def _send_answer(self, peer: int, link_id: int, number: int, result: Result) -> None:
-        if link_id != self.link_id(peer):  # the peer may have restarted, and uses the numbers again
+        # The peer may have restarted, in which case it reuses its question numbers.
+        if link_id != self.link_id(peer):
             return
         if isinstance(result, bytes) and (len(result) > FORWARDED_REPLY_BYTES_MAX or not self.has_room(peer)):
             result = None
         self._links.send(peer, NO_GROUP, PeerAnswer(number, result))
 
     def on_answer(self, peer: int, _group: int, message: PeerAnswer) -> None:
-        """A peer answers, perhaps too late."""
+        """Record a peer's answer, unless the question has already timed out."""
         asked = self._asked.get(message.number)
         if asked is not None and peer in asked.awaited:
             asked.awaited.remove(peer)
@@ -142,7 +145,7 @@ class PeerQuestions:
                 self._asked.pop(message.number).then(asked.results)
 
     def link_down(self, peer: int) -> None:
-        """Stop waiting for the answers of a peer."""
+        """Stop waiting for a disconnected peer's answers, and run the `on_link_down` callbacks."""
         for listener in self.on_link_down:
             listener(peer)
         for number in list(self._asked):

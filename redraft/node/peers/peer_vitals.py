@@ -1,4 +1,4 @@
-"""Asks the peers how they do, and answers them.  What vitals contain is up to `redraft.server.monitoring`."""
+"""Exchanges monitoring statistics (*vitals*) with peers.  `redraft.server.monitoring` defines them."""
 
 from __future__ import annotations
 
@@ -10,30 +10,29 @@ from redraft.node.transport.node_messages import NO_GROUP, VitalsReply, VitalsRe
 
 
 class PeerVitals:
-    """A link has at most one unanswered request, so nothing piles up for a peer that hangs."""
+    """Polls peers for statistics.  One request per link may be open, so none pile up for a hung peer."""
 
     def __init__(self, links: Links) -> None:
         self._links = links
-        self._asked_on: dict[int, int] = {}  # the link's id, by peer
+        # Maps each peer with an open request to the ID of the link that it was sent on.
+        self._asked_on: dict[int, int] = {}
         self.own: Callable[[], bytes] = bytes
         self.received: Callable[[int, bytes], None] = lambda _peer, _data: None
 
     def ask(self) -> None:
-        """Let `received` be called for each peer that answers."""
+        """Request statistics from all peers.  Each reply is passed to `received`."""
         for peer, link in self._links.by_peer.items():
             if link.semantics >= semantics.RELEASE_0_2 and not self.is_awaited(peer):
                 self._asked_on[peer] = link.link_id
                 self._links.send(peer, NO_GROUP, VitalsRequest())
 
     def is_awaited(self, peer: int) -> bool:
-        """Whether an answer may still come."""
+        """Return whether a request for statistics is outstanding on the peer's current link."""
         return self._asked_on.get(peer) == self._links.link_id(peer)
 
     def on_request(self, peer: int, _group: int, _message: VitalsRequest) -> None:
-        """A peer asks."""
         self._links.send(peer, NO_GROUP, VitalsReply(self.own()))
 
     def on_reply(self, peer: int, _group: int, message: VitalsReply) -> None:
-        """A peer answers."""
         self._asked_on.pop(peer, None)
         self.received(peer, message.data)

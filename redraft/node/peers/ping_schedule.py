@@ -1,17 +1,18 @@
-"""Which peers a heartbeat goes to: a node's traffic follows those it works with, not the size of the cluster.
+"""Chooses the peers to ping, so that heartbeat traffic doesn't grow with the size of the cluster.
 
-A heartbeat goes to
+Each heartbeat goes to:
 
-1. the replicas of the groups that this node leads, and whoever else supports it in one;
-2. a leader that this node follows, if that leader's own heartbeat is late, and a peer whose answers on a new
-   link were all too late to be timed (`ROUNDS_KEPT`), as it counts as silent until one is;
-3. the peers that are *watched*: something here waits for them, or the topology's leader misses them;
-4. one of the others, the *quiet* peers, in turn.  More take their turn while the topology has no leader to
-   say who is silent, and once around after a wall clock has stepped;
-5. all peers if this node's flags have changed, and while the cluster may have nodes of release 0.2.
+1. The replicas of the groups that this node leads, and any other peer that still supports it as leader.
+2. A leader that this node follows, if the leader's own heartbeat is late.  Also a peer whose replies on a new
+   link all came too late to be timed (`ROUNDS_KEPT`), since it counts as silent until a reply is timed.
+3. The *watched* peers.  A peer is watched while this node waits for it because of a forwarded request, a
+   question, a transaction or a tracking client, or when the topology's leader reports it as silent.
+4. One of the remaining, *quiet* peers, in rotation.  The rotation is faster while the topology has no leader
+   to report silent nodes, and for one pass after a wall clock has stepped.
+5. All peers, when this node's health flags have changed, and while the cluster may have nodes of release 0.2.
 
-Always true: only rule 1 matters to elections, reads and leases.  A Ping that is left out promises nothing and
-confirms nothing, so safety does not depend on anything here.
+Elections, reads and leases depend only on rule 1.  An omitted Ping promises and confirms nothing, so safety
+doesn't depend on this module.
 """
 
 from __future__ import annotations
@@ -27,29 +28,29 @@ from redraft.raft.state import NEVER_MS
 from redraft.topology.state import TOPOLOGY_GROUP
 
 LATE_HEARTBEATS: Final = 1.5
-"""A leader that has sent no Ping for this number of heartbeats is asked for a sign of life."""
+"""A follower pings its leader after this many heartbeat periods without a Ping from the leader."""
 HURRIED_TURNS: Final = 16
-"""How many quiet peers a heartbeat goes to when one is not enough."""
+"""The number of otherwise unused peers that each heartbeat pings when the rotation is sped up."""
 
 
 class PingSchedule:
-    """Chooses the peers of a node's heartbeats.  Call `take` once for each heartbeat."""
+    """Chooses the recipients of a node's heartbeats.  Call `take` once per heartbeat."""
 
     def __init__(self, context: NodeContext, links: Links, leaders: GroupLeaders) -> None:
         self._context = context
         self._links = links
         self._leaders = leaders
         self.watched: set[int] = set()
-        """The next heartbeat goes to these peers.  Whoever still waits for one then adds it again."""
+        """Extra recipients of the next heartbeat only.  A caller that still waits must add its peer again."""
         self._resting_followers: set[int] = set()
-        """The replicas of the groups whose leaders rest here."""
+        """A cache of the nodes that follow this node's resting (idle) leaders."""
         self._resting_as_of = (0, 0)
         self.has_news = False
-        """Whether the next heartbeat goes to all peers, for what they know of this node is outdated."""
+        """Whether the next heartbeat must go to all peers, because this node's health flags changed."""
         self._turns: list[int] = []
-        """The quiet peers that are yet to have their turn, the next one last."""
+        """The peers that haven't yet been pinged in the current rotation, in reverse order."""
         self._hurried = 0
-        """The number of turns that are still to be taken in a hurry."""
+        """The number of peers still to be pinged at the faster rate after a wall clock step."""
 
     def take(self, now_ms: float) -> Collection[int]:
         """Return the peers for the next heartbeat."""
@@ -64,7 +65,10 @@ class PingSchedule:
         return peers
 
     def _partners(self, now_ms: float) -> set[int]:
-        """Return those of rules 1 and 2.  A removed replica still supports its leader until it is dropped."""
+        """Return this node's followers, its overdue leaders, and peers whose replies came too late to time.
+
+        A removed replica counts as a follower until its node drops it.
+        """
         awake = self._context.awake
         if (as_of := (awake.rested, len(awake.resting))) != self._resting_as_of:
             self._resting_as_of = as_of
@@ -86,7 +90,8 @@ class PingSchedule:
         self._hurried = max(0, self._hurried - count)
         taken: list[int] = []
         while len(taken) < count:
-            if not self._turns:  # each node begins behind itself, or all would ask the same peer at once
+            # Each node starts after its own ID, so that the nodes don't all ping the same peer at once.
+            if not self._turns:
                 own = self._context.node_id
                 self._turns = sorted(quiet, key=lambda peer: (peer > own, -peer))
             peer = self._turns.pop()

@@ -1,11 +1,13 @@
-"""Messages of PUBLISH and SPUBLISH for the subscribers at other nodes: one frame to a peer, at most once.
+"""Delivers PUBLISH and SPUBLISH messages to other nodes, at most once and in one frame per peer.
 
-A message goes to the peers with subscribers for it (`redraft.server.pubsub.peer_subscriptions`), and to those
-that take all.  The others get it within a `BroadcastBudget`.  Beyond that it is kept for a while, as news of
-a subscription may be on its way: a peer that names one gets what it lacks, and drops what is too old for it.
+A message goes to the peers with matching subscribers (`redraft.server.pubsub.peer_subscriptions`), and to the
+peers that want all messages.  The remaining peers receive it only within a `BroadcastBudget`.  Beyond that
+budget the message is retained for a while, because news of a subscription may be in transit.  A peer that
+then reports a subscription is sent the messages that it lacks, and drops those that predate the subscription.
+If there is no room to retain a message, it is sent to all peers.
 
-There is no answer and no retry.  A peer that is not linked, or for which too much is queued, misses the
-message: publishing must not cost a link, on which the groups depend.
+There is no acknowledgment and no retry.  A peer that is disconnected or congested misses the message, because
+publishing must never overflow and close a link that Raft depends on.
 """
 
 from __future__ import annotations
@@ -24,17 +26,17 @@ from redraft.node.transport.client_messages import CatchUp, PeerQuestion
 from redraft.node.transport.node_messages import NO_GROUP, Published
 
 ARRIVALS_MAX: Final = 4096
-"""For how many pairs of a peer and a channel the last arrival is noted."""
+"""The maximum number of (peer, channel) pairs for which the last message's arrival time is recorded."""
 
 
 def is_congested(link: PeerLink, config: Config) -> bool:
-    """Whether the rest of a link's queue is kept for the groups."""
+    """Return whether a link's send queue is so full that the remaining room is reserved for Raft."""
     queued = link.queued_bytes
     return queued > PUBLISHED_BYTES_MAX or queued > config.peer_queue_bytes_max // 2
 
 
 class Publisher:
-    """Sends a node's messages.  `missed` counts those that a peer did not get on a congested link."""
+    """Exchanges pub/sub messages with peers.  `missed` counts the messages dropped due to congestion."""
 
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context
@@ -45,24 +47,24 @@ class Publisher:
         self._notes_until_ms = 0.0
         self.missed = 0
         self.take_all: set[int] = set()
-        """The peers that get every message: each one on a new link, until it has named its subscribers."""
+        """The peers that receive every message, as a new peer does until it has listed its subscriptions."""
 
     def link_up(self, peer: int) -> None:
-        """Nothing is known of a peer's subscribers."""
+        """Send all messages to a newly connected peer, since its subscriptions are not known yet."""
         self.take_all.add(peer)
 
     def link_down(self, peer: int) -> None:
-        """A peer gets nothing any more."""
         self.take_all.discard(peer)
 
     def publish(self, message: Published, subscribed: Collection[int]) -> None:
-        """Send a message to the peers; `subscribed` are those that are known to have subscribers for it."""
+        """Send a published message to peers.  `subscribed` lists the peers with matching subscribers."""
         links, channel = self._links.by_peer, message.channel
         peers = self.take_all.union(subscribed) if self.take_all else subscribed
         others = len(links) - len(peers)
         if others > 0:
             kept, size = self.kept, len(channel) + len(message.message)
-            if not kept.has(channel) and self._budget.take(channel, others, size):  # it overtakes none
+            # A broadcast must not overtake retained messages of its channel.
+            if not kept.has(channel) and self._budget.take(channel, others, size):
                 peers = links
             elif not kept.add(message, peers, self._context.now_ms()):
                 channels = kept.channels()
@@ -79,7 +81,7 @@ class Publisher:
                 self.missed += 1
 
     def catch_up(self, peer: int, channels: Iterable[bytes]) -> None:
-        """Send a peer the kept messages of these channels that it has not got."""
+        """Send a peer the retained messages of these channels that it hasn't received."""
         link = self._links.by_peer.get(peer)
         if link is None or peer in self.take_all or not (found := self.kept.take(peer, channels)):
             return
@@ -91,7 +93,7 @@ class Publisher:
         self._links.send(peer, NO_GROUP, PeerQuestion(0, CatchUp(messages)))
 
     def forget_old(self) -> None:
-        """Drop the kept messages and times of arrival that are no longer needed."""
+        """Drop the retained messages and arrival times that are no longer needed."""
         now_ms = self._context.now_ms()
         self.kept.rotate(now_ms)
         if len(self._arrivals) >= ARRIVALS_MAX:
@@ -102,17 +104,20 @@ class Publisher:
     # ---- the peers' messages ----
 
     def on_published(self, peer: int, _group: int, message: Published) -> None:
-        """Hand a message that a peer's client has published to this node's subscribers."""
+        """Deliver a message that was published on another node to this node's subscribers."""
         if self._notes_until_ms and len(self._arrivals) < ARRIVALS_MAX:
             self._arrivals[hash((peer, message.channel))] = self._context.now_ms()
         self._context.clients.published(message)
 
     def note_arrivals(self) -> float:
-        """A client subscribes: note for a while when messages arrive.  Returns the time."""
+        """Record the arrival times of messages for a while after a subscription.  Return the current time."""
         now_ms = self._context.now_ms()
         self._notes_until_ms = now_ms + KEPT_MS
         return now_ms
 
     def arrival_ms(self, peer: int, channel: bytes, age_ms: float) -> float:
-        """Return when a kept message would have arrived, had it been sent at once: after earlier ones."""
+        """Estimate when a belatedly sent message would have arrived if it had been sent immediately.
+
+        The estimate is never before the channel's previous arrival, so a new subscriber sees no gap.
+        """
         return max(self._context.now_ms() - age_ms, self._arrivals.get(hash((peer, channel)), -inf))
