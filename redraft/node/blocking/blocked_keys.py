@@ -107,7 +107,7 @@ class BlockedKeys:
         A finished BLMOVE may have moved its element to a key on which another client is blocked.
         """
         self._heard_ms: dict[tuple[int, int], float] = {}
-        """When a node has last spoken of its requests at a group."""
+        """Maps (peer, group) to the time when the peer last registered or refreshed its blocked requests."""
 
     # ---- for this node's clients ----
 

@@ -82,7 +82,7 @@ class ReadRounds:
         return self.open_round
 
     def answered(self) -> None:
-        """Note that a peer has answered a round, so that the next flush calls `confirm`."""
+        """Record that a peer answered a heartbeat round, so that the next flush checks the waiting reads."""
         self.has_answers = bool(self._waiting)
 
     def confirm(self) -> None:

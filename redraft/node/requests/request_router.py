@@ -37,7 +37,7 @@ class RequestRouter:
         self._work = work
         self._large_writes = LargeWrites(context, self.submit)
         self.bytes = 0
-        """The memory of unanswered writes, as of the last count."""
+        """The memory used by unanswered writes, in bytes, when it was last computed."""
         self._room = 0
         """The bytes that can be submitted before any limit could be reached and a recount is needed."""
         self.bytes_max = GIB

@@ -114,7 +114,7 @@ class Purpose(StrEnum):
     KEEPALIVE = "keepalive"
     """Carry a busy node's keepalives, alongside the link (`redraft.node.transport.keepalive`)."""
     JOIN = "join"
-    """Ask to become a member.  The reply follows once the cluster has decided."""
+    """Ask to join the cluster.  The reply follows once the topology group has decided."""
 
 
 class BootstrapStage(StrEnum):

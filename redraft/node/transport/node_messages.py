@@ -74,7 +74,7 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, gc=False):
-    """A follower asks the leader for a read index (thesis §6.4).  Ids are never reused."""
+    """A follower's request for a read index (thesis §6.4).  Request IDs are never reused."""
 
     request_id: int
 
