@@ -1,15 +1,13 @@
-"""What the balancer decides from: facts about nodes and groups, and an index of them for one plan.
+"""The balancer's input: facts about nodes and groups, and an index over those facts.
 
-`ClusterFacts` is a snapshot of what the deciding node knows.  What it does not know is left out, and what is
-left out is left alone: a node without facts is given nothing and is not replaced, and a group without facts
-is not moved, compared or split.  Whoever gathers the facts counts `dead_ms` and `steady_ms` from no earlier
-than when it began to watch.
+`ClusterFacts` is what the controller's node knows at one moment.  The balancer never acts on missing
+information: a node without facts receives nothing and is not replaced, and a group without facts is not
+moved, compared or split.  The caller must count `dead_ms` and `steady_ms` only from when it began to observe
+the cluster.
 
-`ClusterState` indexes the facts and is updated with each decision (`set_placement`, `begin_change`), so the
-next decision of the same plan takes it into account.  Nodes and groups are visited in the order of their ids,
-so equal facts give equal plans.
-
-Must not know: how facts are gathered, and what is desirable; the rules do.
+`ClusterState` indexes the facts.  Each decision updates it (`set_placement`, `begin_change`), so later
+decisions in the same plan see the earlier ones.  Nodes and groups are visited in id order, which makes plans
+deterministic.
 """
 
 from __future__ import annotations
@@ -32,83 +30,82 @@ from redraft.topology.records import GroupRecord, MigrationRecord, Topology
 from redraft.topology.slots import slot_count
 
 NODES_PER_LEADER_CHANGES: Final = 8
-"""`leader_changes_at_once` is for so many nodes."""
+"""One plan may change `leader_changes_at_once` preferred leaders for every this many nodes."""
 
 
 class NodeFacts(msgspec.Struct, frozen=True):
-    """A member of the cluster."""
+    """What the controller knows about the health, load and capacity of one node."""
 
     node_id: int
     dead_ms: float = 0.0
-    """For how long it has not answered; 0 if it does."""
+    """How long the node has been unresponsive, or 0 if it is responding."""
     cpu: float = 0.0
-    """The share of its core in use, 0 to 1, averaged over some seconds."""
+    """The fraction of one core that the node uses, averaged over several seconds."""
     memory_full: bool = False
-    """Its memory or its disk is full, or nearly."""
+    """Whether the node's memory or disk is full or nearly full."""
     traffic: Traffic | None = None
-    """What its clients send per second, the mean of the last seconds; None if that is not known."""
+    """The mean command rates of the node's clients over the last few seconds, or None if unknown."""
     lasting: Traffic | None = None
-    """The median of these seconds, in which a burst does not count."""
+    """The median command rates over the last few seconds.  Unlike the mean, the median ignores bursts."""
     stored_bytes: float = 0.0
-    """The data of all its replicas, in memory or on disk."""
+    """The total size of the node's replicas, whether in memory or on disk."""
     memory: float = 0.0
-    """The share of `maxmemory` in use, 0 without that limit."""
+    """The fraction of `maxmemory` in use, or 0 if no limit is set."""
     recent_cpu: float = 0.0
-    """The share of the time in which its event loop was not idle, as the median of the same seconds."""
+    """The fraction of time that the node's event loop was busy, as a median over the last few seconds."""
     free_bytes: float | None = None
-    """On its disk; None if that is not known."""
+    """The free space on the node's disk, or None if unknown."""
     free_memory: float | None = None
-    """So many more bytes of keys fit under `maxmemory`; None if that setting does not limit the replicas."""
+    """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
 
 
 class GroupFacts(msgspec.Struct, frozen=True):
-    """A group, as its leader reports it; rates are per second."""
+    """The size and load of a group, as its leader reports them.  Rates are per second."""
 
     group_id: int
     leader: int
-    """The node that leads it now, 0 if none is known."""
+    """The group's current leader, or 0 if none is known."""
     keys: float = 0.0
     bytes: float = 0.0
     requests: float = 0.0
     steady_ms: float = float("inf")
-    """For how long it has owned the same slots: rates measured before mean nothing."""
+    """The time since the group's slots last changed.  Rates measured before then no longer apply."""
     configuration: tuple[int, ...] = ()
-    """The voters of its Raft configuration (of both halves while joint), () if unknown."""
+    """The voters in the group's Raft configuration (old and new, if it is joint), or () if unknown."""
     median_slot: int = 0
-    """The first slot of the upper half of its data; 0 assumes that all its slots are equal."""
+    """The slot that divides the group's data in half, or 0 to assume that all slots are the same size."""
     upper_share: float = 0.0
-    """The share of its data in the slots from there on."""
+    """The fraction of the group's data in `median_slot` and higher slots."""
     stalled: tuple[int, ...] = ()
-    """Nodes whose new replica has not caught up, and gets no further."""
+    """The nodes on which a new replica of this group has stopped making progress."""
 
 
 class ClusterFacts(msgspec.Struct, frozen=True):
-    """What is known at one moment: the topology, and facts by node id and by group id."""
+    """Everything that the controller knows at one moment.  The mappings are keyed by node and group id."""
 
     topology: Topology
     nodes: Mapping[int, NodeFacts]
     groups: Mapping[int, GroupFacts]
     leader_locality: str = ""
-    """Where leaders should be, "" if anywhere."""
+    """The locality in which leaders should be placed, or "" for no preference."""
     may_gather: bool = False
-    """Whether slots may be gathered and spread (`redraft.node.balancer.layout`)."""
+    """Whether the layout rule may gather slots into one group and spread them again."""
     may_follow: bool = False
-    """Whether groups may share a leader, which follows the clients."""
+    """Whether the layout rule may move all leaders to the node that receives the most commands."""
     wall_ms: float = 0.0
-    """The Unix time."""
+    """The current Unix time."""
     splits_in_place: bool = False
-    """Whether a split copies nothing."""
+    """Whether groups can be split without copying their keys."""
     on_disk: bool = False
-    """Whether the engine keeps its data on disk."""
     maxmemory: float = math.inf
-    """The limit on the data of one machine, if `maxmemory` sets one."""
+    """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
 
 
 class ClusterState:
-    """The facts, indexed for one plan; built in time proportional to the number of replicas.
+    """An index of the cluster's facts for making one plan, built in time linear in the number of replicas.
 
-    A *change* is anything that costs a group some of its safety or speed while it lasts: replicas that move,
-    a migration of slots, a split.  Another preferred leader is none.
+    A *change* is an operation that temporarily reduces a group's redundancy or speed: a replica move, a slot
+    migration or a split.  Choosing a different preferred leader doesn't count as a change.
     """
 
     def __init__(self, facts: ClusterFacts, thresholds: Thresholds) -> None:
@@ -119,24 +116,27 @@ class ClusterState:
             (record for record in facts.topology.groups if not can_forget_group(record, migrations)),
             key=lambda record: record.group_id,
         )
-        """All groups but those that are about to be forgotten."""
+        """All groups in id order, except those that are about to be removed from the topology."""
         self.by_id = {record.group_id: record for record in self.groups}
         self.main_groups = [record for record in self.groups if slot_count(record.slots) > 1]
-        """The groups with more than one slot.  The others only keep their nodes known to cluster clients."""
+        """The groups with more than one slot.
+
+        A single-slot group exists only so that cluster clients keep seeing its node as a primary.
+        """
         self.layout = facts.topology.gathering
         machines = {node.machine for node in facts.topology.nodes if not node.leaving}
         self.replication_factor = min(facts.topology.replication_factor, len(machines))
-        """The replicas that a group should have: no more than there are machines."""
+        """The desired number of replicas per group, capped at the number of machines."""
         self._classify_nodes()
         self.domains = failure_domains(facts.topology.nodes, self._preferred_nodes())
         self.may_lead = self.domains.preferred or frozenset(self.regular)
-        """The nodes that should lead groups; some may not answer at the moment."""
+        """The nodes that are eligible to lead groups, including any that are briefly unresponsive."""
         self.has_spare_nodes = len(self.regular) > self.replication_factor
         """Whether there are more nodes than a group has replicas, so that more groups can use more cores."""
         self.has_spare_machines = len(machines) > self.replication_factor
-        """Whether there are also more machines, so that more groups can use more memory and disks."""
+        """Whether machines outnumber a group's replicas, so that more groups can use more storage."""
         self.is_capped = facts.maxmemory < math.inf
-        """Whether `maxmemory` limits the data.  Nothing can move to nodes that have reached it."""
+        """Whether `maxmemory` limits the amount of data.  Nothing can move to a node at that limit."""
         self._count_replicas()
         self._weigh_replicas()
         self._find_changes()
@@ -151,18 +151,18 @@ class ClusterState:
         limit, busy = self.thresholds.dead_after_ms, self.thresholds.busy_cpu
         self.alive = {node.node_id for node in known.values() if node.dead_ms <= 0}
         self.busy = {node: known[node].recent_cpu for node in self.alive}
-        """The share of the last seconds in which each living node was not idle."""
+        """Maps each live node to the fraction of the last few seconds in which it was busy."""
         self.dead = {node.node_id for node in present if node.dead_ms >= limit}
-        """Members that have not answered for `dead_after_ms`: they are taken to be lost."""
+        """The nodes that have been unresponsive for `dead_after_ms` and are presumed lost."""
         self.draining = [node.node_id for node in present if node.node_id in drained]
         self.regular = [node.node_id for node in present if node.node_id not in self.dead | drained]
-        """Nodes over which replicas are spread; some may not answer at the moment."""
+        """The nodes that are neither dead nor draining, including any that are briefly unresponsive."""
         self.usable = {
             node.node_id
             for node in present
             if node.node_id not in drained and node.dead_ms <= 0 and not node.memory_full
         }
-        """Nodes that can be given replicas, whatever their load."""
+        """The nodes that can accept replicas: responsive, not draining and not full, but possibly busy."""
         self.unloaded = {node.node_id for node in present if node.cpu < busy}
         loads = [node.cpu for node in present if node.dead_ms <= 0]
         self.mean_cpu = sum(loads) / len(loads) if loads else 0.0
@@ -180,12 +180,12 @@ class ClusterState:
 
     def _count_replicas(self) -> None:
         self.replicas: Counter[int] = Counter()
-        """By node."""
+        """The number of replicas on each node."""
         self.leads: Counter[int] = Counter()
-        """By node: the groups of which it is the preferred leader."""
+        """Maps each node to the number of groups that prefer it as their leader."""
         self._partners: dict[int, Counter[int]] = {}
         self.hosted: dict[int, list[GroupRecord]] = {}
-        """By node: its groups when the plan was begun."""
+        """Maps each node to the groups that it hosted before this plan."""
         for record in self.groups:
             self.leads[record.voters[0]] += 1
             for voter in record.voters:
@@ -197,20 +197,23 @@ class ClusterState:
         sizes = {each.group_id: known[each.group_id].bytes for each in self.groups if each.group_id in known}
         mean = sum(sizes.values()) / len(sizes) if sizes else 0.0
         self.sizes = {each.group_id: sizes.get(each.group_id, mean) for each in self.groups}
-        """By group: its bytes, or the mean if they are not known."""
+        """The size of each group in bytes.  The mean stands in for unknown sizes."""
         self.total_bytes = mean * len(self.groups)
         self.large_bytes = min(limits.large_bytes, limits.large_memory * self.facts.maxmemory)
-        """With more data than this, migrations would take too long or need too much memory."""
+        """The total data size above which slot migrations would take too long or need too much memory."""
         self.is_large = (
             self.facts.splits_in_place
             and self.total_bytes > self.large_bytes
             and (self.facts.may_gather or len(self.groups) < limits.groups_max)
         )
-        """Whether replicas are balanced by their bytes.  Otherwise migrations keep groups about equal."""
+        """Whether the cluster is large enough to balance nodes by bytes instead of by replica count.
+
+        In a smaller cluster, slot migrations keep the groups about equal in size.
+        """
         self.is_gathered = self.layout.home in self.by_id and self.total_bytes <= self.large_bytes
-        """Whether the layout rule is in charge of the slots, so that other rules leave them alone."""
+        """Whether the layout rule controls the slots, in which case other rules must not move them."""
         self.weights = dict.fromkeys(self.sizes, 1.0)
-        """By group: what a replica counts for; 1 for a typical one."""
+        """Maps each group to the weight of its replicas in balancing.  A typical group weighs 1."""
         if self.is_large:
             typical = median_low([size for size in sizes.values() if size >= limits.least_bytes] or [mean])
             self.weights = {group: size / typical for group, size in self.sizes.items()}
@@ -219,16 +222,17 @@ class ClusterState:
             node: sum([stored.get(each, 0.0) for each in processes])
             for node, processes in self.domains.processes.items()
         }
-        """By node: the bytes of all processes of its machine, which share a disk."""
+        """Maps each node to the bytes stored by all processes on its machine, since they share a disk."""
         self.load: defaultdict[int, float] = defaultdict(float)
-        """By node: the weight of its replicas."""
+        """Maps each node to the total weight of its replicas."""
         for node, groups in self.hosted.items():
             self.load[node] = sum([self.weights[record.group_id] for record in groups])
 
     def _has_unused_cores(self) -> bool:
-        """Whether processes lack their share of little data.  Then load is no reason to wait.
+        """Return whether a small cluster with several processes per machine has unevenly spread leaders.
 
-        They all accept on one port, so one that leads nothing is as busy as the others, with forwarding.
+        High CPU use must not delay balancing in that case.  The processes of a machine accept connections on
+        one port, so a process that leads nothing is kept as busy as the others by forwarding.
         """
         if not self.domains.has_shared_machines or self.total_bytes > self.thresholds.large_bytes:
             return False
@@ -237,9 +241,9 @@ class ClusterState:
 
     def _find_changes(self) -> None:
         self.sending: Counter[int] = Counter()
-        """By node: the new replicas that it fills, without those of groups that wait for a `stalled` node."""
+        """The number of replicas that each node is sending, excluding groups with a stalled transfer."""
         self.stalled = {node for known in self.facts.groups.values() for node in known.stalled}
-        """Nodes on which a new replica gets no further."""
+        """The nodes on which some new replica has stopped making progress."""
         self.receiving: Counter[int] = Counter()
         self.incoming_bytes: defaultdict[int, float] = defaultdict(float)
         self._room = {node: self._largest_replica(node) for node in self.facts.nodes}
@@ -248,15 +252,15 @@ class ClusterState:
                 self._count_transfers(record.group_id, known.configuration, record.voters)
         self.reconfiguring = {record.group_id for record in self.groups if record.reconfiguring}
         self.migrations_of: dict[int, list[MigrationRecord]] = {}
-        """By group."""
+        """Maps each group to the migrations of which it is the source or the target."""
         for migration in self.facts.topology.migrations:
             for group in (migration.source, migration.target):
                 self.migrations_of.setdefault(group, []).append(migration)
         self.changes = len(self.reconfiguring) + len(self.facts.topology.migrations)
-        """The number of changes in progress, those of this plan included."""
+        """The number of replica moves, migrations and splits in progress or in this plan."""
         self.changing_groups = {*self.reconfiguring, *self.migrations_of}
         self.changing_nodes: set[int] = set()
-        """Nodes with a replica of a group that is being changed."""
+        """The nodes that host a group with a replica move, migration or split in progress."""
         for group in self.changing_groups & self.by_id.keys():
             known = self.facts.groups.get(group)
             self.changing_nodes.update(self.by_id[group].voters, known.configuration if known else ())
@@ -272,7 +276,10 @@ class ClusterState:
                     self._room[each] = self._largest_replica(each)
 
     def _largest_replica(self, node: int) -> float:
-        """A process can also use the free memory of its machine, because its share grows with its slots."""
+        """Return the size of the largest additional replica that fits in a node's memory and on its disk.
+
+        A process can count on all free memory of its machine, because its share grows with its slots.
+        """
         free, processes = self.facts.nodes[node].free_memory, self.domains.processes[node]
         memory = math.inf if free is None else free - self.incoming_bytes[node]
         if len(processes) > 1 and self.is_capped:
@@ -281,7 +288,10 @@ class ClusterState:
         return min(self._disk_room(node), memory)
 
     def _disk_room(self, node: int) -> float:
-        """Return what a node can take so that as much again, and `disk_reserve` of its data, stay free."""
+        """Return how many more bytes a node's disk can accept.
+
+        Afterward, the free space must be at least the added size, and `disk_reserve` of the machine's data.
+        """
         free, reserve = self.facts.nodes[node].free_bytes, self.thresholds.disk_reserve
         if free is None:
             return math.inf
@@ -290,23 +300,23 @@ class ClusterState:
         return min(free / 2, (free - (self.on_machine[node] + coming) * reserve) / (1 + reserve))
 
     def _sender(self, present: Sequence[int], voters: Sequence[int]) -> int:
-        """Return who leads while new replicas are filled: the first of the voters that has one already."""
+        """Return the node that will lead and send the snapshots: the first live voter with a replica."""
         return next((node for node in (*voters, *present) if node in present and node in self.alive), 0)
 
     # ---- queries ----
 
     @property
     def may_change(self) -> bool:
-        """Whether an operator's limit for the whole cluster allows one more change."""
+        """Whether the cluster-wide limit `changes_at_once` allows another change to start."""
         return not 0 < self.thresholds.changes_at_once <= self.changes
 
     @property
     def leader_changes_max(self) -> int:
-        """How many preferred leaders one plan may change: more in a cluster of many nodes."""
+        """The number of preferred leaders that one plan may change, which grows with the cluster."""
         return self.thresholds.leader_changes_at_once * max(1, len(self.regular) // NODES_PER_LEADER_CHANGES)
 
     def is_stable(self, record: GroupRecord) -> bool:
-        """Whether a group has a leader, all its voters answer, and it is not being changed."""
+        """Return whether a group has a leader, only responsive voters, and no change in progress."""
         known = self.facts.groups.get(record.group_id)
         return (
             record.group_id not in self.changing_groups
@@ -316,17 +326,20 @@ class ClusterState:
         )
 
     def can_change(self, record: GroupRecord) -> bool:
-        """Whether a group is stable and shares no node with a group that is being changed."""
+        """Return whether a group is stable and shares no node with a group that is being changed."""
         return self.is_stable(record) and self.changing_nodes.isdisjoint(record.voters)
 
     def can_reconfigure(self, record: GroupRecord) -> bool:
-        """Whether a group can be split, or a replica of it moved, beside the changes in progress."""
+        """Return whether a split or replica move of this group can run alongside the current changes."""
         if self.thresholds.changes_at_once:
             return self.may_change and self.can_change(record)
         return self.is_stable(record)
 
     def may_send(self, record: GroupRecord, source: int) -> bool:
-        """Whether `can_send` may hold for a new place of a replica: a quick test before looking for one."""
+        """Return whether any possible sender of this replica is below its limit of transfers.
+
+        This is a cheap precheck for `can_send`, used before searching for a target node.
+        """
         limit, first = self.thresholds.sends_per_node, record.voters[0]
         if first != source and first in self.alive:
             return self.sending[first] < limit
@@ -334,17 +347,17 @@ class ClusterState:
         return any(self.sending[voter] < limit for voter in others or (source,))
 
     def can_send(self, record: GroupRecord, voters: Sequence[int]) -> bool:
-        """Whether the node that would fill the new one of these voters may do so now."""
+        """Return whether the node that would send the new voter's snapshot can start another transfer."""
         return self.sending[self._sender(record.voters, voters)] < self.thresholds.sends_per_node
 
     def can_receive(self, node: int) -> bool:
-        """Whether a node may be given one more replica now, to balance it."""
+        """Return whether the concurrency limits let a node start receiving another replica."""
         if self.thresholds.changes_at_once and node in self.changing_nodes:
             return False
         return self.receiving[node] < self.thresholds.receives_per_node
 
     def can_move(self, record: GroupRecord, source: int, target: int) -> bool:
-        """Whether a replica can begin to move now."""
+        """Return whether the concurrency limits let a replica start moving now."""
         return (
             self.can_reconfigure(record)
             and self.can_receive(target)
@@ -352,15 +365,15 @@ class ClusterState:
         )
 
     def has_space(self, node: int, record: GroupRecord) -> bool:
-        """Whether a node's disk and memory have room for a replica, after those that are on their way."""
+        """Return whether a replica fits on a node, allowing for the replicas already in transit to it."""
         return self.sizes[record.group_id] <= self._room[node]
 
     def room_of(self, record: GroupRecord) -> float:
-        """Return how many more bytes fit on every voter of a group, all of which must be known."""
+        """Return how many more bytes fit on the fullest voter of a group.  All voters must have facts."""
         return min(self._room[voter] for voter in record.voters)
 
     def place_all(self, groups: Iterable[GroupRecord]) -> int:
-        """Plan the placements of some groups; return the first node that has no room for them, or 0."""
+        """Reserve space for the groups' new placements.  Return the first node that lacks room, or 0."""
         for group in groups:
             if (record := self.by_id.get(group.group_id)) is not None and record.voters != group.voters:
                 for node in sorted(self.alive.intersection(group.voters).difference(record.voters)):
@@ -370,18 +383,21 @@ class ClusterState:
         return 0
 
     def takers(self, record: GroupRecord, source: int) -> set[int]:
-        """Return the nodes that could take over a replica, now or later; one more if `source` is 0."""
+        """Return the nodes that could take over the replica on `source`, ignoring concurrency limits.
+
+        If `source` is 0, return the nodes that could host an additional replica.
+        """
         taken = self.domains.occupied(voter for voter in record.voters if voter != source)
         size, room = self.sizes[record.group_id], self._room
         return {node for node in self.usable - taken - {source} if size <= room[node]}
 
     def receivers(self) -> list[int]:
-        """Return the nodes that can be given a replica to balance them, those with the least first."""
+        """Return the nodes that can receive a replica for balancing, emptiest first."""
         ready = filter(self.can_receive, self.usable & self.unloaded)
         return sorted(ready, key=lambda node: (self.load[node], node))
 
     def partners(self, node: int) -> Counter[int]:
-        """Return by node how many groups it shared with this one when the plan was begun."""
+        """Return how many groups each node shared with `node` before this plan."""
         if node not in self._partners:
             self._partners[node] = Counter(
                 voter for each in self.hosted.get(node, ()) for voter in each.voters
@@ -389,15 +405,14 @@ class ClusterState:
         return self._partners[node]
 
     def has_majority(self, voters: Sequence[int]) -> bool:
-        """Whether more than half of these voters are alive."""
+        """Return whether more than half of the given voters are alive."""
         return 2 * self.count_alive(voters) > len(voters)
 
     def count_alive(self, voters: Iterable[int]) -> int:
-        """Return how many of these voters are alive."""
         return sum(voter in self.alive for voter in voters)
 
     def best_leader(self, nodes: Iterable[int]) -> int:
-        """Return the best leader: usable, well located, unloaded, preferred by the fewest groups."""
+        """Choose a leader, ranking nodes by health, locality, CPU use and the number of groups led."""
         return min(
             nodes,
             key=lambda node: (
@@ -410,24 +425,27 @@ class ClusterState:
         )
 
     def format_replicas(self, node: int) -> str:
-        """Return how many replicas a node has, for the reason of a decision."""
+        """Return a node's replica count as text, such as "3 replicas"."""
         return counted(self.replicas[node], "replica")
 
     # ---- updates ----
 
     def replace_voter(self, record: GroupRecord, old: int, new: int) -> tuple[int, ...]:
-        """Return a group's voters with `new` instead of `old`; if `old` was preferred, with a new leader."""
+        """Return a group's voters with `old` replaced by `new`.
+
+        If `old` was the preferred leader, another preferred leader is chosen.
+        """
         at = record.voters.index(old)
         voters = (*record.voters[:at], new, *record.voters[at + 1 :])
         return self.prefer(voters, self.best_leader(voters)) if at == 0 else voters
 
     @staticmethod
     def prefer(voters: tuple[int, ...], leader: int) -> tuple[int, ...]:
-        """Return the same voters with another preferred leader."""
+        """Return the voters with `leader` moved to the front, which makes it the preferred leader."""
         return (leader, *(voter for voter in voters if voter != leader))
 
     def set_placement(self, record: GroupRecord, voters: tuple[int, ...]) -> None:
-        """Count a group's new placement; it is a change unless only the order of the nodes differs."""
+        """Update the index for a group's new voters.  Merely reordering them doesn't count as a change."""
         assert voters, "a placement is never empty"
         machines = {self.domains.processes[voter] for voter in voters}
         assert len(machines) == len(voters), "a machine has at most one replica of a group"
@@ -444,7 +462,7 @@ class ClusterState:
             self.begin_change({*record.voters, *voters})
 
     def begin_change(self, nodes: Iterable[int], *groups: int) -> None:
-        """Count a change of these groups, whose replicas are on these nodes."""
+        """Mark the given groups and nodes as having a change in progress."""
         self.changes += 1
         self.changing_nodes.update(nodes)
         self.changing_groups.update(groups)

@@ -1,10 +1,11 @@
-"""What the clients of a cluster ask of it, and whether more leaders would serve them better.
+"""Summarizes the client load, and decides whether more leaders would serve it better.
 
 Every replica applies every write, so more leaders on the same nodes add little capacity.  They also make
-batches smaller, and a plain client's node must then forward to several others.  More leaders therefore help
-in only two cases: cluster clients go to them directly, or they bring in idle nodes that have no replica yet.
+batches smaller, and the node of a client that is not cluster-aware must then forward to several others.  More
+leaders therefore help in only two cases: cluster clients connect to them directly, or they bring in idle
+nodes that have no replica yet.
 
-Commands are counted as clients send them, so a change of the layout does not change the demand.
+Commands are counted as clients send them, so changing the layout does not change the measured demand.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from redraft.node.balancer.cluster_state import ClusterState
 
 
 class Demand(NamedTuple):
-    """The commands on keys that the clients of all living nodes have sent in the last seconds."""
+    """A summary of the commands on keys that clients sent to all live nodes in the last few seconds."""
 
     commands: float
-    """Their number per second."""
+    """The number of commands per second."""
     cluster_share: float
-    """The share that cluster clients have sent."""
+    """The fraction of commands that came from cluster clients."""
     shares: dict[int, float]
-    """The share that has arrived at each node."""
+    """The fraction of commands that each node received."""
     top_node: int
-    """The node with the largest share."""
+    """The node that received the most commands."""
 
     def __str__(self) -> str:
         return (
@@ -35,7 +36,10 @@ class Demand(NamedTuple):
 
 
 def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
-    """Return the mean demand, or the median if `lasting`; None if it is negligible or not fully known."""
+    """Return the mean client load, or the median if `lasting`.
+
+    Return None if the load is negligible or some node has not reported it.
+    """
     sent = {
         node.node_id: traffic
         for node in cluster.facts.nodes.values()

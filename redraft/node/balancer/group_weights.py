@@ -1,4 +1,4 @@
-"""Compares groups by size and load: their weights, the means, and the distance from them."""
+"""Compares the size and load of each group with the cluster's mean."""
 
 from __future__ import annotations
 
@@ -11,31 +11,34 @@ from redraft.topology.records import GroupRecord
 
 
 class Weights(NamedTuple):
-    """The weights of all groups; `least` is the smallest difference that counts, by measure."""
+    """The bytes, request rates and key counts of all groups.
+
+    `least` is the smallest difference in each measure that is worth balancing.
+    """
 
     by_group: dict[int, Weight]
     means: Weight
     least: Weight
     measures: tuple[int, ...]
-    """Those of which the whole cluster has so much that a difference can count."""
+    """The indexes of the measures whose cluster-wide total is large enough to be worth balancing."""
 
     def ratio(self, group: int, measure: int) -> float:
-        """Return how many times the mean a group has."""
+        """Return a group's value in one measure as a multiple of the mean."""
         return self.by_group[group][measure] / self.means[measure]
 
     def max_ratio(self, group: int) -> float:
-        """Return the group's ratio in the measure in which it is highest."""
+        """Return a group's highest ratio to the mean among the significant measures."""
         weight, means = self.by_group[group], self.means
         return max((weight[measure] / means[measure] for measure in self.measures), default=0.0)
 
     def above_mean(self, group: int, measure: int) -> float:
-        """Return how far a group is above the mean."""
         return self.by_group[group][measure] - self.means[measure]
 
     def room(self, group: int, measure: int, fill: float) -> float:
-        """Return how much more a group may be given, up to `fill` times the mean.
+        """Return how much a group may grow in one measure before it reaches `fill` times the mean.
 
-        Where the mean is small, the limit is half of what counts above it.  Either limit is below a surplus.
+        If the mean is small, the limit is instead the mean plus half of the smallest significant difference.
+        Neither limit lets the group grow enough to have to give slots away again.
         """
         mean = self.means[measure]
         full = max(fill * mean, mean + self.least[measure] / 2)
@@ -43,7 +46,7 @@ class Weights(NamedTuple):
 
 
 def weigh_groups(cluster: ClusterState) -> Weights | None:
-    """Return the weights of all groups; None while one is unknown, as the means would be wrong."""
+    """Return the size and load of all groups, or None if any is unknown, which would skew the means."""
     known = cluster.facts.groups
     if any(record.group_id not in known for record in cluster.groups):
         return None
@@ -57,7 +60,7 @@ def weigh_groups(cluster: ClusterState) -> Weights | None:
 
 
 def is_steady(cluster: ClusterState, record: GroupRecord) -> bool:
-    """Whether a group can be changed, and has owned the same slots for so long that its weight is right."""
+    """Return whether a group can be changed and has kept its slots long enough for reliable statistics."""
     return (
         cluster.can_change(record)
         and cluster.facts.groups[record.group_id].steady_ms >= cluster.thresholds.steady_after_ms
@@ -65,7 +68,7 @@ def is_steady(cluster: ClusterState, record: GroupRecord) -> bool:
 
 
 def format_amount(value: float, measure: int) -> str:
-    """Return an amount of a measure with its unit."""
+    """Format a size, request rate or key count with its unit."""
     if measure == BYTES:
         return f"{value / (1 << 20):.1f} MiB"
     units = ("", f"{plural(round(value), 'request')}/s", plural(round(value), "key"))

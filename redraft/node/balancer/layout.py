@@ -1,21 +1,21 @@
-"""The layout rule: a cluster uses as few groups and leaders as its data and its load allow.
+"""The layout rule, which uses as few groups and leaders as a cluster's data and load allow.
 
 The rule maintains one record in the topology (`redraft.topology.records.Gathering`), which names
 
-- the *home group*, which owns the slots of a small cluster, except for one slot of each other group;
-- the *shared leader*, which leads every group that it has a replica of.
+- the *home group*, which owns all slots of a small cluster except for one slot per other group;
+- the *shared leader*, a node that leads every group of which it has a replica.
 
-Both are given up when a leader is saturated and more leaders would help (`redraft.node.balancer.demand`).
-They are chosen again when that clearly does not apply.  Slots and leaders then move to match the record, so
-each controller finishes what the last one began.
+The rule gives up both when a leader is saturated and more leaders would help
+(`redraft.node.balancer.demand`), and chooses them again when that is clearly no longer so.  Slots and leaders
+then move to match the record, so a new controller finishes what its predecessor began.
 
 Invariants:
 - Cluster clients see the same primaries in every layout: each group keeps a slot, and no placement changes.
-- No steady load is a reason both to spread and to come together: each measure has a gap between its limits.
-- Loads that take turns are followed more and more slowly.  Each gathering and each new shared leader doubles
-  the rest before the next one, and calm halves it.  Spreading never waits.
-- Slots migrate only while the cluster is small.  A large one is split in place, which copies nothing.
-- Under `maxmemory`, slots that will be needed elsewhere are spread early, because full nodes can take none.
+- No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.
+- Alternating loads are followed with exponential backoff.  Each gathering or new shared leader doubles the
+  cooldown before the next, and each `calm_ms` without a change halves it.  Spreading never waits.
+- Slots migrate only while the cluster is small.  A large cluster is split in place, which copies nothing.
+- Under `maxmemory`, slots that will be needed elsewhere are spread early, since full nodes can't accept any.
 """
 
 from __future__ import annotations
@@ -38,12 +38,15 @@ from redraft.topology.slots import SLOTS, ranges_of, slot_count, slots_in
 from redraft.topology.state import SetGathering
 
 MIGRATIONS_MAX: Final = 2
-"""One plan begins at most this many migrations.  A process's share of `maxmemory` grows only when slots have
-arrived, so it has no room for many more."""
+"""The maximum number of migrations that one plan starts.
+
+A process's share of `maxmemory` grows only after slots have arrived, so it has no room for many migrations at
+once.
+"""
 
 
 def adapt_layout(cluster: ClusterState) -> RuleResult:
-    """Choose the layout that suits the load, or take the next step toward the chosen one."""
+    """Choose the layout that suits the load, or take the next step toward the layout already chosen."""
     change, held = _release_leader(cluster) or _lasting_change(cluster), []
     if change is not None:
         rest_ms = cluster.thresholds.rest_ms * (1 << _recent_changes(cluster))
@@ -58,7 +61,7 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
 
 
 def describe(cluster: ClusterState) -> str:
-    """Return the layout and the load in words."""
+    """Describe the current layout and client load for operators."""
     groups, leader = cluster.main_groups, cluster.layout.leader
     slots = f"spread over {counted(len(groups), 'group')}"
     if len(groups) == 1:
@@ -76,7 +79,10 @@ def describe(cluster: ClusterState) -> str:
 
 
 def _release_leader(cluster: ClusterState) -> Decision | None:
-    """End the sharing of a leader that must not lead, whatever the load is, and tidy up after any sharing."""
+    """Stop sharing a leader that is no longer eligible, regardless of the load.
+
+    Some time after sharing has ended for any reason, also remove the `leader` field from the layout record.
+    """
     leader, facts = cluster.layout.leader, cluster.facts
     is_unreported = leader and leader not in facts.nodes and facts.topology.node(leader) is not None
     if leader and not (facts.may_follow and (leader in cluster.may_lead or is_unreported)):
@@ -88,10 +94,10 @@ def _release_leader(cluster: ClusterState) -> Decision | None:
 
 
 def _lasting_change(cluster: ClusterState) -> Decision | None:
-    """Return the change that both the mean and the median of the last seconds call for.
+    """Return the layout change that both the mean and the median of the recent load call for, if any.
 
-    The mean alone would follow a burst.  The median alone would see a load that begins at all nodes only at
-    the one that reports first.
+    The mean alone would react to bursts.  The median alone would attribute a load that starts on all nodes at
+    once to whichever node reports first.
     """
     by_mean, by_median = (
         _spread(cluster, demand) or _come_together(cluster, demand) if demand else None
@@ -101,7 +107,7 @@ def _lasting_change(cluster: ClusterState) -> Decision | None:
 
 
 def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
-    """Give up the home group and the shared leader if more leaders are needed."""
+    """Decide to spread slots and leaders if one leader is a bottleneck or no longer an advantage."""
     layout, limits, kind = cluster.layout, cluster.thresholds, DecisionKind.SPREAD
     if kind in limits.switched_off:
         return None
@@ -116,7 +122,7 @@ def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
 
 
 def _spread_before_full(cluster: ClusterState) -> list[Decision]:
-    """Give up the home group under `maxmemory`, if there are spare machines or cluster clients."""
+    """Decide to spread slots before `maxmemory` is reached, given spare machines or cluster clients."""
     kind, demand, limits = DecisionKind.SPREAD, demand_of(cluster, lasting=True), cluster.thresholds
     is_useful = cluster.has_spare_machines or (
         demand and demand.cluster_share >= limits.spread_cluster_share and len(cluster.may_lead) > 1
@@ -127,7 +133,7 @@ def _spread_before_full(cluster: ClusterState) -> list[Decision]:
 
 
 def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
-    """Choose a home group and a shared leader if more leaders are clearly of no use."""
+    """Decide to concentrate slots in one group, or leaders on one node, if spreading brings no benefit."""
     layout, limits = cluster.layout, cluster.thresholds
     is_plain = demand.cluster_share <= limits.gather_cluster_share
     one_is_best = not cluster.has_spare_nodes or demand.shares[demand.top_node] >= limits.gather_node_share
@@ -151,7 +157,7 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
 
 
 def _shared_leader(cluster: ClusterState, demand: Demand) -> int:
-    """Return the voter with the most clients, with a bonus for the present leader; 0 if none may lead."""
+    """Return the eligible voter that receives the most commands, favoring the current leader, or 0."""
     limits, groups = cluster.thresholds, cluster.main_groups
     voters = {voter for each in groups if len(each.voters) > 1 for voter in each.voters}
     if not voters or not cluster.facts.may_follow or DecisionKind.FOLLOW in limits.switched_off:
@@ -171,7 +177,10 @@ def _change(cluster: ClusterState, kind: DecisionKind, reason: str, **fields: ob
 
 
 def _age_ms(cluster: ClusterState) -> float:
-    """Return the time since the last change.  A clock that was set back must not stop the rule."""
+    """Return the time since the layout last changed.
+
+    The absolute value keeps a clock that was set back from blocking the rule.
+    """
     return abs(cluster.facts.wall_ms - cluster.layout.changed_ms)
 
 
@@ -183,7 +192,7 @@ def _recent_changes(cluster: ClusterState) -> int:
 
 
 def _can_move_slots(cluster: ClusterState) -> bool:
-    """Whether nothing else is changing, and every group has a leader and voters that answer."""
+    """Return whether no change is in progress and every group has a leader and responsive voters."""
     return not cluster.changes and all(map(cluster.is_stable, cluster.groups))
 
 
@@ -192,7 +201,7 @@ def _has_room(cluster: ClusterState) -> bool:
 
 
 def _may_gather(cluster: ClusterState) -> bool:
-    """Whether gathering is allowed and possible now, and the cluster is far from being large."""
+    """Return whether slots may be gathered now.  The cluster must be well below the size limit."""
     return (
         cluster.facts.may_gather
         and DecisionKind.GATHER not in cluster.thresholds.switched_off
@@ -205,10 +214,10 @@ def _may_gather(cluster: ClusterState) -> bool:
 
 
 def _gather_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision]:
-    """Yield the steps after which each node has a group, and each group but the home has one slot.
+    """Yield the decisions that give each node a group and leave all but the home group with one slot.
 
-    A node without a slot would become a new primary when the slots are spread, and `redis-benchmark
-    --cluster` exits when it meets one.
+    A node without a slot would appear as a new primary when the slots are spread, which makes
+    `redis-benchmark --cluster` exit.
     """
     if not _may_gather(cluster):
         return
@@ -227,9 +236,9 @@ def _gather_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
 
 
 def _spread_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision]:
-    """Yield the steps after which all primaries have equal shares of the home group's slots.
+    """Yield the migrations that divide the home group's slots equally among the primaries.
 
-    If the slots must not migrate, the home group is given up at once and left to the other rules.
+    If nothing can or needs to migrate, clear the home group so that the other rules take over.
     """
     owned, kind = slots_in(home.slots), DecisionKind.SPREAD
     sums = list(accumulate((1 / cluster.leads[record.voters[0]] for record in cluster.groups), initial=0.0))

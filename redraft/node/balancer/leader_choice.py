@@ -1,8 +1,7 @@
-"""Which node should lead a group: a decision of the node that leads it now.
+"""Chooses the node to which a leader should transfer its group.
 
-Each leader hands over only groups that it leads itself, to the first voter of the placement that can lead
-now.  The placements are rotated from group to group, so leaders end up spread evenly over the nodes that
-live.
+A node decides only for the groups that it leads, and picks the first voter in the placement that is able to
+lead.  Placements are rotated from group to group, so leaders end up evenly spread over the live nodes.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from redraft.topology.placement import preferred_leader
 def choose_transfer(
     node_id: int, led: Iterable[Group], usable: Callable[[int, Group], bool]
 ) -> tuple[Group, int] | None:
-    """Return a group that this node leads and should hand over, and its new leader; None if there is none.
+    """Return one group whose leadership this node should transfer, with its new leader, or None.
 
-    `usable(voter, group)` tells whether a voter can lead now: alive for a while, caught up, with room on its
-    disk.  One transfer at a time, so the next decision knows the result.
+    `usable(voter, group)` says whether a voter can lead now: it has been alive for a while, has caught up,
+    and has disk space.  Choosing one transfer at a time lets the next choice take it into account.
     """
     for group in led:
         target = preferred_leader(group.voters, lambda voter, group=group: usable(voter, group))  # type: ignore[misc]
@@ -31,6 +30,6 @@ def choose_transfer(
 def choose_successor(
     node_id: int, voters: Iterable[int], match_index: Callable[[int], int], alive: Callable[[int], bool]
 ) -> int:
-    """Return the next leader when this node stops: the living voter with the longest log, 0 if none lives."""
+    """Return the live voter with the longest log, to take over when this node stops, or 0 if none."""
     others = [voter for voter in voters if voter != node_id and alive(voter)]
     return max(others, key=match_index, default=0)

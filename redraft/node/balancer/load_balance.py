@@ -1,17 +1,16 @@
-"""Moves slots from groups with much data or load to groups with little.
+"""Moves slots from large or busy groups to small or idle ones.
 
-A group gives slots when it has a *surplus*: more than `surplus` times the mean in some measure.  It gives
-down to the mean, to groups that stay below `fill` times the mean in every measure.  A *light* group, below
-`deficit` times the mean in every measure (a new one, for example), is filled by the heaviest groups, which
-keep at least `lean` times the mean.  So no migration creates a surplus or a light group: slots never move
-back, and changes of load between the thresholds move nothing.
+A group has a *surplus* if it exceeds `surplus` times the mean in bytes, requests or keys.  It sheds slots
+until it reaches the mean, to groups that stay below `fill` times the mean in every measure.  A *light* group,
+such as a new one, is below `deficit` times the mean in every measure.  It receives slots from the heaviest
+groups, which keep at least `lean` times the mean.  No migration thus creates a surplus or a light group, so
+slots never move back, and load that varies between the thresholds moves nothing.
 
-A large cluster is balanced by splits and by moving replicas instead, which copy no single keys.  A light
-group is still filled if operators lay out the groups, or if no group may be split.
+A large cluster is balanced by splits and replica moves instead, which don't copy keys one by one.  A light
+group is still filled if the layout is fixed or no group may be split.
 
-Small groups that share a leader gain nothing from being equal, so no slots move then.
-
-Groups are compared only while all of them are known; groups whose slots have just changed are left alone.
+No slots move while small groups share a leader, since equal sizes would gain nothing, or while the size of
+any group is unknown.  Groups whose slots have just changed are skipped.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import slot_count
 
 TARGETS_TRIED: Final = 8
-"""Groups, the lightest first, that are considered as targets for the slots of one group."""
+"""The number of groups, lightest first, that are considered as the target of one migration."""
 
 
 class _Offer(NamedTuple):
-    """A group can spare an amount of one measure, to fill one of the targets to `fill` times the mean."""
+    """An amount of data or load that a group can give away, to fill a target up to `fill` times the mean."""
 
     source: int
     measure: int
@@ -43,7 +42,7 @@ class _Offer(NamedTuple):
 
 
 def move_slots(cluster: ClusterState) -> RuleResult:
-    """Move slots from the groups with the largest surplus, or to light groups."""
+    """Plan migrations out of groups far above the mean, and into groups far below it."""
     limits = cluster.thresholds
     may_split = len(cluster.groups) < limits.groups_max and DecisionKind.SPLIT not in limits.switched_off
     is_small = cluster.total_bytes <= cluster.large_bytes
@@ -61,7 +60,7 @@ def move_slots(cluster: ClusterState) -> RuleResult:
 
 
 def _offers(cluster: ClusterState, weights: Weights) -> Iterator[_Offer]:
-    """Yield the surpluses, and then what light groups could get; in both cases the heaviest groups first."""
+    """Yield what overloaded groups should shed, then what could fill light groups, heaviest source first."""
     limits = cluster.thresholds
     heavy = sorted(
         (-ratio, measure, group)
@@ -97,10 +96,10 @@ def _can_receive(cluster: ClusterState, record: GroupRecord) -> bool:
 
 
 def _accept(cluster: ClusterState, weights: Weights, offer: _Offer) -> Decision | None:
-    """Begin a migration to the first target that can take an amount worth moving, if there is one.
+    """Plan a migration to the first target that has room for a worthwhile amount, or return None.
 
-    Only some of the lightest are tried: if those have no room for a slot of the source, others have less.
-    A group takes part in one migration of a plan, so the weights of all others stay valid.
+    Only the lightest few targets are tried, because the others have even less room.  A group takes part in at
+    most one migration per plan, so the weights of the remaining groups stay valid.
     """
     source, measure, limits = offer.source, offer.measure, cluster.thresholds
     record, least = cluster.by_id[source], weights.least[measure]

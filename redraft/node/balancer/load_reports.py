@@ -6,14 +6,12 @@
     traffic = [commands, compound, cluster]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
-`median_slot`.  `free_memory` is left out if it is None, as it always is before release 0.4.  From that
-release on, a message without a report asks its receiver for one.
+`median_slot`.  `free_memory` is omitted if it is None, as it always is before release 0.4.  From that release
+on, a message without a report is a request for one.
 
-Reads are executed on whichever node receives them, so each node reports its own and the receiver adds them
-up.  Everything else about a group counts only from its leader.  `term` is 0 in the reports of other nodes,
-which have a group in them only if it was read there.
-
-Must not know: who measures, how a report is sent, what follows from it.
+Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
+other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
+and set `term` to 0.
 """
 
 from __future__ import annotations
@@ -24,56 +22,56 @@ import msgspec
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """A group, as one node reports it; rates are commands per second."""
+    """One node's statistics for one group.  `writes` and `reads` are in commands per second."""
 
     group_id: int
     term: int
-    """The term in which this node leads the group, 0 if it does not."""
+    """The term in which the reporting node leads the group, or 0 if it is not the leader."""
     keys: int = 0
     bytes: int = 0
     writes: float = 0.0
     reads: float = 0.0
     voters: tuple[int, ...] = ()
-    """The voters of its Raft configuration, of both halves while joint."""
+    """The voters in the group's Raft configuration, both old and new if it is joint."""
     median_slot: int = 0
-    """The first slot of the upper half of its data; 0 if that is not known."""
+    """The slot that divides the group's data in half, or 0 if unknown."""
     upper_share: float = 0.0
-    """The share of its data in the slots from there on."""
+    """The fraction of the group's data in `median_slot` and higher slots."""
     stalled: tuple[int, ...] = ()
-    """Nodes whose new replica has not caught up, and gets no further."""
+    """The nodes on which a new replica of this group has stopped making progress."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):
-    """The commands on keys that a node's own clients send.  How they count does not depend on the groups."""
+    """Counts of the commands on keys that a node's own clients send, regardless of how slots are grouped."""
 
     commands: float = 0.0
-    """With those inside transactions and scripts."""
+    """All commands on keys, including those inside transactions and scripts."""
     compound: float = 0.0
-    """Only release 0.3 counts and uses this: the commands with several keys."""
+    """The commands with several keys.  Only release 0.3 counts or uses them."""
     cluster: float = 0.0
-    """Those of cluster clients."""
+    """The commands sent by cluster clients."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
-    """A node and its groups."""
+    """A node's periodic report of its load, its free space and its groups."""
 
     cpu: float
-    """The share of its core in use, 0 to 1."""
+    """The fraction of one core that the node uses."""
     full: bool
-    """Its memory or its disk is full, or nearly."""
+    """Whether the node's memory or disk is full or nearly full."""
     groups: tuple[GroupReport, ...] = ()
     traffic: Traffic | None = None
-    """Per second, since the last report."""
+    """The clients' commands per second since the previous report."""
     stored_bytes: int = 0
-    """The data of all its replicas, in memory or on disk."""
+    """The total size of the node's replicas, whether in memory or on disk."""
     memory: float = 0.0
-    """The share of `maxmemory` in use, 0 without that limit."""
+    """The fraction of `maxmemory` in use, or 0 if no limit is set."""
     recent_cpu: float = 0.0
-    """The share of the time since the last report in which its event loop was not idle."""
+    """The fraction of time since the previous report that the node's event loop was busy."""
     free_bytes: int | None = None
-    """On its disk."""
+    """The free space on the node's disk, or None if unknown."""
     free_memory: int | None = None
-    """So many more bytes of keys fit under `maxmemory`; None if that setting does not limit the replicas."""
+    """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7
@@ -82,7 +80,7 @@ _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 
 
 def encode_report(report: NodeReport) -> bytes:
-    """Return a report as bytes."""
+    """Serialize a load report, in the shorter format of release 0.2 if `traffic` is None."""
     if report.traffic is not None:
         return _encoder.encode(msgspec.structs.astuple(report)[:-1] if report.free_memory is None else report)
     groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
@@ -90,6 +88,6 @@ def encode_report(report: NodeReport) -> bytes:
 
 
 def decode_report(data: bytes) -> NodeReport:
-    """Read what `encode_report` returned; raises msgspec.MsgspecError for anything else."""
+    """Parse a load report.  Raises `msgspec.MsgspecError` if it is malformed."""
     report: NodeReport = _decoder.decode(data)
     return report

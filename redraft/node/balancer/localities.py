@@ -1,7 +1,8 @@
-"""Moves replicas apart that share a failure domain, and leaders to where they should be.
+"""Separates replicas that share a failure domain, and moves leaders to their preferred locality.
 
-Each move makes a placement cheaper (`redraft.topology.failure_domains`) and balancing makes none dearer, so
-it ends.  Load does not hold this rule up: until it is done, the loss of one domain may stop a group.
+The rule terminates, because each move lowers the cost of a placement (`redraft.topology.failure_domains`) and
+balancing never raises it.  The rule runs even under high load: until it finishes, the loss of one domain
+could make a group unavailable.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from redraft.topology.state import Place
 
 
 def follow_localities(cluster: ClusterState) -> RuleResult:
-    """Move replicas to nodes that suit their groups better; when there are none, reorder voters."""
+    """Move replicas to better failure domains or, if none can move, change preferred leaders."""
     decisions = (_move_replicas(cluster) or _move_leaders(cluster)) if cluster.domains.has_localities else []
     return RuleResult(decisions, _mistakes(cluster))
 
@@ -38,7 +39,10 @@ def _move_replicas(cluster: ClusterState) -> list[Decision]:
 
 
 def _best_move(cluster: ClusterState, record: GroupRecord) -> tuple[int, int] | None:
-    """Return (source, target): from a node with many replicas to one with few."""
+    """Return a (source, target) move that improves a group's failure domains, or None.
+
+    Moves from full nodes to empty nodes are preferred.
+    """
     domains, counts = cluster.domains, cluster.load
     moves = [
         (source, target)
@@ -54,7 +58,7 @@ def _best_move(cluster: ClusterState, record: GroupRecord) -> tuple[int, int] | 
 
 
 def _move_leaders(cluster: ClusterState) -> list[Decision]:
-    """Put all voters in the leaders' locality first: the second one leads while the first one can't."""
+    """Put every voter in `leader_locality` ahead of the others, so that fallback leaders are there too."""
     decisions: list[Decision] = []
     for record in cluster.groups if cluster.domains.preferred else ():
         if len(decisions) == cluster.leader_changes_max:
@@ -75,7 +79,7 @@ def _place(cluster: ClusterState, record: GroupRecord, voters: tuple[int, ...], 
 
 
 def _mistakes(cluster: ClusterState) -> list[str]:
-    """Return what is probably wrong in the settings."""
+    """Return warnings about locality settings that are probably mistakes."""
     found = []
     if cluster.facts.leader_locality and not cluster.domains.preferred:
         found.append(f"no node that can lead is in {cluster.facts.leader_locality}, so any node may lead.")

@@ -1,4 +1,4 @@
-"""The result of planning: decisions, each an action with its kind and reason."""
+"""The balancer's output: topology commands, each with its category and reason."""
 
 from __future__ import annotations
 
@@ -13,41 +13,41 @@ from redraft.topology.state import Place, SetGathering
 
 
 class DecisionKind(StrEnum):
-    """What a decision is for; each kind can be switched off."""
+    """The purpose of a controller decision.  Operators can disable each kind separately."""
 
     RESTORE = "restore"
-    """A group lacks a replica: the node that had it is dead, or the group never had enough."""
+    """Add a replica to a group that lost one with a dead node, or never had enough."""
     DRAIN = "drain"
-    """An operator drains a node."""
+    """Move replicas and leaders off a node that an operator is draining."""
     LOCALITIES = "localities"
-    """Replicas of a group share a failure domain, or its leader is not where leaders should be."""
+    """Separate replicas that share a failure domain, or move a leader to the preferred locality."""
     SPREAD = "spread"
-    """One leader is not enough for the load."""
+    """Spread slots and leaders, because one leader can't handle the load."""
     GATHER = "gather"
-    """The clients of a small cluster would be faster if one group had its slots."""
+    """Move the slots of a small cluster into one group, which is faster for its clients."""
     FOLLOW = "follow"
-    """The groups are not led where most of their clients are."""
+    """Move leadership to the node that receives the most commands."""
     REPLICAS = "replicas"
-    """Some nodes have more replicas than others."""
+    """Even out the replicas among the nodes."""
     LEADERS = "leaders"
-    """Some nodes are the preferred leader of more groups than others."""
+    """Even out the preferred leaders among the nodes."""
     SLOTS = "slots"
-    """Some groups are larger, or get more requests, than others."""
+    """Move slots to even out the size and load of the groups."""
     SPLIT = "split"
-    """A group is too large or saturates its leader, or a node has no group."""
+    """Split a group that is too large or too busy, or to give an idle node a group."""
     MERGE = "merge"
-    """A group has become nearly empty."""
+    """Merge a nearly empty group into another group."""
 
 
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
 
 
 Action = Place | BeginMigration | CancelMigration | CreateGroup | SplitGroup | MergeGroups | SetGathering
-"""Commands on the topology."""
+"""The topology commands that the controller can issue."""
 
 
 class Decision(NamedTuple):
-    """An action, and the reason for it with its figures, for the log."""
+    """A topology command, with a human-readable reason for the node's log."""
 
     kind: DecisionKind
     action: Action
@@ -55,17 +55,17 @@ class Decision(NamedTuple):
 
 
 class RuleResult(NamedTuple):
-    """What one rule has decided."""
+    """The decisions of one balancing rule, and the work that it had to postpone."""
 
     decisions: Sequence[Decision] = ()
     held: Sequence[str] = ()
-    """What is postponed, and why."""
+    """Messages for operators that say what was postponed and why."""
     urgent: bool = False
-    """Rules of lower priority have to wait for what is postponed."""
+    """Whether lower-priority rules must wait for this rule's postponed work."""
 
 
 class Plan(NamedTuple):
-    """What to do now, and what is postponed and why."""
+    """The decisions to carry out now, and messages that explain what was postponed."""
 
     decisions: tuple[Decision, ...] = ()
     held: tuple[str, ...] = ()

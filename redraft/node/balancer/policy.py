@@ -1,27 +1,25 @@
-"""What the controller does next: a pure function from facts to a plan.
+"""Decides what the controller does next, as a pure function from facts to a plan.
 
-The rules are tried by priority, and the plan has the decisions of the first one that has any:
+The rules are tried in priority order, and the plan contains the decisions of the first rule that makes any:
 
-    restore    replace the replicas of dead nodes; rules below wait while some can't be replaced yet
+    restore    replace the replicas of dead nodes; later rules wait while any replacement is queued
     layout     use as few groups and leaders as the load allows (the kinds spread, gather and follow)
     split      split groups that are too large
     drain      move replicas off drained nodes
-    localities move replicas apart that share a failure domain, and leaders to where they should be
-    split      split a group that saturates its leader, and give nodes without a group one
+    localities separate replicas that share a failure domain, and move leaders to their locality
+    split      split a group that saturates its leader, or to give an idle node a group
     replicas   spread replicas evenly over the nodes
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
-    slots      move slots from groups with much data or load to groups with little
+    slots      move slots from large or busy groups to small or idle ones
     merge      merge groups that have become nearly empty
 
-A group has one change at a time: a replica that moves, a migration of slots, or a split.  Replicas move at
-once as far as each node may send and receive them (`sends_per_node`, `receives_per_node`); migrations share
-no node with other changes, except in a step of gathering or spreading.  While the nodes are busy,
-nothing is drained or balanced.  Equal facts give equal plans, ties included.
+A group undergoes one change at a time: a replica move, a slot migration or a split.  Replicas move
+concurrently, up to `sends_per_node` and `receives_per_node`.  A migration shares no node with another change,
+except when the layout rule gathers or spreads slots.  While the nodes are busy, nothing is drained or
+balanced.  Equal facts give equal plans, even when there are ties.
 
-A plan is small and soon out of date.  Whoever carries it out asks for the next one with new facts; a decision
-that was lost or refused is found again.
-
-Must not know: clocks, who gathers the facts, how an action is carried out.
+Plans are small and short-lived.  The caller plans again from fresh facts, which also rediscovers any decision
+that was lost or rejected.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ _Rule = Callable[[ClusterState], RuleResult]
 
 
 def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
-    """Return what to do now; takes time proportional to the number of replicas."""
+    """Return the controller's next actions, in time linear in the number of replicas."""
     cluster = ClusterState(facts, thresholds)
     held: list[str] = []
     for kind, rule in _RULES:
@@ -62,7 +60,7 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
 
 
 def _why_wait(cluster: ClusterState, rule: _Rule) -> str:
-    """Return why a rule may not begin changes now, "" if it may."""
+    """Return the reason that a rule may not start changes now, or "" if it may."""
     if not cluster.may_change:
         return f"waiting for {counted(cluster.changes, 'change')} in progress."
     if cluster.mean_cpu >= cluster.thresholds.busy_cpu and rule not in _WHILE_BUSY:
@@ -74,7 +72,8 @@ _UNDO_GATHERING: Final = (DecisionKind.SLOTS, DecisionKind.SPLIT)
 _WHILE_BUSY: Final = (split_large, follow_localities, adapt_layout)
 _RULES: Final[tuple[tuple[DecisionKind | None, _Rule], ...]] = (
     (DecisionKind.RESTORE, restore),
-    (None, adapt_layout),  # It makes decisions of three kinds, and checks which are switched off.
+    # The layout rule makes three kinds of decisions, and checks for itself which are disabled.
+    (None, adapt_layout),
     (DecisionKind.SPLIT, split_large),
     (DecisionKind.DRAIN, drain),
     (DecisionKind.LOCALITIES, follow_localities),

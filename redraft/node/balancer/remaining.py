@@ -1,7 +1,7 @@
-"""How much is left to move until the cluster is at rest: an estimate, for showing progress.
+"""Estimates how much data must still move before the cluster is balanced, for progress reports.
 
-Decides nothing.  It counts what has to move whatever the plans are: new replicas that are being filled,
-replicas on dead and drained nodes, and what nodes have above the mean.
+The estimate affects no decision.  It counts what must move under any plan: replicas in transit, replicas on
+dead and drained nodes, and each node's excess over the mean.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from redraft.node.balancer.replica_balance import spread_replicas
 
 
 class Remaining(NamedTuple):
-    """Replicas that have to move, and their bytes; those on their way count whole."""
+    """The number and total size of the replicas that must still move.  Those in transit count in full."""
 
     moves: int = 0
     bytes: int = 0
 
 
 def remaining(cluster: ClusterState) -> Remaining:
-    """Return what is left, given a state on which no plan was made."""
+    """Estimate the outstanding replica moves.  `cluster` must not have been modified by planning."""
     off = cluster.thresholds.switched_off
     leaving = {
         *(() if DecisionKind.RESTORE in off else cluster.dead),

@@ -1,12 +1,12 @@
-"""Replaces lost replicas: those of dead nodes, and those that groups with too few never had.
+"""Replaces the replicas of dead nodes, and adds replicas to groups that have too few.
 
-The groups closest to losing their majority come first, one replica at a time each.  As many are replaced at
-once as the nodes can send and receive, so more nodes repair a loss sooner.  A group without a majority is
-left alone: its configuration can't be changed, and the data on its remaining replicas must not be given up.
-Where no node can take a replica, the placement stays as it is: the old node may come back.
+The groups closest to losing their majority go first, and each gets one replica at a time.  Repairs run
+concurrently up to the nodes' send and receive limits, so a larger cluster recovers faster.  A group without a
+majority is skipped, because its configuration can't change and its remaining replicas must be preserved.  If
+no node can accept a replica, the placement is kept in case the dead node returns.
 
-A group that is being reconfigured is left to finish, unless it is to get a replica on a dead node, which
-would never finish.  Migrations of the group's slots are cancelled first, as a group has one change at a time.
+A reconfiguration in progress is allowed to finish, unless it adds a replica on a dead node and so never
+would.  The group's slot migrations are canceled first, because a group undergoes one change at a time.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from redraft.topology.state import Place
 
 
 class LostReplica(NamedTuple):
-    """A group that lacks a replica; `dead` is the node that had it, 0 if the group has too few."""
+    """A group's missing replica.  `dead` is the node that hosted it, or 0 if it never existed."""
 
     spare: int
-    """How many more voters the group can lose before it loses its majority."""
+    """The number of further voters that the group can lose and still have a majority."""
     record: GroupRecord
     dead: int
 
 
 def restore(cluster: ClusterState) -> RuleResult:
-    """Replace lost replicas; urgent if some have to wait for others."""
+    """Plan replacements for lost replicas.  Other rules are blocked while any replacement is queued."""
     decisions: list[Decision] = []
     waiting = without_target = 0
     reconfiguring = len(cluster.reconfiguring)
@@ -81,9 +81,10 @@ def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
 
 
 def _target(cluster: ClusterState, lost: LostReplica, takers: set[int]) -> int:
-    """Return the node with the least data in the best failure domains, 0 if the replica has to wait.
+    """Choose the node on which to rebuild a replica, or return 0 if the repair must wait.
 
-    A node under load comes last, but for those on which another replica gets no further.
+    The emptiest node in the best failure domains wins.  Busy nodes rank lower, and nodes with a stalled
+    transfer rank last.
     """
     record, limits = lost.record, cluster.thresholds
     if not limits.restores_at_once and not cluster.may_send(record, lost.dead):

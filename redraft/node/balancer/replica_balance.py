@@ -1,12 +1,12 @@
-"""Balances replicas and preferred leaders: off drained nodes, evenly over the others.
+"""Moves replicas and preferred leaders off drained nodes, and spreads them evenly over the rest.
 
-These rules count replicas; in a large cluster each counts by its bytes (`ClusterState.weights`).  A replica
-moves from a node with more to one with less, about `replicas_apart` times its weight apart, so every move
-makes the nodes more equal and nothing moves back and forth, whatever happens in between.  No move undoes what
-`redraft.node.balancer.localities` does, and none fills a disk.
+These rules count replicas, weighted by size in a large cluster (`ClusterState.weights`).  A replica moves
+only if two nodes differ by about `replicas_apart` times its weight.  Every move therefore makes the nodes
+more equal, and replicas never move back and forth.  No move undoes the work of
+`redraft.node.balancer.localities` or fills a disk.
 
-A node with more replicas than another has one that the other lacks, so a single move is always enough.  For
-preferred leaders it may take a chain of groups from node to node; the shortest is chosen (`_leader_chain`).
+A node with more replicas than another must host a group that the other lacks, so a direct move always exists.
+Balancing leaders may need a chain of transfers through other nodes (`_leader_chain`).
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from redraft.topology.records import GroupRecord
 from redraft.topology.state import Place
 
 LIGHTEST: Final = 0.125
-"""A replica with less weight is not moved for balance: it would change nothing."""
+"""The smallest replica that is worth moving for balance, as a fraction of a typical replica's size."""
 
 # ---- draining ----
 
 
 def drain(cluster: ClusterState) -> RuleResult:
-    """Move replicas off drained nodes; where no other node can take them, at least leadership.
+    """Move replicas off drained nodes, or only the leadership if no other node can accept a replica.
 
-    Urgent while replicas wait for other moves: balancing would move some that their own move makes needless.
+    While such moves are queued, balancing is blocked, because draining could make its moves unnecessary.
     """
     decisions: list[Decision] = []
     held: list[str] = []
@@ -58,7 +58,7 @@ def drain(cluster: ClusterState) -> RuleResult:
 
 
 def _target(cluster: ClusterState, record: GroupRecord, source: int, takers: set[int]) -> int:
-    """Return the node with the least that should get this replica, now or later; 0 if there is none."""
+    """Return the emptiest suitable node for a replica, even if the move must wait, or 0 if there is none."""
     best = cluster.unloaded.intersection(cluster.domains.best(takers, set(record.voters) - {source}))
     return min(
         best, key=lambda node: (round(cluster.load[node]), not cluster.can_receive(node), node), default=0
@@ -76,7 +76,7 @@ def _move_drained(cluster: ClusterState, record: GroupRecord, node: int, target:
 
 
 def _prefer_another(cluster: ClusterState, record: GroupRecord, node: int) -> list[Decision]:
-    """Prefer another voter as the leader, if one is not drained."""
+    """Move a group's preferred leadership from a drained node to a usable voter, if there is one."""
     others = cluster.usable.intersection(record.voters)
     if record.voters[0] != node or not others or not cluster.is_stable(record):
         return []
@@ -91,25 +91,28 @@ def _prefer_another(cluster: ClusterState, record: GroupRecord, node: int) -> li
 
 
 class ReplicaMove(NamedTuple):
-    """A replica that could move to another node; the least of several is the best one."""
+    """A candidate move of a replica.  The fields are ordered so that the best candidate sorts first."""
 
     load: float
-    """How much the target has."""
+    """The total weight of the replicas on the target node."""
     lightness: int
-    """Large replicas even the nodes out with the fewest moves."""
+    """The replica's negated weight.  Moving large replicas first balances nodes in the fewest moves."""
     is_home: bool
-    """The group has the gathered slots, and should stay near its clients."""
+    """Whether this is the home group, which owns nearly all slots and should stay near its clients."""
     leads: bool
-    """The source is the group's preferred leader, and should stay it to keep leaders even."""
+    """Whether the source is the group's preferred leader and must remain so to keep leaders balanced."""
     shared: int
-    """Nodes that share few groups repair each other's loss in parallel, and leave the rest even."""
+    """The number of groups that the target already shares with this group's other voters.
+
+    The fewer groups any two nodes share, the more nodes take part in repairing the loss of either.
+    """
     bytes: float
     group_id: int
     target: int
 
 
 def spread_replicas(cluster: ClusterState) -> RuleResult:
-    """Move replicas off nodes whose disks fill up, and from those with the most to those with the least."""
+    """Move replicas off nearly full disks, and then from the fullest nodes to the emptiest."""
     decisions: list[Decision] = []
     alive = [node for node in cluster.regular if node in cluster.alive]
     exhausted: set[int] = set()
@@ -140,7 +143,10 @@ def _lacks_space(cluster: ClusterState, node: int) -> bool:
 
 
 def _move_for_space(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
-    """One replica at a time leaves such a machine: how much that frees shows only afterwards."""
+    """Return a node whose disk is nearly full and the best replica to move off it, or None.
+
+    Replicas leave a machine one at a time, because the space that a move frees is known only afterward.
+    """
     for source in cluster.regular:
         machine = cluster.domains.processes[source]
         if _lacks_space(cluster, source) and machine.isdisjoint(cluster.changing_nodes):
@@ -154,12 +160,13 @@ def _move_for_space(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
 def _next_move(
     cluster: ClusterState, alive: list[int], exhausted: set[int]
 ) -> tuple[int, ReplicaMove] | None:
-    """Return the next source and its best move.
+    """Return the next node that should give up a replica and its best move, or None.
 
-    A source that has had no move is `exhausted` for this plan: its targets and senders only get fewer.
+    A node without a possible move is added to `exhausted`, since its options only shrink during a plan.
     """
     found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
-    if found is None and cluster.is_large and not cluster.changes:  # huge groups or small disks skew the mean
+    # Try all pairs of nodes, because huge groups or small disks can skew the mean.
+    if found is None and cluster.is_large and not cluster.changes:
         return _first_move(cluster, alive, cluster.receivers(), set())
     return found
 
@@ -180,16 +187,19 @@ def _first_move(
 
 
 def _gap(cluster: ClusterState, weight: float) -> float:
-    """Return how far two nodes must be apart for a replica to move.  Half of it allows for unequal sizes."""
+    """Return the difference in load between two nodes that justifies moving a replica of this weight.
+
+    Half a replica is subtracted to allow for unequal group sizes.
+    """
     return (cluster.thresholds.replicas_apart - 0.5) * weight
 
 
 def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[int], list[int]]:
-    """Return the nodes that give a replica, and those that get one, so that no more move than have to.
+    """Return the nodes that should lose a replica and those that should gain one, for the fewest moves.
 
-    In the end each node has the mean, rounded up or down.  If more replicas have to leave nodes than have to
-    arrive at nodes, only nodes above the rounded-up mean give one; otherwise only nodes below the
-    rounded-down mean get one.  With failure domains of unequal size the mean says nothing.
+    The goal is for each node to have the mean, rounded up or down.  If the total surplus exceeds the total
+    deficit, only nodes above the rounded-up mean are sources.  Otherwise only nodes below the rounded-down
+    mean are targets.  If failure domains differ in size, the mean is meaningless and all nodes qualify.
     """
     if not cluster.domains.are_alike:
         return alive, cluster.receivers()
@@ -229,7 +239,7 @@ def _best_move(
 
 
 def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, targets: list[int]) -> int:
-    """Return the first target with room that suits the group as well as the source does, 0 if none does."""
+    """Return the first target that has room and doesn't worsen the group's failure domains, or 0."""
     if cluster.domains.are_alike:
         suitable: Iterator[int] = filterfalse(record.voters.__contains__, targets)
     else:
@@ -246,9 +256,9 @@ def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, tar
 
 
 def spread_leaders(cluster: ClusterState) -> RuleResult:
-    """Let groups prefer leaders on nodes that are preferred by few.
+    """Even out the number of groups that prefer each node as their leader.
 
-    Not while anything is changing, as the change may alter who is preferred.
+    The rule waits for moves and splits in progress, because those can change the preferred leaders.
     """
     decisions: list[Decision] = []
     if cluster.changes:
@@ -272,7 +282,7 @@ def spread_leaders(cluster: ClusterState) -> RuleResult:
 
 
 def _leader_chain(cluster: ClusterState) -> list[tuple[GroupRecord, int]]:
-    """Return the shortest chain of (group, new leader) from a node with many to one with few."""
+    """Return the shortest chain of (group, new leader) that evens out two nodes' leader counts."""
     leads, apart = cluster.leads, cluster.thresholds.leaders_apart
     nodes = [node for node in cluster.regular if node in cluster.alive]
     targets = sorted(cluster.usable & cluster.unloaded, key=lambda node: (leads[node], node))
@@ -290,7 +300,7 @@ def _leader_chain(cluster: ClusterState) -> list[tuple[GroupRecord, int]]:
 
 
 def _leader_edges(cluster: ClusterState, leader: int) -> dict[int, GroupRecord]:
-    """Return by other voter the first group of a preferred leader whose leadership could pass there."""
+    """Map each node that could take over a group from `leader` to the first such group."""
     edges: dict[int, GroupRecord] = {}
     preferred = cluster.domains.preferred
     for record in cluster.hosted.get(leader, ()):
@@ -305,7 +315,7 @@ def _leader_edges(cluster: ClusterState, leader: int) -> dict[int, GroupRecord]:
 def _shortest_path(
     source: int, ends: set[int], edges: Callable[[int], dict[int, GroupRecord]], leads: dict[int, int]
 ) -> list[tuple[GroupRecord, int]]:
-    """Breadth-first search; nodes that are preferred by the fewest groups are visited first."""
+    """Find a chain of leadership transfers by breadth-first search, trying nodes that lead least first."""
     paths: dict[int, list[tuple[GroupRecord, int]]] = {source: []}
     queue = deque([source])
     while queue:

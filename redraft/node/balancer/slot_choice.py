@@ -1,9 +1,7 @@
-"""Which slots of a group to move, given how much of its size or load should go.
+"""Chooses which of a group's slots to migrate or split off.
 
-Nodes report only the totals and the median of a group, so a migration assumes that its slots are equal.  It
-takes the highest ones, and never all of them.
-
-A `Weight` is the size and load of some slots, one number for each of `MEASURES`; weights can be added.
+Nodes report only a group's totals and its median slot, so a migration assumes that all slots are equal.  It
+takes the highest-numbered slots, and always leaves at least one.
 """
 
 from __future__ import annotations
@@ -18,21 +16,20 @@ from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.slots import SlotRanges, ranges_of, slot_count, slots_in, subtract_ranges
 
 MEASURES: Final = ("bytes", "requests", "keys")
-"""By priority, where several exceed their mean equally."""
+"""The quantities by which groups are balanced.  Earlier ones win ties."""
 BYTES: Final = MEASURES.index("bytes")
 Weight = tuple[float, ...]
-"""By measure."""
+"""The size and load of a set of slots, with one number for each of `MEASURES`."""
 
 
 def weight_of(facts: GroupFacts) -> Weight:
-    """Return the weight of a whole group."""
     return facts.bytes, facts.requests, facts.keys
 
 
 def choose_slots(
     owned: SlotRanges, facts: GroupFacts, caps: Mapping[int, float], limits: Thresholds
 ) -> tuple[SlotRanges, Weight]:
-    """Return as many slots as one migration may take within `caps`, and their weight."""
+    """Return the most slots that one migration can move within `caps`, and their estimated size and load."""
     total, weight = slot_count(owned), weight_of(facts)
     count = int(
         min(
@@ -49,7 +46,10 @@ def choose_slots(
 
 
 def median_slot(slots: Sequence[int], sizes: Sequence[float]) -> tuple[int, float]:
-    """Return the first slot of the upper half by size, and the share of that half; zeros if there is none."""
+    """Return the slot that divides the data in half, and the fraction of the data from that slot upward.
+
+    Returns zeros if there is no data or only one slot.
+    """
     sums = list(accumulate(sizes))
     if len(sums) < 2 or not sums[-1]:
         return 0, 0.0
@@ -62,7 +62,10 @@ def median_slot(slots: Sequence[int], sizes: Sequence[float]) -> tuple[int, floa
 
 
 def upper_half(owned: SlotRanges, facts: GroupFacts) -> tuple[SlotRanges, float]:
-    """Return the slots from the median of a group's data on, and their share; none if it has one slot."""
+    """Return the slots that hold the upper half of a group's data, and their fraction of that data.
+
+    The ranges are empty if the group has only one slot.
+    """
     if facts.median_slot:
         upper = tuple(subtract_ranges(owned, ((0, facts.median_slot - 1),)))
         if 0 < slot_count(upper) < slot_count(owned):

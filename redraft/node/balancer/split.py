@@ -1,15 +1,16 @@
-"""Keeps groups small enough to be moved and restored quickly: splits large ones, merges nearly empty ones.
+"""Splits large groups so that they can be moved and restored quickly, and merges nearly empty ones.
 
-A split leaves both groups on the nodes of the old one, and copies nothing.  Moving replicas and leaders
-(`redraft.node.balancer.replica_balance`) then gives them other disks and cores.  A group is split
+A split leaves both halves on the same nodes.  Moving replicas and leaders afterward
+(`redraft.node.balancer.replica_balance`) gives them other disks and cores.  A group is split
 
-- when it is larger than `split_size`, before anything but lost replicas is moved;
-- when its leader is saturated while another node is idle, and there are few groups for each node;
+- when it exceeds `split_size`, before any replicas other than lost ones are moved;
+- when its leader is saturated, another node is idle, and there are few groups per node;
 - when there are fewer groups than nodes, and half of its data is worth moving to another node.
 
-It ends: each split by size leaves both groups a good part (`split_part`), so a slot that is too large by
-itself is left alone.  No merge undoes a split: it takes a smaller part (`merge_part`), makes no group that
-is near the size for a split, waits while any node is under load, and leaves as many groups as nodes.
+Splitting by size terminates, because both halves must be substantial (`split_part`).  A group that is
+dominated by one slot therefore stays whole.  Merges never undo splits: they use a lower threshold
+(`merge_part`), create no group near the split size, wait while any node is under load, and leave at least as
+many groups as nodes.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ from redraft.topology.records import GroupRecord
 from redraft.topology.slots import merge_ranges, slot_count
 
 TOO_LARGE: Final = "is too large"
-"""What a plan says of a group that should be split and can't be."""
+"""The phrase in a plan's messages that marks a group that should be split but can't be."""
 MERGED_MAX: Final = 0.875
-"""A merge makes no group with more than this share of the size at which it would be split."""
+"""The largest group that a merge may create, as a fraction of the split size."""
 
 
 def split_size(cluster: ClusterState) -> float:
@@ -49,7 +50,7 @@ def split_size(cluster: ClusterState) -> float:
 
 
 def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
-    """Return why a group of at least this size is not split, "" if it is."""
+    """Return the reason that an oversized group can't be split, or "" if it can."""
     facts, limits = cluster.facts.groups[record.group_id], cluster.thresholds
     if len(cluster.groups) >= limits.groups_max:
         return f"the cluster is limited to {counted(limits.groups_max, 'group')} (controller-groups-max)"
@@ -62,9 +63,11 @@ def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
 
 
 def split_large(cluster: ClusterState) -> RuleResult:
-    """Split the largest groups; urgent while some will be split in a moment, as the halves move better.
+    """Split oversized groups, largest first.
 
-    A node divides one group after the other, so a second split there would only keep its slots frozen longer.
+    Other rules are blocked while a split is imminent, because the halves are easier to move.  Each node takes
+    part in one split at a time: it divides groups sequentially, so a second split would only keep its slots
+    frozen for longer.
     """
     decisions: list[Decision] = []
     limits, size = cluster.thresholds, split_size(cluster)
@@ -96,9 +99,9 @@ def split_large(cluster: ClusterState) -> RuleResult:
 
 
 def split_for_idle_node(cluster: ClusterState) -> RuleResult:
-    """Split the largest group if a node has none, or else the busiest group of a saturated leader.
+    """Split the largest group if some node leads none, or else the busiest group of a saturated leader.
 
-    Urgent like `split_large`: replicas that move before a split may have to move again after it.
+    Other rules are blocked while a split is imminent, since replicas moved now might have to move again.
     """
     limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
     idle = [node for node in cluster.unloaded.intersection(located) if cluster.busy[node] <= limits.light_cpu]
@@ -117,7 +120,7 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 
 
 def _split_busiest(cluster: ClusterState) -> list[Decision]:
-    """Split for load, once the existing groups have had leaders of their own for a while."""
+    """Split the busiest group of a saturated leader, once leaders have been spread for a while."""
     node, known = bottleneck(cluster, demand_of(cluster, lasting=True)), cluster.facts.groups
     led = [each for each in cluster.main_groups if each.voters[0] == node and node not in cluster.unloaded]
     if not led or cluster.layout.leader is not UNSET or not all(is_steady(cluster, each) for each in led):
@@ -133,7 +136,10 @@ def _groups_above(cluster: ClusterState, size: float) -> list[GroupRecord]:
 
 
 def _split(cluster: ClusterState, record: GroupRecord, why: str) -> list[Decision]:
-    """Split off the upper half.  A voter that is the primary of only single slots becomes its primary."""
+    """Plan to split off the upper half of a group.
+
+    If a voter is not yet the primary of any multi-slot group, it becomes the new group's primary.
+    """
     slots, share = upper_half(record.slots, cluster.facts.groups[record.group_id])
     if not slots or not cluster.is_stable(record) or not set(cluster.draining).isdisjoint(record.voters):
         return []
@@ -148,9 +154,9 @@ def _split(cluster: ClusterState, record: GroupRecord, why: str) -> list[Decisio
 
 
 def merge(cluster: ClusterState) -> RuleResult:
-    """Merge a nearly empty group into another one, by a migration of the few keys that it has.
+    """Merge a nearly empty group into another by migrating its few keys.
 
-    The first groups of the cluster stay, and so does the last group of a primary.
+    The cluster's initial groups are never merged away, nor is the last group of a primary.
     """
     facts, limits = cluster.facts, cluster.thresholds
     if not facts.may_gather or cluster.changes or len(cluster.groups) <= len(facts.topology.nodes):
@@ -177,7 +183,7 @@ def merge(cluster: ClusterState) -> RuleResult:
 def _merge_target(
     cluster: ClusterState, source: GroupRecord, others: Sequence[GroupRecord], size: float
 ) -> int:
-    """Return the smallest group that can take another, one with adjacent slots if any; 0 if none can."""
+    """Return the smallest group that can absorb `source`, preferring adjacent slots, or 0 if none can."""
     known, limits = cluster.facts.groups, cluster.thresholds
     added = known[source.group_id]
 

@@ -1,11 +1,11 @@
-"""The balancer's thresholds: when it acts, and how much it changes at once.
+"""The thresholds that decide when the balancer acts, and how much it changes at once.
 
-Nothing moves back and forth because there is a gap between two thresholds: one says from where on the
-balancer acts, the other how far it goes (`surplus` and `fill`, `deficit` and `lean`); or one says when slots
-are gathered or groups split, the other when they are spread or merged.
+Thresholds come in pairs with a gap between them, which prevents oscillation.  Either one triggers an action
+and the other limits it (`surplus` and `fill`, `deficit` and `lean`), or the two trigger opposite actions
+(gathering and spreading, splitting and merging).
 
-`REDRAFT CONTROLLER` shows the thresholds by the names of the fields here, and docs/internals/controller.md
-lists them.
+`REDRAFT CONTROLLER` reports the thresholds under the names of these fields.  They are fixed, except for those
+that `redraft.node.control.controller` derives from settings.
 """
 
 from __future__ import annotations
@@ -22,158 +22,191 @@ RETIRED_THRESHOLDS: Final = (
     "kept_slot_share", "members_after_ms", "share_tolerance", "split_requests", "spread_compound_share",
     "step_bytes",
 )  # fmt: skip
-"""Earlier releases had these thresholds.  They are reported as 0, so that programs still find the fields."""
+"""Thresholds that only earlier releases had.  They are reported as 0 for programs that expect them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thresholds:
-    """All thresholds; a combination that would not come to rest raises ValueError."""
+    """The balancer's tuning parameters.  Raises ValueError for a combination that could oscillate."""
 
     switched_off: frozenset[DecisionKind] = frozenset()
-    """Kinds of decisions that are not made."""
+    """The kinds of decisions that an operator has disabled."""
 
     dead_after_ms: float = 5 * MINUTE_MS
-    """A node that has not answered for this long is dead: its replicas are replaced.  Longer than a restart
-    or a reboot takes, as every new replica costs a snapshot."""
+    """How long a node may be unresponsive before its replicas are replaced.
+
+    This should exceed the time of a reboot, because every replacement costs a snapshot.
+    """
 
     sends_per_node: int = 2
-    """New replicas that one node fills at a time, as the leader of their groups.  With two, one is sent while
-    the other begins or ends."""
+    """The number of new replicas that one leader node may send at a time.
+
+    With two, one transfer runs while the other starts or finishes.
+    """
 
     receives_per_node: int = 4
-    """New replicas that one node is given at a time."""
+    """The number of new replicas that one node may receive at a time."""
 
     restores_at_once: int = 0
-    """Unless 0: replicas are replaced while fewer groups than this are being reconfigured, on any nodes."""
+    """The cluster-wide number of reconfigurations at which further repairs wait, or 0 for no limit."""
 
     changes_at_once: int = 0
-    """Unless 0: other changes (replicas that move, migrations of slots, splits) are begun while fewer than
-    this are in progress, and two of them never share a node."""
+    """The cluster-wide limit on concurrent replica moves, migrations and splits, or 0 for no limit.
+
+    If there is a limit, no two such changes share a node.  Repairs are exempt.
+    """
 
     disk_reserve: float = 0.1
-    """A node is given a replica only if this share of its data, and the size of the replica, stay free on its
-    disk.  With less than half of this share free, it gives replicas away."""
+    """The disk space that must stay free when a node receives a replica, as a fraction of its data.
+
+    A node with less than half of this reserve sheds replicas.
+    """
 
     leader_changes_at_once: int = 4
-    """Preferred leaders changed by one plan, for every eight nodes; each costs its group a transfer."""
+    """The number of preferred leaders that one plan may change per eight nodes.
+
+    Each change briefly stops its group for a leadership transfer.
+    """
 
     busy_cpu: float = 0.75
-    """A node that uses this share of its core is busy: it is given nothing but replicas of dead nodes.  While
-    the living nodes use as much on average, nothing is balanced or drained.  A leader whose event loop runs
-    or waits for a core for this share of the time is saturated."""
+    """The fraction of a core at which a node counts as busy and receives replicas only for repairs.
+
+    Balancing and draining pause while the mean over all live nodes is this high.  A leader is saturated if
+    its event loop runs or waits for a core for this fraction of the time.
+    """
 
     spread_cpu: float = 0.5
-    """For cluster clients, a leader is saturated from this share on, which is two thirds of `busy_cpu`.  It
-    also waits for syncs and followers, so even hundreds of writers may not keep it much busier."""
+    """The fraction of busy time at which a leader that serves cluster clients counts as saturated.
+
+    This is only two thirds of `busy_cpu`, because a leader also waits for syncs and followers.  Even hundreds
+    of writers may not keep it much busier.
+    """
 
     light_cpu: float = 0.375
-    """A load of up to this share of the time clearly fits one node.  It is half of `busy_cpu`."""
+    """The fraction of busy time up to which a node counts as lightly loaded: half of `busy_cpu`."""
 
     replicas_apart: int = 2
-    """A replica moves between nodes whose numbers differ by this much; below 2 it would move back."""
+    """The difference in two nodes' replica counts that triggers a move.  Less than 2 would oscillate."""
 
     leaders_apart: int = 2
-    """A group prefers another leader if the numbers of the two nodes differ by this much."""
+    """The difference in two nodes' leader counts that triggers a change of preferred leader."""
 
     surplus: float = 1.5
-    """A group with more than this many times the mean (of bytes, requests or keys) gives slots away."""
+    """A group sheds slots if its bytes, requests or keys exceed this multiple of the mean."""
 
     fill: float = 1.25
-    """A group that is given slots has at most this many times the mean afterwards, in every measure."""
+    """The multiple of the mean that a group may reach, in any measure, by receiving slots."""
 
     deficit: float = 0.5
-    """A group below this many times the mean in every measure is light (it may be new): it is given slots."""
+    """A group receives slots if its bytes, requests and keys are all below this fraction of the mean."""
 
     lean: float = 0.75
-    """A group that gives slots to a light one keeps this many times the mean."""
+    """The fraction of the mean that a group must keep when it gives slots to an underfilled group."""
 
     least_bytes: float = 64 * MIB
-    """Smaller differences from the mean are not worth a migration."""
+    """The smallest difference from the mean group size that is worth a migration."""
 
     least_requests: float = 1000.0
-    """As `least_bytes`, in requests per second."""
+    """The smallest difference from the mean requests per second that is worth a migration."""
 
     least_keys: float = 100_000.0
-    """As `least_bytes`, in keys."""
+    """The smallest difference from the mean key count that is worth a migration."""
 
     steady_after_ms: float = MINUTE_MS
-    """A group's size and load count once it has owned the same slots for this long."""
+    """How long a group's slots must stay unchanged before its size and load are trusted for balancing."""
 
     slots_per_move_max: int = 1024
-    """Slots in one migration.  Finished migrations are not undone when a later one fails."""
+    """The maximum number of slots in one migration, which limits the work that a failure wastes."""
 
     bytes_per_move_max: float = 1 * GIB
-    """Bytes in one migration, except that one slot always fits."""
+    """The maximum size of one migration.  A single slot may exceed it."""
 
     large_bytes: float = 512 * MIB
-    """With more data than this, in all groups together, a cluster whose groups can be split is balanced by
-    the bytes of its replicas, and no longer by migrations.  Slots are gathered only up to half of this."""
+    """The total data size above which a cluster is balanced by splits and replica moves, not migrations.
+
+    Slots are gathered into one group only up to half of this size.
+    """
 
     large_memory: float = 0.4
-    """A cluster is also large with this share of `maxmemory`.  Up to there, a node has room for all keys
-    twice, which the migration of one large slot can need."""
+    """The fraction of `maxmemory` above which a cluster also counts as large.
+
+    Below it, a node has room for two copies of all keys, which migrating one large slot can require.
+    """
 
     split_bytes: float = 8 * GIB
-    """A group of this size is split."""
+    """The upper limit of the size at which a group is split."""
 
     replicas_per_node: int = 10
-    """With an adaptive layout a group is split earlier: when so many of its size would be a node's data."""
+    """With an adaptive layout, groups are split early so that each node has about this many replicas."""
 
     split_bytes_min: float = 512 * MIB
-    """But not below this size: more groups make batches smaller, and more transactions distributed."""
+    """The lower limit of the adaptive split size.
+
+    More groups mean smaller batches and more distributed transactions.
+    """
 
     split_bytes_min_in_memory: float = 2 * GIB
-    """The same while all machines have all groups in memory.  More groups would give them nothing, and when a
-    node joins there are no files to be cleaned after a split."""
+    """The lower limit of the adaptive split size while every machine keeps all groups in memory.
+
+    More groups would gain nothing then.  Splitting can wait until a node joins, because an in-memory split
+    leaves no files to clean up.
+    """
 
     split_part: float = 0.125
-    """A split by size leaves both groups at least this share of the size at which groups are split."""
+    """The minimum size of each half of a split by size, as a fraction of the split size."""
 
     merge_part: float = 0.0625
-    """A group with less than this share of that size, and less than `least_bytes`, is merged into another."""
+    """A group is merged if it is smaller than both `least_bytes` and this fraction of the split size."""
 
     sized_after_ms: float = 3000.0
-    """A group's size counts for a split once it has owned the same slots for this long."""
+    """How long a group's slots must stay unchanged before its reported size can trigger a split."""
 
     splits_at_once: int = 4
-    """Splits by size are begun while fewer splits and migrations than this are in progress."""
+    """The number of splits and migrations in progress at which further splits by size wait."""
 
     groups_led_max: int = 4
-    """Groups are split for their load only while there are fewer than this many for each node."""
+    """The number of groups per node at which groups are no longer split for load."""
 
     groups_max: int = GROUPS_MAX
-    """Groups are split only while there are fewer than this."""
+    """The total number of groups at which splitting stops."""
 
     groups_min: int = GROUPS_MAX
     """The number of groups at bootstrap.  These first groups are never merged into others."""
 
     least_commands: float = 20.0
-    """Fewer commands per second, in the whole cluster, are no reason to gather, spread or follow."""
+    """The cluster-wide commands per second below which the load is too low to justify a layout change."""
 
     gather_cluster_share: float = 0.1
-    """Slots and leaders come together only while cluster clients send at most this share of the commands."""
+    """The largest fraction of commands from cluster clients at which slots and leaders are concentrated."""
 
     gather_node_share: float = 0.75
-    """With more nodes than a group has replicas, groups share a leader if one node gets this share."""
+    """The fraction of all commands that one node must receive to be made the leader of all its groups.
+
+    This applies only if there are more nodes than a group has replicas.
+    """
 
     follow_margin: float = 0.25
-    """Another node becomes the shared leader if its share exceeds that of the present one by this much."""
+    """The margin by which a node's fraction of the commands must exceed the shared leader's to replace it."""
 
     spread_cluster_share: float = 0.5
-    """More leaders help a saturated one if cluster clients send this share of the commands."""
+    """The fraction of commands that cluster clients must send for more leaders to relieve a saturated one."""
 
     spread_node_share: float = 0.6
-    """Plain clients gain from more leaders only if no node gets more than this share of the commands."""
+    """More leaders help non-cluster clients only if no node receives more than this fraction of commands."""
 
     spread_own_share: float = 0.3
-    """They also gain only if the saturated leader gets at most this share from its own clients."""
+    """More leaders help non-cluster clients only if the saturated leader receives at most this fraction of
+    the commands directly.
+    """
 
     rest_ms: float = 2500.0
-    """After a change of the layout nothing is gathered and no leader follows for this long, doubled for each
-    time that either has happened."""
+    """The base cooldown after a layout change, before slots may be gathered or a shared leader chosen.
+
+    The cooldown doubles each time that either happens.
+    """
 
     calm_ms: float = 2 * MINUTE_MS
-    """Each such time without a change takes back one doubling, so no rest is longer than this."""
+    """The time without a layout change after which the cooldown is halved.  This also bounds the cooldown."""
 
     def __post_init__(self) -> None:
         for name in ("sends_per_node", "receives_per_node", "leader_changes_at_once", "slots_per_move_max"):
