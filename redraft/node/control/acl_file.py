@@ -1,8 +1,8 @@
-"""The users that a node's settings describe: `aclfile` or `user` lines, and `requirepass`.
+"""Reads and writes the ACL users in a node's configuration: `aclfile`, `user` lines and `requirepass`.
 
     line = "user" name { rule } [ "#" comment ]  |  "#" comment
 
-Errors give the line and the rule by number and quote nothing, as they are logged.
+Error messages are logged, so they identify lines and rules by number instead of quoting them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _INVISIBLE: Final = re.compile("[\xa0\u2000-\u200b\u2028\u2029\u202f\u3000\ufeff
 
 
 def configured_users(config: Config) -> Users | None:
-    """Read the users of the settings, None if these say nothing of users; raises ConfigError."""
+    """Return the users that the configuration defines, or None if it has none.  Raises ConfigError."""
     password, path = config.requirepass, config.aclfile
     if not password and config.requirepass_file is not None:
         password = read_password(config.requirepass_file)
@@ -45,8 +45,9 @@ def configured_users(config: Config) -> Users | None:
     if path is not None:
         users = _parse(read_text(path, "The ACL file"), path)
     elif not password and all(describe(user) == describe(OPEN_DEFAULT) for user in users.values()):
-        return None  # CONFIG REWRITE of Redis always writes this one
-    if not users and not password:  # a failed copy must not open the cluster
+        # Redis's CONFIG REWRITE always writes the unrestricted default user, so that line means nothing.
+        return None
+    if not users and not password:  # A file left empty by a failed copy must not disable authentication.
         raise ConfigError(
             f"The ACL file {path} has no users: to let everybody in, "
             "write `user default on nopass ~* &* +@all`."
@@ -60,7 +61,7 @@ def configured_users(config: Config) -> Users | None:
 
 
 def is_too_large(users: Users) -> bool:
-    """Whether these are more than the topology may hold."""
+    """Return whether the encoded users exceed the space that the topology allows for them."""
     return len(msgspec.msgpack.encode(list(users.values()))) > ACL_BYTES_MAX
 
 
@@ -74,7 +75,7 @@ def _parse(text: str, path: Path) -> Users:
 
 
 def _users_in(lines: Iterable[tuple[str, list[bytes]]]) -> Users:
-    """Each line comes with its place."""
+    """Parse `user` lines, each given with its location for error messages.  Raises ConfigError."""
     users: Users = {}
     for place, words in lines:
         try:
@@ -95,7 +96,7 @@ def _parse_user(words: list[bytes]) -> UserRecord:
 
 
 def save_users(users: Iterable[UserRecord], path: Path) -> None:
-    """Replace an ACL file atomically; raises ConfigError."""
+    """Replace an ACL file atomically.  Raises ConfigError on failure."""
     content = b"".join(_line(user, path) + b"\n" for user in users)
     try:
         replace_file(path.resolve(), content)
@@ -104,7 +105,10 @@ def save_users(users: Iterable[UserRecord], path: Path) -> None:
 
 
 def _line(user: UserRecord, path: Path) -> bytes:
-    """Return a user's line, if it would be read as the same user: the format has no quoting."""
+    """Format a user as a line of an ACL file.
+
+    The format has no quoting, so this raises ConfigError if the line would not parse back to the same user.
+    """
     line = describe(user)
     with suppress(ConfigError, UnicodeDecodeError):
         if [describe(each) for each in _parse(line.decode(), path).values()] == [line]:

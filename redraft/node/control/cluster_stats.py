@@ -1,11 +1,10 @@
-"""What the leader of the topology group knows of the cluster, as input for the balancer.
+"""Collects the facts from which the controller plans.
 
-From the topology, from its own heartbeats (who is dead, and for how long), and from the load reports of all
-nodes.  A report that is old, or of a node that does not answer, counts for nothing; of several nodes that
-report to lead a group the one with the newest term is believed.
+The sources are the topology, this node's heartbeats, and the load reports of all nodes.  Stale reports and
+those of unresponsive nodes are ignored.  If several nodes claim to lead a group, the highest term wins.
 
-How long something has been so is counted from when this node began to watch, and again from zero after a gap:
-a process that was suspended for ten minutes has not seen anybody dead for ten minutes.
+Durations count only from when this node began to observe the cluster, and restart after a gap.  A process
+that was suspended for ten minutes must not conclude that its peers were dead for ten minutes.
 """
 
 from __future__ import annotations
@@ -24,15 +23,18 @@ from redraft.topology.records import Topology
 from redraft.topology.slots import SlotRanges
 
 STALE_MS: Final = 5000.0
-"""A report older than this counts for nothing."""
+"""The age at which a load report is ignored."""
 GAP_MS: Final = 5000.0
-"""With a longer gap between two calls of `facts` this node was not watching."""
+"""A pause in observing the cluster that is longer than this resets all measured durations."""
 TRAFFIC_REPORTS: Final = 5
-"""A node's traffic is judged by its last reports, so many; it is unknown unless most of them have come."""
+"""The number of recent reports over which a node's traffic is averaged.
+
+The traffic counts as unknown unless more than half of them are available.
+"""
 TRAFFIC_MS: Final = 8000.0
-"""Older reports are not among them."""
+"""The maximum age of a report that contributes to a node's traffic."""
 IDLE_CPU: Final = 0.1
-"""A node that uses less of its core, and whose groups are as before, reports nothing new."""
+"""The fraction of a core below which a node with unchanged groups gives no reason to plan again."""
 
 
 class _Received(NamedTuple):
@@ -41,15 +43,13 @@ class _Received(NamedTuple):
 
 
 class _Steady(NamedTuple):
-    """Since when a group has had these slots."""
+    """A group's slots, and the time since which they have been unchanged."""
 
     slots: SlotRanges
     since_ms: float
 
 
 class ClusterStats:
-    """The newest reports, and since when things are as they are."""
-
     __slots__ = (
         "_heartbeat",
         "_known_members",
@@ -74,17 +74,19 @@ class ClusterStats:
         self._watched_ms = -GAP_MS - 1
 
     def add_report(self, node_id: int, report: NodeReport, now_ms: float) -> None:
-        """A node reports its load."""
         before, self._reports[node_id] = self._reports.get(node_id), _Received(now_ms, report)
         self._news += before is None or _is_news(before.report, report)
         self._traffic.setdefault(node_id, deque(maxlen=TRAFFIC_REPORTS)).append(self._reports[node_id])
 
     def stop_watching(self) -> None:
-        """This node does not lead the topology group: it counts from zero when it does again."""
+        """Restart all measured durations, because this node is not the leader of the topology group."""
         self._watched_ms = -GAP_MS - 1
 
     def news(self, now_ms: float) -> int:
-        """Go on watching; return the same number as before if the cluster has been idle and whole since."""
+        """Return a counter that stays the same as long as the cluster is idle, healthy and unchanged.
+
+        A call also counts as observing the cluster, so that durations keep accumulating.
+        """
         topology = self._known_members.topology
         self._watch(topology, now_ms)
         for record in topology.nodes:
@@ -94,7 +96,7 @@ class ClusterStats:
         return self._news
 
     def facts(self, now_ms: float) -> ClusterFacts:
-        """Return what is known now."""
+        """Return the current facts about nodes and groups, omitting those with only stale reports."""
         topology = self._known_members.topology
         self._watch(topology, now_ms)
         nodes = self._nodes(topology, now_ms)

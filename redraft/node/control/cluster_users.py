@@ -1,15 +1,16 @@
-"""The cluster's users as one node knows them: when it may rely on them, and how it changes them.
+"""Changes the cluster's ACL users, and decides when a node may trust its copy of them.
 
-Invariant: once a change is answered, no node lets anybody in by an older version.
+Invariant: once a change has been acknowledged, no node authenticates a client against an older version.
 
-- A login needs a lease.  A node has one for ACL_LEASE_MS from when it began a linearizable read of the
-  version, once it has that version itself.  It reads only when somebody wants to log in.
-- A change is answered when all members have reported its version, or all older leases have ended.
-- In an open cluster the default user needs no lease, so clients get in without a quorum.  No waiting time can
-  end that.  So before the default user is restricted, a first change ends `is_open`, and every member has to
-  report it.  Members report what they have saved (`topology_follower`); later ones get it when they join.
-- A node in a container that is given a password while the default user has none sets that password, by an
-  ordinary change.  Until it has succeeded, it does not let the default user in.
+- A login needs a lease.  The lease lasts `ACL_LEASE_MS` from the start of a linearizable read of the version,
+  and takes effect once the node has that version.  A node renews it only when a client wants to log in.
+- A change is acknowledged when all members have reported its version, or all older leases have expired.
+- In an *open* cluster, the default user needs no lease, so that clients can connect without a quorum.  That
+  permission never expires.  Before the default user is restricted, a separate change therefore clears
+  `is_open`, and every member must confirm it.  Members confirm only what they have saved
+  (`topology_follower`), and later members receive it when they join.
+- If a node in a container is configured with a password while the default user has none, it sets that
+  password through an ordinary change.  Until that succeeds, it rejects the default user.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import CONFLICT, DEFAULT_USER, AclRecord, ChangeUsers
 
 Edit = Callable[[Users], Users]
-"""Returns the users after a change, or raises CommandError; is called again if another change came first."""
+"""A function that returns the modified users or raises CommandError.  It is rerun after a conflict."""
 
 
 log = logging.getLogger("redraft.node")
@@ -70,7 +71,7 @@ class ClusterUsers:
         )
         self._lease_end_ms = -math.inf
         self._is_reading = False
-        self._reported: dict[int, int] = {}  # versions, by peer
+        self._reported: dict[int, int] = {}  # The ACL version that each peer has confirmed.
         self._logins: list[tuple[bytes, float, Callable[[], None]]] = []
         """The user, the deadline and the callback of each waiting login.  One task serves them all."""
         self._news: Event[None] = Event()
@@ -78,7 +79,7 @@ class ClusterUsers:
 
     @property
     def acl(self) -> AclRecord:
-        """The newest version that this node knows."""
+        """The newest version of the users that this node knows, even if it could not be saved."""
         return self._unsaved if self._unsaved.version > self._saved.version else self._saved
 
     @property
@@ -87,12 +88,12 @@ class ClusterUsers:
 
     @property
     def lacks_first_users(self) -> bool:
-        """Whether the cluster was founded with users that this node has not got from it yet."""
+        """Whether the cluster was bootstrapped with users that have not yet been replicated to this node."""
         return self._settings.founded_with_users and not self.acl.version
 
     @property
     def lacks_password(self) -> bool:
-        """Whether this node has yet to give the default user the password of its settings."""
+        """Whether this node still has to set its configured password on the default user."""
         return bool(self._hashes_to_set) and any(
             user.name == DEFAULT_USER and user.nopass for user in self.acl.users
         )
@@ -103,31 +104,34 @@ class ClusterUsers:
     # ---- inputs ----
 
     def changed(self) -> None:
-        """A new version is saved, and in force for this node's clients."""
+        """Notify peers and waiting tasks that a new version of the users is saved and enforced here."""
         for peer in list(self._links.by_peer):
             self.report_to(peer)
         self._news.notify()
 
     def enforce_unsaved(self, acl: AclRecord) -> None:
-        """A version can't be saved.  It is not reported, but a full disk must not keep a deleted user in."""
+        """Enforce a version of the users that could not be saved, without confirming it to peers.
+
+        A full disk must not let a deleted user keep its access.
+        """
         if acl.version > self.acl.version:
             self._unsaved = acl
             self._context.clients.map_changed()
 
     def report_to(self, peer: int) -> None:
-        """Tell a peer which version this node has."""
+        """Send a peer the version of the users that this node has saved."""
         if self._saved.version and self._links.semantics(peer) >= semantics.RELEASE_0_2:
             self._links.send(peer, NO_GROUP, AclVersion(self._saved.version))
 
     def on_version(self, peer: int, _group: int, message: AclVersion) -> None:
-        """A peer reports its version."""
+        """Record the version of the users that a peer has saved."""
         self._reported[peer] = message.version
         self._news.notify()
 
     # ---- logins ----
 
     def is_current(self, name: bytes) -> bool:
-        """Whether a user may be let in by `acl` now."""
+        """Return whether the local copy of the users is known to be fresh enough to authenticate `name`."""
         if self._awaits_settings(name):
             return False
         if name == DEFAULT_USER and self.acl.is_open and not self._has_lost_topology:
@@ -135,7 +139,7 @@ class ClusterUsers:
         return self._context.now_ms() < self._lease_end_ms
 
     def confirm(self, name: bytes, then: Callable[[], None]) -> None:
-        """Call `then` once `is_current`, or after LOGIN_WAIT_MS."""
+        """Call `then` once the local users are known to be fresh, or after `LOGIN_WAIT_MS` at the latest."""
         self._logins.append((name, self._context.request_clock.patient_ms() + LOGIN_WAIT_MS, then))
         if len(self._logins) == 1:
             self._context.scheduler.spawn(self._confirm_logins)
@@ -152,7 +156,7 @@ class ClusterUsers:
                     ended.append(then)
                 else:
                     waiting.append((name, deadline_ms, then))
-            # A callback may bring a new login.  If none is left, that one starts a new list and task.
+            # A callback may add a login.  If no others are waiting, it must start a new list and task.
             logins, self._logins = waiting, waiting or []
             for then in ended:
                 then()
@@ -195,14 +199,20 @@ class ClusterUsers:
         raise CommandError("TRYAGAIN Other changes of users came first. Not executed")
 
     def _propose(self, command: ChangeUsers) -> bool:
-        """Return False if another change came first; raises CommandError."""
+        """Commit a change of users.
+
+        Returns False on a version conflict, and raises CommandError on other failures.
+        """
         reply = ask(self._submit, TOPOLOGY_GROUP, topology_request(command), write=True).reply
         if reason_of(reply) not in (None, CONFLICT):
             raise CommandError.of(reply)
         return reason_of(reply) is None
 
     def _wait_for_members(self, version: int) -> list[int]:
-        """Wait until all have a committed version, or no lease on an older one; return those that lack it."""
+        """Wait until all members confirm `version` or their leases expire.
+
+        Return those that did not confirm it.
+        """
         deadline_ms = self._context.now_ms() + ACL_CHANGE_WAIT_MS
         while True:
             versions = self._reported | {self._context.node_id: self._saved.version}
@@ -213,7 +223,10 @@ class ClusterUsers:
             wait(self._news, 0)
 
     def _require_all(self, version: int) -> None:
-        """Wait until all members know that the cluster is not open; else open it, and raise CommandError."""
+        """Wait until all members have confirmed that the default user now needs a lease to log in.
+
+        If any member fails to confirm, revert that change and raise CommandError.
+        """
         missing = self._wait_for_members(version)
         if missing:
             self._propose(ChangeUsers(version, (), (), is_open=True))
@@ -222,10 +235,10 @@ class ClusterUsers:
                 "in: start it or remove it before you restrict the default user. Not executed"
             )
 
-    # ---- the users of the settings ----
+    # ---- configured users ----
 
     def _use_settings(self) -> None:
-        """Make them a new cluster's first users; log how they differ from those of an existing one."""
+        """Install the configured users in a new cluster, or warn if an existing cluster's users differ."""
         users = self._settings.users
         if users is None:
             return
@@ -248,7 +261,7 @@ class ClusterUsers:
             )
 
     def _set_password(self) -> None:
-        """Give the default user the password of the settings if it has none; its permissions stay."""
+        """Give the default user the configured password if it has none, without changing its permissions."""
 
         def edit(users: Users) -> Users:
             if (default := users[DEFAULT_USER]).nopass:

@@ -1,12 +1,11 @@
-"""The controller decides where replicas, leaders and slots should be, on the topology group's leader.
+"""The controller, which repairs and balances the cluster from the leader of the topology group.
 
-Every `controller_interval_ms` it gathers the facts and makes a plan (`redraft.node.balancer.policy`).  It
-puts the decisions to the topology group as commands, like an operator's, and plans nothing new until all are
-answered.  The rest happens without it: whoever leads a group brings it to its placement (`reconciler`),
-migrates its slots (`migration_scheduler`), and lets the first of its voters lead (`leader_balance`).  So a
-controller that dies half-way leaves nothing half done, and the next one finds what is left to do.
+Every `controller_interval_ms`, it collects facts and makes a plan (`redraft.node.balancer.policy`).  It
+submits the decisions as ordinary topology commands, and doesn't plan again until all are answered.  Each
+group's leader then moves the replicas (`reconciler`), migrates slots (`migration_scheduler`) and transfers
+leadership (`leader_balance`).  A controller that crashes therefore leaves nothing half done.
 
-Every decision is logged with its reason, and the last ones are kept, to be shown.
+Every decision is logged with its reason, and the latest are kept for `REDRAFT CONTROLLER`.
 """
 
 from __future__ import annotations
@@ -52,32 +51,38 @@ from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Remo
 REPORT_MS: Final = 1000.0
 """How often a node reports its load."""
 ROOM_CHECK_MS_MAX: Final = 2000.0
-"""A removal waits so long for the nodes' reports, and then assumes that the silent nodes have room."""
+"""How long a node removal waits for load reports before it assumes that the silent nodes have room."""
 GROUPS_PER_IDLE_RUN: Final = 100
-"""A run costs by the group, so one is skipped for so many groups while there is no news."""
+"""While the cluster is idle, the controller skips one run for every this many groups.
+
+The cost of a run grows with the number of groups.
+"""
 SKIPPED_RUNS_MAX: Final = 30
 WARN_MS: Final = 3_600_000.0
-"""How often it is logged that groups are too large."""
+"""The minimum interval between warnings about oversized groups."""
 PLAN_MS_PER_GROUP: Final = 0.125
-"""The least time between plans when replicas arrive: several times what a plan takes."""
+"""The minimum time between plans, per group, when a finished replica move triggers planning early.
+
+This is several times the cost of planning, which limits the controller's CPU use.
+"""
 DECISIONS_KEPT: Final = 64
-"""Decisions that are kept to be shown."""
+"""The number of recent decisions that `REDRAFT CONTROLLER` shows."""
 
 log = logging.getLogger("redraft.node")
 
 
 @dataclass(slots=True)
 class DecisionRecord:
-    """A decision that was put to the topology group."""
+    """A decision that the controller has submitted, with its time and outcome."""
 
     decision: Decision
     wall_ms: float
     outcome: str = "asked"
-    """`asked`, `done` (the topology says so now), or why it was refused."""
+    """"asked" while the command is pending, "done" once it is applied, or the reason for its rejection."""
 
 
 class Controller:
-    """Reports this node's load, and decides while the node leads the topology group."""
+    """Reports this node's load, and also plans changes while this node leads the topology group."""
 
     def __init__(
         self,
@@ -108,18 +113,18 @@ class Controller:
         self._last_report: NodeReport | None = None
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
         self.held: tuple[str, ...] = ()
-        """What the last plan has put off, and why."""
+        """Messages that say what the last plan postponed and why."""
         self._idle_as_of: object = None
-        """The `_news` of the last plan, if that decided nothing."""
+        """The value of `_news()` at the last plan if that plan was empty, and otherwise None."""
         self._nothing_remains_as_of: object = None
         self._skipped = 0
         self.take_traffic: Callable[[], Traffic] = Traffic
-        """Returns what this node's clients have sent since the last call; set by who serves them."""
+        """A hook, set by the client front end, that returns the command counts since its last call."""
 
     # ---- inputs ----
 
     def on_report(self, peer: int, message: LoadReport) -> None:
-        """A peer reports its load, or asks for that of this node."""
+        """Record a peer's load report.  An empty message is a request for this node's report."""
         if not message.data:
             self._send_report(peer)
             return
@@ -131,7 +136,7 @@ class Controller:
         self._stats.add_report(peer, report, self._context.now_ms())
 
     def tick(self) -> None:
-        """Report, and decide, when it is time or a replica has arrived."""
+        """Send a load report and make a plan when each is due, planning early if a replica move has ended."""
         now_ms = self._context.now_ms()
         if now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
@@ -162,7 +167,10 @@ class Controller:
     # ---- checking a removal, on any node ----
 
     def find_full_node(self, removal: Remove) -> int:
-        """Wait for the nodes' reports, and return one that has no room for its new replicas, or 0."""
+        """Return a node that would run out of space if a member were removed, or 0 if all have room.
+
+        Asks all nodes for load reports first, and waits briefly for them.
+        """
         now_ms = self._context.now_ms
         if self._context.semantics >= RELEASE_0_4:
             for peer in list(self._links.by_peer):
@@ -179,7 +187,7 @@ class Controller:
 
     @property
     def decides(self) -> bool:
-        """Whether this is the node that decides."""
+        """Whether this node is the active controller, that is, the leader of the topology group."""
         return self._replicas[TOPOLOGY_GROUP].can_propose and not self._context.stopping
 
     def _decide(self, now_ms: float) -> None:
@@ -200,11 +208,14 @@ class Controller:
                 self._context.scheduler.spawn(self._carry_out, decision)
 
     def _news(self) -> object:
-        """Return what stays equal while only time passes.  This watches, also while it is switched off."""
+        """Return a value that changes whenever anything other than time could lead to a different plan.
+
+        A call also counts as observing the cluster, even while the controller is disabled.
+        """
         return self._stats.news(self._context.now_ms()), self._context.config
 
     def _warn(self, now_ms: float) -> None:
-        """Log, now and then, that groups are too large and stay so."""
+        """Log a rate-limited warning about oversized groups that can't be split."""
         if now_ms >= self._warn_at_ms:
             for reason in self.held:
                 if TOO_LARGE in reason:
@@ -227,9 +238,10 @@ class Controller:
 
     @property
     def adapts(self) -> bool:
-        """Whether slots or leaders may be placed by what clients do (`controller_layout`).
+        """Whether slots and leaders may be rearranged to suit the client load (`controller_layout`).
 
-        Release 0.3 did not record manual placements in a cluster with several chosen groups.
+        This is not the default in a cluster that release 0.3 bootstrapped with an explicit number of groups
+        above one, because that release did not record manual placements there.
         """
         layout, startup = self._context.config.controller_layout, self._startup
         is_default = startup.founding_semantics >= (RELEASE_0_4 if startup.groups_chosen > 1 else RELEASE_0_3)
@@ -237,7 +249,10 @@ class Controller:
         return is_wanted and self._context.semantics >= RELEASE_0_3
 
     def commands_to_fix_layout(self) -> list[Command]:
-        """Return the commands that make an operator's placement stand, even while the controller is off."""
+        """Return the commands that disable the adaptive layout, so that a manual placement is kept.
+
+        They also clear the shared leader, since a disabled controller would not do so.
+        """
         layout = self._topology.current.gathering
         commands: list[Command] = [ChangeSettings((("controller_layout", "fixed"),))] if self.adapts else []
         if layout.leader:
@@ -249,10 +264,10 @@ class Controller:
         return replace(thresholds_of(self._context.config), groups_max=self._groups_max(), groups_min=founded)
 
     def _groups_max(self) -> int:
-        """Up to how many groups there may be by splits.
+        """Return the number of groups at which the controller stops splitting.
 
-        Commands use keys of one group together, so a split can break programs that ran before: who chose the
-        number of groups keeps it.  So does who has merged them into one, which fixes the layout.
+        A split can break applications that rely on keys being in the same group.  An explicitly chosen number
+        of groups is therefore kept, as is a single group into which an operator has merged the others.
         """
         given = self._context.config.controller_groups_max
         limit = GROUPS_MAX if self._context.semantics >= RELEASE_0_3 else GROUPS_MAX_0_2
@@ -278,7 +293,7 @@ class Controller:
         record.outcome = refusal or "done"
 
     def _record(self, decision: Decision) -> DecisionRecord:
-        """Log and keep a decision; one that was refused just before is not logged again."""
+        """Log a decision and add it to the history, unless it repeats one that was recently rejected."""
         wall_ms = self._context.clock.wall_ms()
         for known in self.recent:
             if known.decision.action == decision.action and known.outcome not in ("asked", "done"):
@@ -289,10 +304,10 @@ class Controller:
         self.recent.append(record)
         return record
 
-    # ---- what can be seen ----
+    # ---- status ----
 
     def remaining(self) -> Remaining:
-        """Return about how much has yet to move; nothing on a node that does not decide."""
+        """Estimate the outstanding replica moves.  Returns zeros unless this is the active controller."""
         if not self.decides or not self._context.config.controller:
             return Remaining()
         if (news := self._news()) == self._nothing_remains_as_of and self._skipped:
@@ -302,7 +317,7 @@ class Controller:
         return left
 
     def status(self) -> dict[str, Any]:
-        """Return what it would decide now, what it puts off, and what it decided lately, in JSON's types."""
+        """Return the controller's current plan, postponed work and recent decisions, ready for JSON."""
         config = self._context.config
         status: dict[str, Any] = {
             "node": self._context.node_id,
@@ -335,7 +350,7 @@ class Controller:
 
 
 def thresholds_of(config: Config) -> Thresholds:
-    """Return the thresholds that follow from a node's settings."""
+    """Build the balancer's thresholds from a node's settings."""
     thresholds = Thresholds(
         switched_off=frozenset(map(DecisionKind, config.controller_off)),
         dead_after_ms=float(config.controller_dead_node_ms),

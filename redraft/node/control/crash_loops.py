@@ -1,18 +1,21 @@
-"""The ways out for a replica that is set aside, because its node kept dying at one entry.
+"""Recovers replicas that are set aside because one log entry kept crashing their node.
 
-Such a replica applies nothing, but it still votes, stores entries and can lead.  So its group can still agree
+Such a replica applies nothing, but it still votes, stores entries and can lead, so its group can still agree
 on what to do.  docs/internals/crash-loops.md explains why these rules are safe:
 
-1. A replica that is set aside leaves that state only by a snapshot that includes the entry, or by a committed
-   `Decision` for its present round.  Only the first decision for each round counts.
-2. If another replica has applied the entry, that one gets the leadership and sends its snapshot.
+1. A replica stays set aside until it installs a snapshot that includes the entry, or finds a committed
+   `Decision` for its current round.  Only the first decision for each round counts.
+2. If another replica has applied the entry, that replica is made the leader and sends its snapshot.  The
+   others keep their logs and votes in the meantime.
 3. A request is skipped only if every replica reports that it is set aside at that entry, in the same round.
    Not even the operator can override this.
-4. If the entry may have been applied earlier, or the request is part of a committed transaction over several
-   groups, the operator has to accept the loss explicitly.
+4. The operator must explicitly accept the loss if the request is part of a committed transaction over several
+   groups, or if the entry may have been applied earlier.  The latter is assumed if a node's witness file says
+   so, if the entry predates that file (by the wall clock) or the switch to release 0.4, or if a former
+   member's replica no longer exists.
 
-Each node repeats its reports to all peers, and they expire.  By rule 1 an outdated report does no harm: it
-can only lead to a second decision for its round.
+Each node periodically repeats its reports to all peers, where they expire.  By rule 1, an outdated report is
+harmless: it can only cause a second decision for its round.
 """
 
 from __future__ import annotations
@@ -43,15 +46,15 @@ from redraft.replica.request_batch import decode_header
 from redraft.replica.witness import Incident
 
 REPORT_MS: Final = 1200.0
-"""A report expires if it is not repeated within this time."""
+"""How long a report about a set-aside replica stays valid unless it is repeated."""
 SEARCH_BYTES_MAX: Final = 16 * MIB
-"""One review searches this much of a log for a decision."""
+"""The number of log bytes that one pass scans for an operator's decision."""
 
 log = logging.getLogger("redraft.node")
 
 
 class CrashLoops:
-    """Looks after this node's replicas that are set aside, and knows those of the other nodes."""
+    """Recovers this node's replicas that stopped at a crashing entry, and tracks those of other nodes."""
 
     def __init__(
         self,
@@ -72,13 +75,13 @@ class CrashLoops:
         self._progress = progress
         self._work = work
         self._searched: dict[Incident, int] = {}
-        """The last entry that was searched for a decision about each incident."""
+        """Maps each crash incident to the last log index that was scanned for an operator's decision."""
         self._heard_ms: dict[tuple[int, int], float] = {}
         self.reports: dict[int, dict[int, SetAside]] = {}
-        """The replicas that are set aside, by group and node."""
+        """The latest report about each set-aside replica, keyed by group and then by node."""
 
     def review(self, now_ms: float) -> None:
-        """Take the next step for each replica that is set aside; the node calls this twice a second."""
+        """Advance the recovery of each set-aside replica, and expire old reports.  Runs twice a second."""
         for replica in list(self._context.awake.replicas.values()):
             if (incident := replica.applier.guard.set_aside) is not None:
                 self._advance(replica, incident)
@@ -94,7 +97,8 @@ class CrashLoops:
     def _advance(self, replica: Replica, incident: Incident) -> None:
         group, index, raft, guard = incident.group, incident.index, replica.raft, replica.applier.guard
         self._progress.ask({*raft.configuration_at(index).nodes, *raft.configuration.nodes})
-        if incident not in self._searched:  # it reports next time, when it knows how far the others are
+        # The first report waits for the next pass, when the peers' progress is known.
+        if incident not in self._searched:
             self._searched[incident] = index
             self._gateways[group].reads.replica_removed()
             log.error("%s: see docs/operating/recovery.md", describe(group, self._report(replica, incident)))
@@ -142,7 +146,8 @@ class CrashLoops:
         header = decode_header(entry.data) if entry.kind == EntryKind.BATCHES else None
         is_witnessed = (
             header is not None
-            and header.version >= RELEASE_0_4  # After a rollback, release 0.3 applies entries without a note.
+            # After a rollback, release 0.3 applies entries without updating the witness file.
+            and header.version >= RELEASE_0_4
             and header.clock_ms - replica.applier.clock_offset_ms > incident.doubt_until_ms
         )
         return SetAside(
@@ -158,7 +163,7 @@ class CrashLoops:
         )
 
     def _has_no_replica(self, node: int, group: int) -> bool:
-        """Whether a node that has left a group can never bring its old replica back into it."""
+        """Return whether a former member of a group can never rejoin it with its old replica."""
         topology, reply = self._topology.current, self._progress.replies.get(node)
         record = topology.node(node)
         is_removed = record.leaving if record is not None else topology.was_removed(node)
@@ -167,13 +172,13 @@ class CrashLoops:
     # ---- the replicas of all nodes ----
 
     def on_report(self, node: int, group: int, report: SetAside) -> None:
-        """Take a node's report that its replica is set aside."""
+        """Record a node's report that its replica has stopped at a crashing entry."""
         self.reports.setdefault(group, {})[node] = report
         self._heard_ms[group, node] = self._context.now_ms()
         self._update_gateway(group)
 
     def _update_gateway(self, group: int) -> None:
-        """Let requests fail at once while the leader is set aside, and no other replica can take over."""
+        """Make requests fail immediately while the leader is set aside and no replica can take over."""
         if (gateway := self._gateways.get(group)) is not None:
             report = self.reports[group].get(self._leaders.leader_of(group))
             gateway.refusal = b""
@@ -188,7 +193,10 @@ class CrashLoops:
     # ---- the operator's decisions ----
 
     def decide(self, group: int, index: int, *, skips: bool, accepts_loss: bool = False) -> None:
-        """Send a decision to the group's leader, where it may not arrive; raises CommandError."""
+        """Send an operator's decision to retry an entry, or to skip its crashing request, to the leader.
+
+        Delivery is not guaranteed.  Raises CommandError if the decision is unsafe or there is no leader.
+        """
         reports = {node: each for node, each in self.reports.get(group, {}).items() if each.index == index}
         if not reports:
             raise CommandError(f"ERR No replica of group {group} is set aside at entry {index}")
@@ -204,7 +212,7 @@ class CrashLoops:
             raise CommandError(f"ERR Group {group} has no leader: start a majority of its nodes")
 
     def on_decision(self, _peer: int, group: int, decision: Decision) -> None:
-        """Append a decision to the log, if this node leads the group."""
+        """Append an operator's retry or skip decision to the log, if this node leads the group."""
         replica = self._gateways[group].replica
         if replica is not None and replica.leads and not replica.raft.transferring_to:
             replica.raft.propose(EntryKind.NOOP, msgspec.msgpack.encode(decision))
@@ -217,7 +225,10 @@ def describe(group: int, report: SetAside) -> str:
 
 
 def request_to_skip(by_node: Mapping[int, SetAside], *, accepts_loss: bool) -> int:
-    """Return the position that most reports of one round blame; raises CommandError by rules 2 to 4."""
+    """Return the position in the entry of the request that most nodes blame for the crash.
+
+    Raises CommandError if the rules at the top of this module forbid skipping it.
+    """
     reports = [by_node[node] for node in sorted(by_node)]
     if ahead := max(each.ahead for each in reports):
         raise CommandError(f"ERR Node {ahead} has applied the entry, so the others are rebuilt from it")

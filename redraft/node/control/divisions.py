@@ -1,17 +1,21 @@
-"""Makes a new group's replica from this node's replica of the split group (docs/internals/splits.md).
+"""Creates the local replica of a group that is split off from another (docs/internals/splits.md).
 
-A replica *divides* while its state is between the split's BEGIN and END.  It applies END only afterwards.  An
-engine on disk writes a checkpoint, and the worker turns a copy of its store into the child's.  The engine in
-memory shares its slots with the child at once.
+The parent's replica *divides* between the split's BEGIN and END entries, and applies END only afterward.  A
+disk engine writes a checkpoint, and the worker thread turns a copy of its store into the child's.  The
+in-memory engine shares its slots with the child immediately.
 
-Always true:
+Invariants:
 
-- A child's log holds nothing unless its first state is on disk, or can be made again from the parent's
-  snapshot and log.  Until the child has a snapshot, the parent `lends` these: it writes no snapshot, takes
-  none, and is not dropped.
-- A division never replaces a state: only a node whose log never had an entry of the child divides, or one
-  that has lost the child's first state with its process.  Terms and votes stay.
-- A node that cannot divide gets the child's snapshot, like any new replica.
+- A child's log stays empty unless its first state is on disk or can be recreated from the parent's snapshot
+  and log.  Until the child has a snapshot, the parent therefore neither writes nor installs one, and is not
+  dropped (`lends`).
+- Dividing never overwrites a state.  A node divides only if it has never had an entry of the child, or lost
+  the child's first state in a restart.  Terms and votes are kept.
+- A node that can't divide gets the child's snapshot, like any new replica.  That includes a node that
+  receives a snapshot of the parent from after END.
+
+A voter that can't divide cheaply, because it uses `btree` or doesn't know its slot sizes yet, also prefers
+the snapshot.  It divides only if the child has no leader to send one.
 """
 
 from __future__ import annotations
@@ -49,29 +53,32 @@ if TYPE_CHECKING:
     from redraft.topology.records import Birth, GroupRecord, Topology
 
 RETRY_MS: Final = 2000.0
-"""How long after a failure (a full disk) a division is tried again."""
+"""The delay before retrying to create a child's replica after a failure, such as a full disk."""
 PATIENCE_TIMEOUTS: Final = 5
-"""For this number of election timeouts the child's messages wait for a parent that has not come to BEGIN."""
+"""The number of election timeouts for which a child's messages wait for the parent to reach the split.
+
+After that, the node accepts a snapshot of the child instead.
+"""
 
 log = logging.getLogger("redraft.node")
 
 
 class _Division(Struct):
-    """A division that this node may have to make."""
+    """A split for which this node may still have to create the child's replica."""
 
     child: int
     birth: Birth
     is_running: bool = False
     retry_ms: float = 0.0
-    """Not 0 after a failure."""
+    """The earliest time to try again after a failure, or 0 if there has been none."""
     heard_ms: float | None = None
-    """When the child's first message came."""
+    """When the first message for the child group arrived, or None if none has."""
     messages: dict[int, Callable[[], None]] = field(default_factory=dict)
-    """By peer: delivers its last message."""
+    """Maps each peer to a callback that delivers its latest deferred message for the child."""
 
 
 class Divisions:
-    """Runs a task for each division when it has become possible."""
+    """Creates the local replica of each split-off group as soon as the parent's replica is ready."""
 
     def __init__(
         self,
@@ -95,20 +102,23 @@ class Divisions:
         self._work = work
         self._followed: Topology | None = None
         self._due: set[int] = set()
-        """Groups that lacked their first state then; others are looked at again only when they change."""
+        """The split-off groups that still lacked a local state at the last check.
+
+        Other groups are checked again only when their records change.
+        """
         self._expected: dict[int, _Division] = {}
-        """By child."""
+        """The pending local splits, keyed by the child's group id."""
         self._lenders: list[int] = []
-        """The parent of each child that has no snapshot yet."""
+        """The parent group of each split-off replica that has not yet written its own snapshot."""
         hosted.lends, hosted.may_end_split = self.lends, self.may_end
 
     @property
     def idle(self) -> bool:
-        """Whether nothing needs ticks."""
+        """Whether no local split is running or expected."""
         return not any(map(self._is_coming, self._expected.values()))
 
     def is_expected(self, child: int) -> bool:
-        """Whether this node has yet to divide for a group, can do so, and has not failed at it."""
+        """Return whether this node still expects to create a child group's replica from its parent's."""
         self._follow()
         division = self._expected.get(child)
         return division is not None and self._is_coming(division)
@@ -117,7 +127,7 @@ class Divisions:
         return division.is_running or (not division.retry_ms and self._is_possible(division))
 
     def may_end(self, parent: int, child: int) -> bool:
-        """Whether a replica may apply a split's END now; if not, it is asked to try again."""
+        """Return whether the parent may apply a split's END entry now.  If not, schedule another attempt."""
         self._follow()
         is_known = child < self._topology.current.next_group_id
         if is_known and not (self.is_expected(child) or child in self._loader.stateless):
@@ -131,7 +141,7 @@ class Divisions:
             self._work.stepped(replica)
 
     def lends(self, parent: int) -> bool:
-        """Whether a group's snapshot and log must stay here, as another group's state is made from them."""
+        """Return whether a group's snapshot and log must be kept because a child's state depends on them."""
         if parent in self._lenders:
             return True
         self._follow()
@@ -141,11 +151,17 @@ class Divisions:
         )
 
     def may_vote_blank(self, child: int) -> bool:
-        """Whether a group without a replica here gets a blank one for a vote: it has promised nothing."""
+        """Return whether this node may create an empty replica of a child group in order to vote.
+
+        That is safe only if the node has never acknowledged an entry of the group.
+        """
         return self._loader.has_never_followed(child)
 
     def defers(self, child: int, peer: int, deliver: Callable[[], None]) -> bool:
-        """Whether a message for a group without a replica waits for the division; then `deliver` follows."""
+        """Return whether a message for a child group must wait for the local split to create its replica.
+
+        If so, `deliver` is called later, unless a newer message from the same peer replaces it.
+        """
         self._follow()
         division, now_ms = self._expected.get(child), self._context.now_ms()
         if division is None:
@@ -160,14 +176,14 @@ class Divisions:
         return True
 
     def begin_possible(self) -> None:
-        """Begin the divisions that are possible now, and give up those that never will be."""
+        """Start the local splits that can run now, and abandon those that never can."""
         self._follow()
         for division in list(self._expected.values()):
             if not division.is_running:
                 self._advance(division)
 
     def _follow(self) -> None:
-        """Expect the groups of a new topology that this node may have to make."""
+        """Scan the topology's changes for split-off groups whose replicas this node may have to create."""
         topology = self._topology.current
         lacks_state = not self._loader.stateless <= self._expected.keys()
         if topology is not self._followed or lacks_state:
@@ -182,7 +198,7 @@ class Divisions:
                     self._expected.setdefault(group, _Division(group, record.birth))
 
     def _is_due(self, record: GroupRecord) -> bool:
-        """Whether this node should have the first state of a group that a split makes."""
+        """Return whether this node should host a split-off group but lacks its initial state."""
         group = record.group_id
         if group in self._loader.stateless:
             return True
@@ -198,16 +214,16 @@ class Divisions:
                 self._hosted.give_up_state(division.child)
             self._deliver(division)
         elif parent is None:
-            return  # it has yet to be split off itself
+            return  # The parent is itself still waiting to be split off.
         elif split_point(parent.applier, division.birth.migration) is None:
-            if division.child in self._loader.stateless:  # the child's log shows that BEGIN is committed
+            if division.child in self._loader.stateless:  # The child's log proves that BEGIN is committed.
                 parent.raft.learn_commit(self._log.group(division.child).first_index - 1)
                 self._work.stepped(parent)
         elif self._context.now_ms() >= division.retry_ms and self._is_ready(parent, record):
             self._context.scheduler.spawn(self._divide, division, parent, record)
 
     def _is_possible(self, division: _Division) -> bool:
-        """Whether the parent's replica here can give the state, now or later, and better than a snapshot."""
+        """Return whether the local parent can eventually supply the child's state, in place of a snapshot."""
         child, birth = division.child, division.birth
         parent = self._hosted.replicas.get(birth.parent)
         if parent is None:
@@ -226,13 +242,17 @@ class Divisions:
         return entry.kind == EntryKind.SPLIT and decode_split(entry.data).child == child
 
     def _is_ready(self, parent: Replica, record: GroupRecord) -> bool:
-        """Whether nothing is about to replace either state, and a store has BEGIN and the slots' weights."""
+        """Return whether the parent can be divided now, starting a checkpoint if one is needed first.
+
+        Neither group may be receiving a snapshot, and a disk store must include BEGIN and the slot sizes.
+        """
         assert record.birth is not None
         if not parent.is_weighed:
             return False
         own = self._context.node_id
         if parent.raft.configuration.sole_voter == own and record.initial_voters != (own,):
-            return False  # after `redraft recover`: the topology is about to say the same
+            # After `redraft recover`, wait until the topology also lists this node as the only voter.
+            return False
         blank = self._hosted.replicas.get(record.group_id)
         if blank is not None:
             self._hosted.before_release(blank)
@@ -249,7 +269,7 @@ class Divisions:
         return True
 
     def _on_checkpoint(self, child: int, is_written: bool) -> None:
-        """Divide at once, before other work takes the worker."""
+        """Continue a split as soon as its checkpoint is written, before other jobs occupy the worker."""
         if is_written and (division := self._expected.get(child)) is not None and not division.is_running:
             self._advance(division)
 
@@ -281,7 +301,7 @@ class Divisions:
             division.is_running, division.retry_ms = False, self._context.now_ms() + RETRY_MS
 
     def _start(self, division: _Division, parent: Replica, applier: Applier | None) -> None:
-        """Run the child, with a state in memory or the one on disk."""
+        """Start the child's replica from the state in `applier`, or from disk if that is None."""
         child, point = division.child, split_point(parent.applier, division.birth.migration)
         assert point is not None
         is_new = child not in self._loader.stateless
@@ -304,7 +324,7 @@ class Divisions:
         self._lenders.remove(parent)
 
     def _end(self, division: _Division) -> None:
-        """The division is done, or not needed any more."""
+        """Forget a finished or unnecessary local split, and deliver the messages that waited for it."""
         del self._expected[division.child]
         self._deliver(division)
 
@@ -316,5 +336,5 @@ class Divisions:
 
 
 def divides_in_place(replica: Replica) -> bool:
-    """Whether a replica can divide its state without reading the keys."""
+    """Return whether a replica can split its state without reading the keys."""
     return replica.is_weighed and (replica.disk is None or replica.disk.copies_by_links)

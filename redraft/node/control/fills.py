@@ -1,9 +1,11 @@
-"""The new replicas that a node fills as the leader of their groups: a few at a time.
+"""Limits how many new replicas a node sends at a time as the leader of their groups.
 
-Each learner that answers takes one of the node's *turns*.  It loses that turn when it has got no further for
-`STALLED_MS`, as with a full disk.  It is still sent what it lacks, but only holds up other replicas for its
-own node.  Getting again what it had before is no progress.  Nor is following the log after it has caught up:
-then it waits for another learner of its group.
+Each responsive learner occupies one of a fixed number of *turns*.  A learner that makes no progress for
+`STALLED_MS`, for example because its disk is full, loses its turn.  Its transfer continues, but then delays
+only other replicas that are bound for the same node.
+
+Receiving the same data again doesn't count as progress.  Neither does following the log after catching up,
+when the learner is only waiting for another learner of its group.
 """
 
 from __future__ import annotations
@@ -24,29 +26,27 @@ STALLED_MS: Final = 30_000.0
 class _Fill(Struct):
     advanced_ms: float
     furthest: tuple[int, int] = (0, 0)
-    """The last entry that the learner has had, and the bytes of a snapshot after it."""
+    """The learner's best progress so far: its matched log index, and the snapshot bytes received."""
     has_caught_up: bool = False
 
 
 class Fills:
-    """One node's."""
-
     __slots__ = ("_fills", "_heartbeat", "_sender", "_stalled_on", "_taken", "stalled")
 
     def __init__(self, heartbeat: Heartbeat, sender: SnapshotSender) -> None:
         self._heartbeat = heartbeat
         self._sender = sender
         self._fills: dict[tuple[int, int], _Fill] = {}
-        """By group and learner."""
+        """The progress of each new replica, keyed by (group, learner)."""
         self._taken = 0
         self._stalled_on: Counter[int] = Counter()
         self.stalled: dict[int, list[int]] = {}
-        """By group: the learners that have not caught up, and get no further."""
+        """Maps each group to its learners that are behind and have stopped making progress."""
 
     def review(
         self, led: Iterable[Replica], caught_up: Callable[[Replica, int], bool], now_ms: float
     ) -> None:
-        """Count the turns that the learners of these groups take."""
+        """Update the progress of the given groups' learners, and recount the active and stalled transfers."""
         before, self._fills = self._fills, {}
         self._taken, self._stalled_on, self.stalled = 0, Counter(), {}
         for replica in led:
@@ -69,10 +69,10 @@ class Fills:
         return progress.match_index if progress is not None else 0, arrived
 
     def take_turn(self, replica: Replica, new: Sequence[int], turns: int) -> bool:
-        """Return whether a group may add these learners now, and count them if so.
+        """Return whether the limit of `turns` transfers lets a group add learners, and count them if so.
 
-        A group with learners has its turn.  They may be more than the turns, taken over from other leaders:
-        groups that waited for each other to replace theirs would wait for ever.
+        A group that already has a responsive learner may always proceed.  A node can inherit more learners
+        than its limit from other leaders, and groups that waited for each other would then deadlock.
         """
         answers = self._heartbeat.answers
         taken = self._taken + sum(self._stalled_on[node] for node in new)

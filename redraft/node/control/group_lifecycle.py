@@ -1,11 +1,15 @@
-"""Groups that appear and disappear on a node, as the topology has them.
+"""Creates and removes a node's gateways and replicas as groups enter and leave the topology.
 
-A group that appears gets a gateway here, and a replica where this node is one of its initial voters.  One
-that is gone loses both.  The node that leads the topology group also forgets groups that are being dropped,
-once every request that may have been on its way to them has been answered.
+A new group gets a gateway on every node, and a replica on each of its initial voters.  An initial voter needs
+no snapshot, even if it was down at the time.  It starts with an empty log and may vote at once, since it has
+never acknowledged anything in the group.  This is safe because group ids are never reused, and nodes keep a
+mark for each group that they have dropped.  A group owns no slots before its first entry, so a replica that
+is created after its group is gone serves nothing.
 
-Always true: there is a gateway for each group in the node's map, and for the topology group; what is left of
-a group that is gone is marked on disk before the topology without it is.
+The leader of the topology group removes a dropped group once no request can still be in flight to it.
+
+Invariants: the topology group and each group in the node's map have a gateway.  A removed group's replica is
+marked as dropped on disk before the topology that lacks the group is saved.
 """
 
 from __future__ import annotations
@@ -25,17 +29,17 @@ from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS: Final = 100.0
-"""How soon a replica that could not be opened is tried again."""
+"""The delay before retrying to open a replica."""
 FORGET_AFTER_MS: Final = 2000.0
-"""A group is forgotten so much later than the longest that a request may wait for it: nodes learn at their
-own pace that it has no slots any more."""
+"""How long a dropped group stays in the topology beyond the longest time that a request may wait.
+
+The margin allows for nodes that are slow to learn that the group has no slots.
+"""
 
 log = logging.getLogger("redraft.node")
 
 
 class GroupLifecycle:
-    """Owns the node's gateways."""
-
     def __init__(
         self,
         gateways: dict[int, GroupGateway],
@@ -54,7 +58,7 @@ class GroupLifecycle:
         self._empty_since_ms: dict[int, float] = {}
 
     def start(self, groups: Iterable[Group], *, first_start: bool) -> None:
-        """Open the replicas that this node has; raises CorruptionError."""
+        """Open this node's replicas and create all gateways at startup.  Raises CorruptionError."""
         for group in groups:
             replica = self._loader.open(group, first_start=first_start)
             if replica is not None:
@@ -65,13 +69,13 @@ class GroupLifecycle:
         self._loader.finish_drops()
 
     def remove_replicas(self, gone: Iterable[int]) -> None:
-        """Before a topology is saved: remove the replicas of the groups that it has no more."""
+        """Remove the local replicas of deleted groups.  Call this before saving the new topology."""
         for group in gone:
             log.info("group %d was dropped", group)
             self._hosted.group_removed(group)
 
     def note_dropping(self, written: Iterable[GroupRecord], gone: Iterable[int]) -> None:
-        """Keep track of the groups that are being dropped, by the records that have changed."""
+        """Update the set of groups that are being dropped from the changed topology records."""
         for group in gone:
             self._dropping.pop(group, None)
         for record in written:
@@ -81,9 +85,9 @@ class GroupLifecycle:
                 self._dropping.pop(record.group_id, None)
 
     def follow(self, changed: Iterable[Group], gone: Iterable[int], declined: Collection[int]) -> None:
-        """Have a gateway for each group that is new in the map, and none for those that are gone.
+        """Create gateways and replicas for new groups, and close the gateways of deleted groups.
 
-        The `declined` groups were to be split off in place, and start empty after all.
+        `declined` lists the groups whose in-place split became a migration, and which therefore start empty.
         """
         for number in gone:
             self._remove(number)
@@ -108,7 +112,7 @@ class GroupLifecycle:
             self._services.context.scheduler.call_later(partial(self._open, group), RETRY_MS)
 
     def forget_dropped(self, topology: Topology, now_ms: float) -> None:
-        """Forget the dropped groups for which no request can be on its way any more."""
+        """Remove dropped groups from the topology once no request can still be in flight to them."""
         if not self._hosted.replicas[TOPOLOGY_GROUP].can_propose:
             self._empty_since_ms.clear()
             return

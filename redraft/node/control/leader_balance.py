@@ -1,11 +1,10 @@
-"""Leadership transfers: groups go to the voter that should lead them, and away from a node that should not.
+"""Transfers leadership to each group's preferred voter, and away from a node that is unfit to lead.
 
-`redraft.node.balancer.leader_choice` decides what is best; this gathers the facts and starts the transfers, a
-few at a time, to voters that have room, have applied what is committed, and answered just now.  A node that
-stops hands over all it leads.
+`redraft.node.balancer.leader_choice` picks the targets.  This module starts the transfers, a few at a time,
+to voters that are responsive, caught up and have disk space.  A stopping node hands over all its groups.
 
-A transfer stops the group until it is done or given up.  So a voter is not offered a group again for a while,
-whether it did not take it or soon lost it, and each time for twice as long.
+A group is unavailable until its transfer completes or is abandoned.  Offers to a voter that fails to take
+over, or soon loses the leadership again, therefore back off exponentially.
 """
 
 from __future__ import annotations
@@ -28,22 +27,20 @@ from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 
 SETTLED_MS: Final = 1500.0
-"""How long a link must have been up, or this node, before leadership is moved to where it should be."""
+"""How long this node, and its link to a voter, must have been up before leadership is rebalanced."""
 RETRY_MS: Final = 5000.0
-"""How long a voter that was offered a group by this node is not offered it again; doubles with each offer."""
+"""The initial backoff between offers of a group's leadership to the same voter."""
 RETRY_MAX_MS: Final = 40_000.0
-"""The longest such time."""
+"""The upper limit of the backoff between leadership offers to the same voter."""
 KEPT: Final = 4
-"""A voter that is offered a group again after this many times the last wait had kept it: it starts over."""
+"""The backoff between leadership offers resets once this multiple of it has passed without an offer."""
 GROUPS_PER_TRANSFER: Final = 32
-"""With so many groups led, one more is handed over at a time."""
+"""A node may start one more leadership transfer at a time for every this many groups that it leads."""
 
 log = logging.getLogger("redraft.node")
 
 
 class LeaderBalance:
-    """Gives leadership away."""
-
     __slots__ = (
         "_context",
         "_health",
@@ -75,13 +72,13 @@ class LeaderBalance:
         self._health = health
         self._work = work
         self._offers: dict[tuple[int, int], tuple[float, float]] = {}
-        """(group, voter): when it was last offered that group, and for how long it won't be again."""
+        """Maps (group, voter) to the time of the last leadership offer and the current backoff, in ms."""
         self._was_usable = True
-        """Whether this node could lead at the last `balance`."""
+        """Whether this node was fit to lead at the last call of `balance`."""
         context.awake.ask(self._due_ms)
 
     def _due_ms(self, replica: Replica) -> float:
-        """A leader that should not be one waits for a chance to hand over."""
+        """Keep a replica awake while it leads a group that another node should lead."""
         is_preferred = self._was_usable and replica.group.voters[0] == self._context.node_id
         return ALWAYS if replica.leads and not is_preferred else NEVER
 
@@ -92,7 +89,7 @@ class LeaderBalance:
         self._work.stepped(replica)
 
     def balance(self) -> None:
-        """Hand groups to the voters that should lead them, a few at a time."""
+        """Start a limited number of leadership transfers to preferred voters."""
         context = self._context
         if context.stopping or context.now_ms() - context.started_ms < SETTLED_MS:
             return
@@ -110,11 +107,11 @@ class LeaderBalance:
             self._offer(group, target)
 
     def step_aside(self, group: Group) -> bool:
-        """Hand a group to a voter with room on its disk, for this node has none; False when nobody has."""
+        """Hand a group to another voter because the local disk is full.  Returns False if none has room."""
         raft = self._replicas[group.group_id].raft
         if raft.transferring_to:
             return True
-        voters = raft.configuration.voters  # the placement may be ahead of it
+        voters = raft.configuration.voters  # The placement may list nodes that aren't voters yet.
         able = [voter for voter in raft.progress if voter in voters and self._has_room(voter, group)]
         if not able:
             return False
@@ -124,7 +121,7 @@ class LeaderBalance:
         return True
 
     def hand_over(self) -> bool:
-        """Hand every led group to a living voter; True once none is left that could be handed over."""
+        """Transfer every group led here to a live voter.  Returns True once no such transfer remains."""
         done = True
         for replica in self._replicas.values():
             raft = replica.raft
@@ -138,9 +135,9 @@ class LeaderBalance:
         return done
 
     def resign(self) -> None:
-        """This node ends at once and can't write any more: let the best living voters campaign.
+        """Tell each group's best live voter to campaign, because this node must exit without writing.
 
-        They may lack entries that nobody has acknowledged; those are sent again by the nodes they came from.
+        The successors may lack unacknowledged entries, whose origin nodes will resend them.
         """
         for group, replica in self._replicas.items():
             if replica.raft.role is Role.LEADER:
@@ -151,7 +148,7 @@ class LeaderBalance:
         self._links.flush()
 
     def _successor(self, raft: Raft) -> int:
-        """Return the living voter that should lead when this node stops, 0 if none lives."""
+        """Return the live voter that should take over when this node stops, or 0 if there is none."""
         heirs = {
             voter: progress.match_index
             for voter, progress in raft.progress.items()
@@ -161,7 +158,7 @@ class LeaderBalance:
         return choose_successor(self._context.node_id, ready, heirs.__getitem__, heirs.__contains__)
 
     def _ready(self, raft: Raft, voters: Iterable[int]) -> list[int]:
-        """Return those that could answer clients at once: they have and have applied what is committed."""
+        """Return the voters that could serve at once: they have all committed entries and aren't lagging."""
         return [
             voter
             for voter in voters
@@ -182,7 +179,10 @@ class LeaderBalance:
         return not self._health.is_full and self._is_near_median(0.0)
 
     def _is_usable(self, voter: int, group: Group) -> bool:
-        """Whether a voter may lead: in touch for a while, up to date, willing, its clock right."""
+        """Return whether a voter is fit to lead: steadily connected, caught up, and with a sound clock.
+
+        It must also not be full, stopping, or in backoff after an earlier offer.
+        """
         if voter == self._context.node_id:
             return self._can_lead
         if self._links.age_ms(voter) < SETTLED_MS or not self._heartbeat.in_touch(voter):
@@ -191,13 +191,13 @@ class LeaderBalance:
             return False
         raft = self._replicas[group.group_id].raft
         if voter not in raft.configuration.voters:
-            return False  # not yet, or not any more: the placement is ahead of the configuration
+            return False  # The Raft configuration has not caught up with the placement.
         peer = self._liveness.peer(voter)
         willing = not peer.flags & (DISK_FULL | STOPPING) and self._is_near_median(peer.wall_offset_ms)
         return willing and voter in raft.progress and bool(self._ready(raft, (voter,)))
 
     def _has_room(self, voter: int, group: Group) -> bool:
-        """Whether a voter that is in touch may take writes, and was not offered the group already."""
+        """Return whether a voter is responsive, can accept writes, and wasn't recently offered the group."""
         flags = self._liveness.peer(voter).flags
         return (
             self._heartbeat.in_touch(voter)
@@ -206,11 +206,11 @@ class LeaderBalance:
         )
 
     def _was_offered(self, voter: int, group: Group) -> bool:
-        """Whether a voter was offered the group a short while ago."""
+        """Return whether the backoff since the last leadership offer to this voter is still running."""
         last = self._offers.get((group.group_id, voter))
         return last is not None and self._context.now_ms() - last[0] < last[1]
 
     def _is_near_median(self, wall_offset_ms: float) -> bool:
-        """Whether a wall clock is near enough to the others for its node to lead."""
+        """Return whether a node's wall clock is close enough to the cluster's median for it to lead."""
         off_ms = abs(wall_offset_ms - self._heartbeat.wall_offset_ms)
         return off_ms <= self._context.config.clock_offset_max_ms

@@ -1,10 +1,8 @@
-"""This node's load: measured, smoothed, and sent to the leader of the topology group.
+"""Measures this node's load for its reports to the controller.
 
-Rates are counted on every replica, whoever leads, so that a new leader knows them at once.  They are means
-over some time in which older counts fade: a single second says little about a load.  Only the clients'
-traffic and `recent_cpu` are those of one second, as the controller has to notice soon when they change.
-
-Must not know what is decided from them (`redraft.node.balancer`).
+Every replica tracks its command rates, so that a new leader knows them immediately.  Rates are exponential
+moving averages, since a single second says little about a load.  Only client traffic and `recent_cpu` cover
+just the last second, because the controller must react quickly to them.
 """
 
 from __future__ import annotations
@@ -26,15 +24,15 @@ from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 
 DECAY_MS: Final = 15_000.0
-"""What was counted so long ago counts for about a third (1/e)."""
+"""The time constant of the moving averages: a sample this old has 1/e of its original weight."""
 MEDIAN_MS: Final = 10_000.0
-"""How often the median of a group's data is looked for, while its slots are the same."""
+"""How often a group's median slot is recomputed while its slots are unchanged."""
 NEARLY_FULL: Final = 0.9
-"""With this share of `maxmemory` in use a node is given no more."""
+"""The fraction of `maxmemory` above which a node reports that it is full."""
 
 
 class ReplicaLoad(NamedTuple):
-    """Commands per second of one replica, and what was counted at the last measurement."""
+    """A replica's command counters at the last measurement, and its smoothed rates."""
 
     applier: Applier
     writes: int
@@ -44,7 +42,7 @@ class ReplicaLoad(NamedTuple):
 
 
 class _Median(NamedTuple):
-    """Where a group with these slots was to be divided, when it was last looked at."""
+    """The cached slot that divides a group's data in half, valid while the group owns `slots`."""
 
     slots: SlotRanges
     measured_ms: float
@@ -53,8 +51,6 @@ class _Median(NamedTuple):
 
 
 class LoadReporter:
-    """Measures the load of this node and of its replicas."""
-
     __slots__ = (
         "_busy_ms", "_context", "_cpu", "_cpu_ms", "_fills", "_health", "_loads", "_measured_ms", "_medians",
         "_replicas", "_reports", "_stored_bytes", "_unsettled",
@@ -73,7 +69,7 @@ class LoadReporter:
         self._medians: dict[int, _Median] = {}
         self._reports: dict[int, GroupReport] = {}
         self._unsettled: dict[int, float] = {}
-        """The groups whose reports may still change, and when their replicas were last seen awake."""
+        """Maps each group whose report may still change to the time when its replica was last awake."""
         self._stored_bytes = context.awake.total(_stored_bytes)
         context.awake.on_remove.append(self._forget)
 
@@ -82,10 +78,10 @@ class LoadReporter:
             by_group.pop(group, None)
 
     def measure(self, now_ms: float, sent: Traffic, *, copies: bool = False) -> NodeReport:
-        """Return the report on the time since the last call, in which clients have sent so much.
+        """Return a load report for the time since the last call.  `sent` counts the clients' commands.
 
-        While the node `copies` replicas, at the pace that its clients allow, its load does not rise: that
-        would hold up the next move.
+        While the node `copies` replicas, its reported CPU use doesn't rise.  Copying already yields to
+        clients, and counting it would delay the next move.
         """
         passed_ms, self._measured_ms = max(1.0, now_ms - self._measured_ms), now_ms
         cpu_ms = self._context.clock.cpu_ms()
@@ -114,14 +110,14 @@ class LoadReporter:
         )
 
     def _free_memory(self) -> int | None:
-        """A node that evicts keys, or keeps them on disk, has memory for any replica."""
+        """Return the bytes left under `maxmemory`, or None if memory doesn't limit this node's data."""
         context, limit = self._context, self._context.share.maxmemory
         if not limit or context.evicts or context.config.engine != "hash" or context.semantics < RELEASE_0_4:
             return None
         return max(0, limit - self._health.used_bytes())
 
     def _measure_groups(self, now_ms: float, passed_s: float, keep: float) -> None:
-        """A resting replica's report stands once its rates have decayed and its median is up to date."""
+        """Update the groups' reports, skipping idle replicas whose rates and median have settled."""
         self._unsettled |= dict.fromkeys(self._context.awake.replicas, now_ms)
         self._unsettled.pop(TOPOLOGY_GROUP, None)
         for group, awake_ms in list(self._unsettled.items()):
@@ -142,7 +138,8 @@ class LoadReporter:
         if not replica.can_propose:
             return GroupReport(group, 0, reads=reads) if reads else None
         configuration = replica.raft.configuration
-        # Release 0.2 reports only the unwritten bytes of a group on disk, and sizes are compared.
+        # For a group on disk, release 0.2 reports only the unflushed bytes.  Do the same until the upgrade,
+        # so that sizes stay comparable.
         size = (
             replica.stored_bytes if self._context.semantics >= RELEASE_0_3 else statistics.used_bytes(replica)
         )
@@ -159,7 +156,11 @@ class LoadReporter:
         )
 
     def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:
-        """Slots are weighed by their bytes if known, else by their keys: 5 ms for all of a cluster."""
+        """Return a group's median slot, and the fraction of its data from that slot upward.
+
+        Slots are weighed by bytes if known, and otherwise by keys.  The result is cached, because weighing
+        all 16,384 slots takes about 5 ms.
+        """
         group = replica.group
         if not replica.key_count:
             return 0, 0.0
@@ -177,7 +178,7 @@ def _stored_bytes(replica: Replica) -> int:
 
 def _measured(known: ReplicaLoad | None, applier: Applier, passed_s: float, keep: float) -> ReplicaLoad:
     writes, reads = applier.writes, applier.reads
-    if known is None or known.applier is not applier:  # a new state counts from 0
+    if known is None or known.applier is not applier:  # A replaced state machine restarts its counters at 0.
         rates = (known.writes_per_s, known.reads_per_s) if known is not None else (0.0, 0.0)
         return ReplicaLoad(applier, writes, reads, *rates)
     return ReplicaLoad(

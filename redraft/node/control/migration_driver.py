@@ -1,24 +1,24 @@
-"""One migration of slots, driven by whoever leads the source group: a client of both groups' logs.
+"""Drives one slot migration from the source group's leader, as a client of both groups.
 
-    STATUS   what does the target's log know?  Accepted or refused: clean up; otherwise begin a new attempt
-    IMPORT   a new attempt number at the target: from here on only this attempt can be accepted
-    RESUME   the same in place of that if the target has keys already; it keeps them, and says how far they go
-    BEGIN    the same attempt at the source, which ends the freeze of an older one
-    IMPORT   all keys as they are, and what was written since, until little is left
-    FREEZE   the source refuses reads and writes of the slots
-    IMPORT   what was written before that
-    ACCEPT   the target's log decides
-    RELEASE  the source deletes the slots, or UNFREEZE: it serves them again; the topology records both
+    STATUS   ask the target for the outcome; clean up if there is one, and otherwise start a new attempt
+    IMPORT   register the attempt number at the target, which fences all earlier attempts
+    RESUME   used instead if the target already has keys; it keeps them and returns the copy's progress
+    BEGIN    register the attempt at the source, which lifts the freeze of an earlier attempt
+    IMPORT   send all keys, and resend those that change, until little is left
+    FREEZE   make the source reject reads and writes of the slots
+    IMPORT   send the remaining changes
+    ACCEPT   let the target's log decide the outcome
+    RELEASE  delete the slots at the source, or UNFREEZE them after a refusal; then update the topology
 
-The driver stores nothing: every step may be repeated, and the next leader begins with STATUS.  What decides
-is in the groups' logs (`redraft.replica.state.migration.migration_commands`), and so is how far the copy is
+The driver stores nothing.  Every step can be repeated, and the next leader starts with STATUS.  The groups'
+logs hold both the outcome (`redraft.replica.state.migration.migration_commands`) and the progress of the copy
 (`redraft.replica.state.migration.slot_copy`).
 
-Several imports are under way, and each answer lets the next one go, as far as the node's pacer allows.
-Writes that get ahead of the copy are sent beyond that.  Nothing is held back while slots are frozen.
+Imports are pipelined, at the rate that the node's pacer allows.  The rate doesn't apply to a large backlog of
+client writes, or while the slots are frozen.
 
-Always true: a migration ends here with the term in which it began.  It ignores later answers, for the log
-that answers may be the next leader's, with writes before the FREEZE that this node has not applied.
+Invariant: the driver stops when its term ends, and ignores later answers.  Its FREEZE could have landed in
+the next leader's log, after writes that this node has not applied.
 """
 
 from __future__ import annotations
@@ -59,35 +59,41 @@ from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
 from redraft.topology.slots import format_ranges
 
 IMPORT_BYTES: Final = 512 * 1024
-"""An import is small, because it stands in the target's log between the clients' requests."""
+"""The maximum size of one batch of migrated keys.
+
+Batches are small because client requests queue behind them in the target's log.
+"""
 IMPORT_KEYS: Final = 2000
-"""The keys or members of one import are read and applied in a millisecond or two."""
+"""The maximum number of keys or members in one batch, which takes 1 to 2 ms to read and apply."""
 IMPORT_S: Final = 0.02
-"""An import is smaller if the rate allows less for this time."""
+"""A batch of migrated keys holds at most what the rate limit allows in this many seconds."""
 IMPORTS_MAX: Final = 4
-"""How many imports may be unanswered."""
+"""The maximum number of unacknowledged batches of migrated keys."""
 KEY_COST_BYTES: Final = 256
-"""What a key or member costs of the rate besides its bytes."""
+"""The bytes charged to the rate limit for each key or member, in addition to its size."""
 BACKLOG_MAX: Final = 10_000
-"""Written keys and members beyond this number are sent whatever the rate: they come at the clients' pace."""
+"""The number of changed keys and members above which they are resent regardless of the rate limit."""
 LAST_OPERATIONS: Final = 500
-"""How many writes may be left to send while the slots are frozen, which takes a few milliseconds."""
+"""The number of unsent changes at which the slots may be frozen.  Sending them takes a few milliseconds."""
 LAST_BYTES: Final = 512 * 1024
-"""The same limit in bytes, estimated from the keys sent so far."""
+"""The unsent bytes at which the slots may be frozen, estimated from the mean size of the keys sent."""
 CATCH_UP_MS: Final = 1000.0
-"""How long writes may keep ahead of the copy before twice as many are sent while the slots are frozen."""
+"""While client writes outpace the copy, the backlog allowed at the freeze doubles at this interval."""
 URGENCY_MAX: Final = 16.0
-"""While writes keep ahead, the copy gets the rate once more for each CATCH_UP_MS, up to this factor."""
+"""The most that is added to the copy's rate limit while client writes outpace it, as a multiple of the limit.
+
+One multiple is added per `CATCH_UP_MS`.
+"""
 FULL_MS: Final = 10_000.0
-"""How long nothing is copied to a target that had no memory for it; its clients may make room meanwhile."""
+"""How long copying pauses after the target ran out of memory, in case its clients free some."""
 RETRY_MS: Final = 200.0
-"""How long after a failure (no leader, no answer) a migration starts again with STATUS."""
+"""The delay before a migration starts a new attempt after a failure, such as a timeout."""
 
 log = logging.getLogger("redraft.node")
 
 
 class Phase(Enum):
-    """How far a migration is; the values are shown to users."""
+    """The stages of a slot migration.  The values are shown to users."""
 
     ASK = "asking"
     CLAIM = "beginning"
@@ -98,17 +104,17 @@ class Phase(Enum):
 
 
 class _AttemptError(Exception):
-    """Something is not as expected, so the migration begins again with what the target's log says."""
+    """Raised to abandon a migration attempt and start again from the state in the target's log."""
 
 
 def move_command(subcommand: str, migration: int, *arguments: bytes | int) -> bytes:
-    """Return a step of a migration as a request."""
+    """Encode a `REDRAFT MOVE` command for one step of a migration."""
     words = [b"%d" % each if isinstance(each, int) else each for each in (migration, *arguments)]
     return encode_request([b"REDRAFT", b"MOVE", subcommand.encode(), *words])
 
 
 class SlotMigration:
-    """One migration, as long as this node leads its source in one term."""
+    """The task that drives one slot migration during one term of this node's leadership of the source."""
 
     def __init__(
         self,
@@ -136,9 +142,9 @@ class SlotMigration:
         self._phase = Phase.ASK
         self.copy: SlotCopy | None = None
         self._unanswered: deque[tuple[Event[Answer], int]] = deque()
-        """The imports under way, with their sizes."""
+        """The pending answer and the size in bytes of each batch of keys in flight."""
         self._starts_over = False
-        """Whether the next attempt must not keep what the target has."""
+        """Whether the next attempt must discard the keys that the target has already imported."""
         self._why_again = "the source has a new leader"
         self._attempt = self._import_number = self._clock_offset_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
@@ -149,7 +155,7 @@ class SlotMigration:
         return self._context.scheduler.spawn(self._run, only_while=self.is_current)
 
     def is_current(self) -> bool:
-        """Whether this node still leads the source, in the same term."""
+        """Return whether this node still leads the source group in the term in which it started."""
         replica = self.replica
         return (
             self._replicas.get(self.record.source) is replica
@@ -160,7 +166,7 @@ class SlotMigration:
     # ---- the steps ----
 
     def _run(self) -> None:
-        """Carry out the migration.  The task is cancelled when the topology no longer has it."""
+        """Carry out the migration, retrying until it leaves the topology and this task is canceled."""
         defer(self._stop_copying)
         while True:
             try:
@@ -172,7 +178,7 @@ class SlotMigration:
                 sleep(RETRY_MS)
 
     def _decide(self) -> bool:
-        """Return whether the target's log has accepted the slots, now or before this node led."""
+        """Drive the migration until the target's log has an outcome, and return whether it was accepted."""
         target = self.record.target
         if not self.record.cancelled:
             status = self._target_status()
@@ -184,7 +190,7 @@ class SlotMigration:
         return self._put(target, "REFUSE").reply == ACCEPTED
 
     def _begin(self, status: MigrationStatus) -> SlotCopy:
-        """Begin a new attempt in both groups."""
+        """Register a new migration attempt in both groups, resuming the earlier copy if possible."""
         record, progress = self.record, None
         self._phase, self._attempt, self._import_number = Phase.CLAIM, status.attempt + 1, 1
         if status.phase == "importing" and self._may_resume and not self._starts_over:
@@ -212,12 +218,12 @@ class SlotMigration:
         return copy
 
     def _copy_until_frozen(self, copy: SlotCopy) -> int | None:
-        """Return the source's clock at the freeze, or None if the migration is cancelled before."""
+        """Copy keys until the slots can be frozen.  Return the source's clock then, or None if canceled."""
         now_ms, outrun_ms = self._context.now_ms, math.inf
         self._phase = Phase.COPY
         sleep()
         while not (copy.has_passed or self.record.cancelled):
-            # A list or a stream that grows faster than it is copied would keep the copier from ending.
+            # A list or stream that grows faster than it is copied would keep the first pass from ending.
             if copy.changed > max(self._sent_items, LAST_OPERATIONS):
                 outrun_ms = min(outrun_ms, now_ms())
             self._send_or_wait(copy, outrun_ms)
@@ -226,7 +232,7 @@ class SlotMigration:
             if not self._is_little_left(copy, copied_ms):
                 self._send_or_wait(copy, min(outrun_ms, copied_ms))
                 continue
-            sleep()  # The imports under way are answered first, and transactions unlock their keys.
+            sleep()  # Give imports in flight time to finish, and transactions time to unlock their keys.
             self._check_imports()
             self._check_clock()
             if not self._unanswered and self._is_little_left(copy, copied_ms):
@@ -241,7 +247,10 @@ class SlotMigration:
         return left <= LAST_OPERATIONS * tolerance and left * mean_bytes <= LAST_BYTES * tolerance
 
     def _hand_over(self, copy: SlotCopy, clock_ms: int) -> bool:
-        """Send what is left, and right after it let the target's log decide: it counts the imports."""
+        """Send the last changes and the ACCEPT, and return whether the target accepted the slots.
+
+        ACCEPT need not wait for the imports, because it says how many the target must have applied.
+        """
         self._phase, self._frozen_ms = Phase.FROZEN, self._context.now_ms()
         while copy.changed:
             self._send(copy, IMPORT_BYTES)
@@ -252,7 +261,7 @@ class SlotMigration:
         )
 
     def _clean_up(self, *, accepted: bool) -> None:
-        """Tell the source and the topology what was decided.  The source does not wait for the topology."""
+        """Apply a migration's outcome to the source group and, concurrently, to the topology."""
         self._stop_copying()
         self._phase, record, number = Phase.DONE, self.record, self.record.migration_id
         if accepted:
@@ -261,7 +270,8 @@ class SlotMigration:
             log.info(
                 "migration %d: group %d has the slots; frozen for %.0f ms", number, record.target, frozen_ms
             )
-            status = self._target_status()  # The source deletes what has arrived, and need not count it.
+            # The target's totals save the source from counting the keys that it deletes.
+            status = self._target_status()
             self._put(record.source, "RELEASE", status.keys, status.expiring, status.bytes)
             self._client.insist(MigrationAccepted(number), lambda: self.record.accepted)
         else:
@@ -279,11 +289,14 @@ class SlotMigration:
 
     @property
     def _may_resume(self) -> bool:
-        """Whether all nodes know RESUME, and the source's entries record every change of a slot."""
+        """Whether all nodes support RESUME, and the source records the last change to every slot."""
         return min(self._context.semantics, self.replica.applier.semantics) >= RELEASE_0_3
 
     def _send_or_wait(self, copy: SlotCopy, outrun_ms: float) -> None:
-        """Send an import if that is allowed.  The writes have been ahead of the copy since `outrun_ms`."""
+        """Send one batch of keys if the limits allow it, and otherwise wait.
+
+        `outrun_ms` is when client writes began to outpace the copy, or infinity if they have not.
+        """
         self._check_imports()
         self._check_clock()
         now_ms, budget, cost = self._context.now_ms(), self._budget, 0
@@ -300,7 +313,7 @@ class SlotMigration:
             wait(self._unanswered[0][0] if self._unanswered else None, 0)
 
     def _send(self, copy: SlotCopy, bytes_max: int, *, only_changed: bool = False) -> int:
-        """Send the next import, and return what it costs of the rate, in bytes."""
+        """Send the next batch of keys, and return the bytes to charge to the rate limit (0 if none)."""
         keys_max = max(1, min(IMPORT_KEYS, bytes_max // KEY_COST_BYTES))
         may_wait = self._prefetch is not None and self._prefetch.has_given_up
         operations = copy.step(keys_max, max(1, bytes_max), only_changed=only_changed, may_wait=may_wait)
@@ -331,7 +344,7 @@ class SlotMigration:
         return len(encoded) + items * KEY_COST_BYTES
 
     def _fetch(self, missed: NotCachedError) -> None:
-        """Let threads read what the copy lacks; after many tries without progress it waits for the disk."""
+        """Prefetch uncached keys in threads.  After many fruitless tries, the copy blocks on the disk."""
         assert self.replica.disk is not None
         if self._prefetch is None:
             self._prefetch = Prefetch(self._prefetcher, self.replica.disk.reader)
@@ -341,7 +354,7 @@ class SlotMigration:
         self._prefetch.fetch(missed)
 
     def _check_clock(self) -> None:
-        """Start over if the expiry times sent so far were converted with another offset of the clock."""
+        """Restart the copy if the source's clock offset changed, which invalidates the expiry times sent."""
         if self.replica.applier.clock_offset_ms != self._clock_offset_ms:
             self._starts_over = True
             raise _AttemptError("the clock jumped")
@@ -352,7 +365,7 @@ class SlotMigration:
         return msgspec.msgpack.decode(self._put(self.record.target, "STATUS").bulk, type=MigrationStatus)
 
     def _put(self, group: int, subcommand: str, *arguments: bytes | int) -> Answer:
-        """Send a step to a group and wait for its answer."""
+        """Send a migration command to a group and wait for its answer.  Raises `_AttemptError` on failure."""
         command = move_command(subcommand, self.record.migration_id, *arguments)
         answer = ask(self._submit, group, command, write=subcommand != "STATUS")
         self._check_imports()
@@ -372,7 +385,7 @@ class SlotMigration:
             raise _AttemptError(f"{subcommand} failed with {answer.reply.decode(errors='replace').strip()}")
 
     def status(self) -> dict[str, Any]:
-        """Return how far it is, in JSON's types."""
+        """Return the migration's phase and progress, ready for JSON."""
         seconds = max(0.001, (self._context.now_ms() - self._began_ms) / 1000)
         return {
             "id": self.record.migration_id,

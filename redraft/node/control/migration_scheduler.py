@@ -1,13 +1,10 @@
-"""The migrations of slots out of the groups that a node leads, within one rate for all copies.
+"""Runs a `SlotMigration` for each migration in the topology whose source group this node leads.
 
-The topology says which migrations there are.  For each one whose source this node leads a `SlotMigration`
-copies while both groups go on serving, and hands the slots over.
+Every replica of a source group also keeps a history of the writes to the migrating slots, so that it can
+resume the copy if it becomes the leader.
 
-Every replica of a source group keeps a history of the writes to the migrating slots, so that it can go on
-with the copy if it becomes the leader.
-
-Always true: one migration at a time copies from a group, and a cancelled one waits for no other; all
-migrations of a node share one budget of the node's pacer.
+Only one migration at a time copies from a group, but a canceled migration is cleaned up without waiting.  All
+migrations on a node share one rate budget.
 """
 
 from __future__ import annotations
@@ -28,12 +25,13 @@ from redraft.topology.records import MigrationRecord
 from redraft.topology.state import TOPOLOGY_GROUP
 
 FINISHED_MAX: Final = 1000
-"""How many finished migrations a group remembers one by one; then it keeps the lowest open id instead."""
+"""The number of finished migrations that a group remembers individually.
+
+Beyond that, it records an id below which all migrations have finished.
+"""
 
 
 class MigrationScheduler:
-    """Starts and ends the slot migrations that this node drives."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -53,17 +51,17 @@ class MigrationScheduler:
         self._migrations: dict[int, SlotMigration] = {}
         self._forgetting: set[tuple[int, bytes]] = set()
         self._observed: set[int] = set()
-        """The groups whose replicas here keep a history."""
+        """The groups whose local replicas are recording writes to migrating slots."""
         self._budget = context.pacer.budget(pins_log=False)
         context.awake.ask(_due_ms)
 
     @property
     def idle(self) -> bool:
-        """Whether no slots migrate from here."""
+        """Whether this node is driving no migration."""
         return not self._migrations
 
     def follow_topology(self) -> None:
-        """Begin and end the migrations that are this node's to carry out."""
+        """Start and stop migration tasks to match the topology and this node's leaderships."""
         running = self._migrations
         records = {
             record.migration_id: record
@@ -82,7 +80,8 @@ class MigrationScheduler:
             if known is not None:
                 known.record = record
             elif replica.outgoing(migration_id) is None and self._is_replaying_topology():
-                continue  # After `redraft recover`, its target may not know that it has ended.
+                # After `redraft recover`, the target may not know that this migration has already ended.
+                continue
             elif record.cancelled or all(each.replica is not replica for each in running.values()):
                 running[migration_id] = SlotMigration(
                     record,
@@ -99,12 +98,12 @@ class MigrationScheduler:
         self._keep_histories([*copying, *(record for record in records.values() if not record.accepted)])
 
     def _is_replaying_topology(self) -> bool:
-        """Whether this node has yet to apply the changes that were in its log when it started."""
+        """Return whether this node is still replaying the topology log that it had at startup."""
         replica = self._replicas[TOPOLOGY_GROUP]
         return replica.applier.applied_index < min(replica.opened_log.stop - 1, replica.raft.last_index)
 
     def _keep_histories(self, records: Sequence[MigrationRecord]) -> None:
-        """Let each replica observe the slots of the first of these migrations that is out of its group."""
+        """Make each source replica record writes to the slots of its first migration in `records`."""
         first = {record.source: record for record in reversed(records)}
         for group in self._observed.union(first):
             if group in self._replicas:
@@ -112,7 +111,7 @@ class MigrationScheduler:
         self._observed = set(first)
 
     def forget_finished(self) -> None:
-        """Let the groups forget what they have decided, once the topology has forgotten the migration."""
+        """Make groups discard the outcomes of migrations that have left the topology."""
         topology = self._known_members.topology
         for group, replica in list(self._context.awake.replicas.items()):
             if (ownership := replica.ownership) is None or not replica.can_propose:
@@ -127,19 +126,19 @@ class MigrationScheduler:
                 self._put(group, move_command("OVER", lowest))
 
     def _put(self, group: int, command: bytes) -> None:
-        """Put a command to a group's log unless it is under way; if it fails it is put again."""
+        """Submit a command to a group unless it is already in flight.  The next pass retries a failure."""
         key = group, command
         if key not in self._forgetting:
             self._forgetting.add(key)
             self._submit(Question(group, command, lambda _answer: self._forgetting.discard(key), write=True))
 
     def status(self) -> list[dict[str, Any]]:
-        """Return how far each migration is that is carried out here."""
+        """Return the progress of each migration that this node drives."""
         return [migration.status() for migration in self._migrations.values()]
 
 
 def _due_ms(replica: Replica) -> float:
-    """A replica stays awake while it takes part in a migration, or has one to forget."""
+    """Keep a replica awake while it takes part in a migration or has finished ones to discard."""
     each = replica.ownership
     if each is None:
         return NEVER

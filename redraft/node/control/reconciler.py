@@ -1,12 +1,12 @@
-"""Brings the groups that a node leads to their placements in the topology, step by step.
+"""Changes the Raft membership of the groups that a node leads until it matches the topology.
 
-Whoever leads a group takes its next step (`redraft.topology.placement_steps`) and reports when the group has
-settled; its former voters then drop their replicas.  The leader of the topology group also forgets nodes that
-have left every group.  Everything is looked at again and again, so nothing depends on one look, one request
-or one leader.
+A group's leader takes one step at a time (`redraft.topology.placement_steps`) and reports when the group has
+reached its placement.  Former voters then drop their replicas.  The leader of the topology group also removes
+nodes that have left every group.  All checks are repeated periodically, so a lost request or a change of
+leader only causes a delay.
 
-A node fills only a few new replicas at a time (`controller_sends_per_node`), also when the removal of a node
-has changed hundreds of placements at once (`fills`).
+A node sends at most `controller_sends_per_node` new replicas at a time, even if removing a node has changed
+hundreds of placements at once (`fills`).
 """
 
 from __future__ import annotations
@@ -46,22 +46,25 @@ from redraft.topology.state import (
 )
 
 CHECK_ALL_MS: Final = 5000.0
-"""How often a node looks at all its groups: there should be nothing to do for the others."""
+"""How often all awake groups are checked against their placements, even if nothing seems to have changed."""
 CAUGHT_UP_ENTRIES: Final = 64
-"""A learner that lacks no more entries than this may become a voter: it has the rest in a moment."""
+"""A learner that is at most this many entries behind may be promoted to voter."""
 ROUND_MS: Final = 500.0
-"""So may one that has what the log had up to this long ago (thesis §4.2.1): under steady writes a distant
-learner always lacks many entries."""
+"""The length of a catch-up round (thesis §4.2.1).
+
+A learner that has the log as of the start of the round may be promoted.  A limit in entries alone would never
+be met by a distant learner under steady writes.
+"""
 HAND_OVER_MS: Final = 1000.0
-"""A leader whose own replica moves adds no learner for this long: it is about to hand the group over, and the
-next leader would send the snapshot again."""
+"""How long a leader whose own replica is moving away waits before it adds a learner.
+
+Such a leader is about to transfer the group, and its successor would have to resend the snapshot.
+"""
 
 log = logging.getLogger("redraft.node")
 
 
 class Reconciler:
-    """Moves each group that this node leads towards its placement."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -91,18 +94,18 @@ class Reconciler:
         self._crash_loops = crash_loops
         self._checked_ms = 0.0
         self._checked: Topology | None = None
-        """The topology as of the last look."""
+        """The topology as of the last reconciliation pass."""
         self._rounds: dict[int, int] = {}
-        """By group: the last entry when the present round began."""
+        """Maps each group to its last log index at the start of the learners' current catch-up round."""
         self._round_ms = 0.0
         self._led_since_ms: dict[int, float] = {}
-        """By group: since when it is being reconfigured, with this node as its leader."""
+        """Maps each group under reconfiguration to the time when this node was first seen leading it."""
         self._leaving: set[int] = set()
-        """These groups have moved away, and their replicas here wait for the archive."""
+        """The groups that have moved away but whose local replicas stay until their logs are archived."""
         context.awake.ask(self._due_ms)
 
     def _due_ms(self, replica: Replica) -> float:
-        """A replica stays awake until it is where it should be, and has no sessions of removed nodes."""
+        """Keep a replica awake until its group matches its placement and has no sessions of removed nodes."""
         topology, record = self._topology.current, self._topology.records.get(replica.group.group_id)
         if replica.leads and any(map(topology.was_removed, replica.applier.sessions.open_origins())):
             return ALWAYS
@@ -112,7 +115,7 @@ class Reconciler:
         return NEVER if is_placed and is_settled(replica.raft.configuration, record.voters) else ALWAYS
 
     def take_steps(self) -> None:
-        """Take the steps that are due: of groups that are being reconfigured often, of the others rarely."""
+        """Run one reconciliation pass over changed and moving groups, and occasionally over the others."""
         now_ms = self._context.now_ms()
         topology, replicas = self._topology.current, self._replicas
         if now_ms - self._round_ms >= ROUND_MS:
@@ -143,7 +146,10 @@ class Reconciler:
             self._reconcile(records[group], replicas[group])
 
     def _changed_groups(self, topology: Topology) -> list[int]:
-        """Return the groups that have changed since the last look; other members concern all groups."""
+        """Return the groups whose records changed since the last pass.
+
+        If the cluster's nodes changed, schedule a check of all groups instead.
+        """
         before, self._checked = self._checked, topology
         if before is None or (before is not topology and before.nodes != topology.nodes):
             self._checked_ms = 0.0
@@ -152,13 +158,13 @@ class Reconciler:
         return [each.group_id for each in edit_of(before.groups, topology.groups, GROUP_ID).written]
 
     def _is_whole(self, raft: Raft) -> bool:
-        """Whether all voters of a group answer; the others get their new replicas first."""
+        """Return whether all of a group's voters are responsive.  Degraded groups get new replicas first."""
         return all(
             each == raft.node_id or self._heartbeat.in_touch(each) for each in raft.configuration.voters
         )
 
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
-        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it."""
+        """Return whether a membership step may proceed, counting any new learners against the send limit."""
         raft, config = replica.raft, self._context.config
         present = raft.configuration
         new = [each for each in record.voters if each not in present.voters and each not in present.learners]
@@ -172,7 +178,7 @@ class Reconciler:
         return self._fills.take_turn(replica, new, turns)
 
     def _announce(self, topology: Topology) -> None:
-        """Put this node's addresses and locality into the topology where they have changed."""
+        """Update this node's addresses and locality in the topology if they are out of date."""
         own = topology.node(self._context.node_id)
         if own is None:
             return
@@ -202,7 +208,7 @@ class Reconciler:
                 self._client.put(Settled(record.group_id, record.placed, index, raft.log.term(index)))
 
     def _may_lose_last_copy(self, record: GroupRecord, replica: Replica) -> bool:
-        """Whether some replicas are set aside, and one that may be the furthest ahead is to leave."""
+        """Return whether a membership change could remove the only replica that got past a crashing entry."""
         reports = self._crash_loops.reports.get(record.group_id, {})
         if not (reports or replica.applier.guard.set_aside):
             return False
@@ -212,7 +218,7 @@ class Reconciler:
         return bool(set(replica.raft.configuration.voters).difference(record.voters, behind, lost))
 
     def _is_being_split(self, replica: Replica) -> bool:
-        """Whether a new group is to get its first state from this group's present voters."""
+        """Return whether a split in progress needs this group's current voters to create the child."""
         group, voters = replica.group.group_id, set(replica.raft.configuration.voters)
         return any(
             each.in_place
@@ -265,7 +271,7 @@ class Reconciler:
         )
 
     def _answers(self, raft: Raft, node_id: int) -> bool:
-        """Whether a node takes entries, and answers heartbeats."""
+        """Return whether a node is replicating the log and answering heartbeats."""
         if node_id == raft.node_id:
             return True
         progress = raft.progress.get(node_id)
@@ -277,7 +283,10 @@ class Reconciler:
         )
 
     def _end_sessions(self, replica: Replica) -> None:
-        """End the sessions of removed nodes, by an entry: apply must not depend on what a node knows."""
+        """Propose an entry that closes the sessions of removed nodes.
+
+        This goes through the log because applying must not depend on a node's own view of the topology.
+        """
         if replica.clock is None or not replica.can_propose:
             return
         topology = self._topology.current

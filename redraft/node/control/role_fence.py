@@ -1,14 +1,14 @@
-"""Puts a new role of the cluster in force on a node, and stops what was admitted under an older one.
+"""Enforces a change of the cluster's role (primary or standby), and fences writes from before it.
 
 - A node saves a new role and sends it to each peer ahead of any later message, also on a new link.  So once a
   group has committed an entry from a node that knows the role, no node reads, writes or leads there without
   knowing it too.
-- A leader refuses the batches that a peer has sent before it knew the current epoch.
-- A node that learns of a new epoch *drains*: it fails its own writes, and its front end admits no new ones,
-  until nothing is left of the work that clients began earlier.
+- A leader rejects the batches that a peer sent before it knew the current epoch.
+- A node that learns of a new epoch *drains*: it fails its own writes, and admits no new ones, until all work
+  that clients began earlier has ended.
 
-The steps that end a transaction are exempt, because its votes have decided it.  docs/internals/standby.md
-explains why these rules are enough.
+The steps that end a transaction are exempt, because its votes have already decided it.
+docs/internals/standby.md explains why these rules are sufficient.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ log = logging.getLogger("redraft.node")
 
 
 class RoleFence(msgspec.Struct):
-    """Keeps the role in a node's context current."""
+    """Keeps a node's view of whether the cluster is a primary or a standby up to date."""
 
     context: NodeContext
     metadata: NodeMetadata
@@ -45,19 +45,20 @@ class RoleFence(msgspec.Struct):
     settings_changed: Callable[[], None]
 
     def follow_log(self) -> None:
-        """Adopt the role that the topology group has applied on this node."""
+        """Adopt the latest cluster role that the local replica of the topology group has applied."""
         replica = self.replicas.get(TOPOLOGY_GROUP)
         version, encoded = versioned(latest_record(replica, ROLE_KEY) if replica else None)
         if version > self.context.role.version:
             self.adopt(msgspec.msgpack.decode(encoded, type=ClusterRole))
 
     def adopt(self, role: ClusterRole) -> None:
-        """Put a committed role in force, unless this node has a newer one."""
+        """Save, announce and enforce a committed cluster role, unless this node already has a newer one."""
         context, old = self.context, self.context.role
         if role.version <= old.version:
             return
         if (role.epoch, role.loads, role.is_loading) == (old.epoch, old.loads, old.is_loading):
-            context.role = role  # A node that misses a new instant only holds its clocks for longer.
+            # A standby's newer instant need not be saved: missing it only holds the clocks back for longer.
+            context.role = role
             return
         self.metadata.save_role(role)
         context.role = role
@@ -72,13 +73,13 @@ class RoleFence(msgspec.Struct):
         context.scheduler.spawn(self._drain, only_while=lambda: context.drains_writes)
 
     def report_to(self, peer: int) -> None:
-        """Send the role, which overtakes queued messages, and its epoch, which follows them."""
+        """Send a peer the cluster's role ahead of queued messages, and the role's epoch behind them."""
         if self.context.role.version:
             self.links.send(peer, NO_GROUP, self.context.role)
             self.links.send(peer, NO_GROUP, RoleEpoch(self.context.role.epoch))
 
     def on_epoch(self, peer: int, _group: int, message: RoleEpoch) -> None:
-        """Note the epoch under which a peer has admitted the batches that follow."""
+        """Record the role epoch under which a peer admitted the request batches that follow."""
         self.links.role_epochs[peer] = message.epoch
 
     def _drain(self) -> None:

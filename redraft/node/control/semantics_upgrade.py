@@ -1,9 +1,8 @@
-"""The switch of a cluster to a newer semantics version, once all its nodes know it.
+"""Switches the cluster to a newer semantics version once all its nodes support it.
 
-Runs on the node that leads the topology group.  Every node applies that group's entries, so the version of
-the newest one is the cluster's: an entry with the new version is the whole switch.  Until then a node may go
-back to the previous release, so the switch waits for `upgrade_delay_ms`; a new cluster has nothing to go back
-to.
+The leader of the topology group makes the switch by proposing a single entry with the new version, which
+every node applies.  Nodes can be rolled back only before then, so the switch waits for `upgrade_delay_ms`.  A
+new cluster has no earlier release to return to, and switches at once.
 """
 
 from __future__ import annotations
@@ -23,14 +22,12 @@ from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 
 LEARNING_MS: Final = 3000.0
-"""How long clients of a new node wait at most until it uses the newest version."""
+"""The longest time that a new node makes clients wait while it learns the cluster's semantics version."""
 
 log = logging.getLogger("redraft.node")
 
 
 class SemanticsUpgrade:
-    """Compares the version that the cluster uses with the newest one that all members know."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -54,14 +51,14 @@ class SemanticsUpgrade:
         self._lacks_first_users = founded_with_users and not topology.current.acl.version
         self._known_since_ms: float | None = None
         self.newest = semantics.NEWEST
-        """The newest version that this node knows; a simulated node may be of an older release."""
+        """The newest semantics version that this node supports.  The simulator lowers it for old nodes."""
 
     @property
     def is_learning(self) -> bool:
-        """Whether this is a new node that has probably not heard yet of the version which the cluster uses.
+        """Whether this node is new and probably has not yet learned the cluster's semantics version.
 
-        Its clients' first commands may need it.  Later the node knows the version from its last start.
-        Beside a peer of an older release, the cluster uses that release's version at most.
+        The first commands of clients may need that version.  A restarted node has it on disk, and the version
+        can't exceed what the oldest peer supports.
         """
         context, links = self._context, self._links
         return (
@@ -71,7 +68,10 @@ class SemanticsUpgrade:
         )
 
     def switch_if_known(self) -> None:
-        """At the leader of the topology group: switch when all members have known the version long enough."""
+        """Propose a newer semantics version once all members have supported it for `upgrade_delay_ms`.
+
+        Does nothing unless this node leads the topology group.
+        """
         replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
         version = self._known_by_all() if replica is not None and replica.can_propose else 0
         if replica is None or version <= replica.applier.semantics:
@@ -89,7 +89,7 @@ class SemanticsUpgrade:
         self._work.stepped(replica)
 
     def _known_by_all(self) -> int:
-        """The newest version that every member knows; 0 while one of them can't be asked."""
+        """Return the newest semantics version that all members support, or 0 if any is unreachable."""
         own = self._context.node_id
         peers = [node.node_id for node in self._topology.current.nodes if node.node_id != own]
         known = min([self.newest, *map(self._links.semantics, peers)])

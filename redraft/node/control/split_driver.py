@@ -1,13 +1,13 @@
-"""Carries out the splits in place of the groups that a node leads (docs/internals/splits.md).
+"""Drives the in-place splits of the groups that a node leads (docs/internals/splits.md).
 
-    ask       can the voters divide their states?  If one cannot, or the split was cancelled: DECLINE.
-              An engine on disk first writes a large memtable, for which the new group would wait otherwise
+    ask       check that the voters can divide their states; DECLINE if one can't or the split was canceled.
+              A disk engine first flushes a large memtable, so that the new group need not wait for that.
     BEGIN     each replica divides (`redraft.node.control.divisions`), and the new group elects a leader
-    publish   the topology gives the slots to the new group, or turns the split into a migration
-    END       once the new group has answered a read, a majority of its voters has the keys
+    publish   the topology assigns the slots to the new group, or turns the split into a migration
+    END       proposed once the new group has answered a read, which proves that a majority has the keys
 
 No progress is stored.  Each step follows from the parent's applied state (`redraft.replica.state.splits`) and
-may be repeated, so the next leader goes on from there.
+can be repeated, so the next leader can continue the split.
 """
 
 from __future__ import annotations
@@ -44,24 +44,27 @@ if TYPE_CHECKING:
     from redraft.topology.records import MigrationRecord
 
 ANSWER_MS: Final = 200.0
-"""How long the answers of a minority are waited for."""
+"""How long a split waits for the remaining voters once a majority is ready."""
 READY_BYTES: Final = 4 << 20
-"""A replica with more in its memtable, or with a busy worker, writes a checkpoint before it answers."""
+"""The memtable size above which a replica writes a checkpoint before it agrees to a split."""
 CHECKPOINTS_MAX: Final = 3
-"""After this many it answers anyway: clients write about as fast as its disk."""
+"""The number of checkpoints after which a replica agrees to a split regardless of its memtable's size.
+
+Clients are then evidently writing about as fast as the disk.
+"""
 
 log = logging.getLogger("redraft.node")
 
 
 class _Split(Struct):
-    """One split, while this node leads the parent in one term."""
+    """The state of one split during one term of this node's leadership of the parent group."""
 
     record: MigrationRecord
     replica: Replica
     term: int
     phase: str = "asking"
     answers: dict[int, bool] = field(default_factory=dict)
-    """Whether each voter that has answered can divide its state."""
+    """Maps each voter that has answered to whether it can split its replica in place."""
     is_logged: bool = False
 
 
@@ -93,17 +96,17 @@ class SplitDriver:
         self._divisions = divisions
         self._checkpoints = checkpoints
         self._prepared: dict[int, tuple[int, int, int]] = {}
-        """By group: its last split, the entry of its last checkpoint, and how many it has written for it."""
+        """Maps each group to its latest split's id, its durable index, and the checkpoints written so far."""
         self._links = links
         self._heartbeat = heartbeat
         self._work = work
         self._submit = submit
         self._client = client
         self._splits: dict[int, _Split] = {}
-        """By the id of the migration's record."""
+        """The splits that this node is driving, keyed by migration id."""
 
     def follow_topology(self) -> None:
-        """Start the splits that this node has to carry out."""
+        """Start a task for each new in-place split whose parent group this node leads."""
         for record in self._topology.current.migrations:
             if record.in_place and record.migration_id not in self._splits:
                 replica = self._replicas.get(record.source)
@@ -112,7 +115,7 @@ class SplitDriver:
                     self._context.scheduler.spawn(self._run, split, only_while=partial(self._refresh, split))
 
     def _refresh(self, split: _Split) -> bool:
-        """Take the split's newest record, and return whether this node still has to carry it out."""
+        """Reload a split's record from the topology, and return whether this node should still drive it."""
         replica, record = split.replica, self._topology.current.migration(split.record.migration_id)
         if record is None or not record.in_place or self._replicas.get(record.source) is not replica:
             return False
@@ -120,7 +123,7 @@ class SplitDriver:
         return replica.can_propose and replica.raft.term == split.term
 
     def _run(self, split: _Split) -> None:
-        """Carry out a split.  The task is cancelled when the topology no longer has it."""
+        """Carry out a split.  The task is canceled when the split leaves the topology."""
         replica, number = split.replica, split.record.migration_id
         defer(partial(self._splits.pop, number))
         while replica.outgoing(number) is None and not replica.has_ended(number):
@@ -142,13 +145,13 @@ class SplitDriver:
         self._client.insist(EndMigration(number))
 
     def _choose(self, split: _Split) -> Action:
-        """Ask the voters until it is clear how the split begins."""
+        """Poll the voters until the split can either BEGIN in place or must be declined."""
         raft, answers, ready_ms = split.replica.raft, split.answers, math.inf
         while True:
             wait_until(lambda: not self._context.stopping)
             record, groups = split.record, self._topology.records
             founders = set(groups[record.target].initial_voters)
-            if record.accepted:  # `redraft recover` has taken a replica that had not got BEGIN.
+            if record.accepted:  # `redraft recover` kept a replica that had not received BEGIN.
                 return Action.BEGIN
             if record.cancelled or not all(answers.values()):
                 return Action.DECLINE
@@ -167,7 +170,7 @@ class SplitDriver:
             sleep()
 
     def _ask_voters(self, split: _Split, voters: set[int]) -> list[int]:
-        """Ask the voters that have not answered, and return those of them that are reachable peers."""
+        """Ask the remaining voters whether they can split in place, and return the peers that were asked."""
         group, number, own = split.record.source, split.record.migration_id, self._context.node_id
         if own not in split.answers and (answer := self._answer(group, number)) is not None:
             split.answers[own] = answer
@@ -182,7 +185,7 @@ class SplitDriver:
             sleep()
 
     def _propose(self, split: _Split, action: Action) -> None:
-        """Propose a step, and wait until it is applied."""
+        """Propose a split's BEGIN, END or DECLINE entry, and wait until it is applied."""
         replica, record = split.replica, split.record
         if not split.is_logged:
             split.is_logged = True
@@ -196,10 +199,13 @@ class SplitDriver:
         self._work.stepped(replica)
         wait_until(lambda: replica.applier.applied_index >= index)
 
-    # ---- the question ----
+    # ---- readiness of the voters ----
 
     def _answer(self, group: int, migration: int) -> bool | None:
-        """Whether this node's replica can divide in place; None while it is not ready for that."""
+        """Return whether the local replica can split in place, or None if it is not ready to answer.
+
+        Starts a checkpoint if the memtable is large or the checkpoint worker is busy.
+        """
         replica = self._replicas.get(group)
         if replica is None or replica.raft.is_uninitialized or self._context.checkpoints_fail:
             return None
@@ -207,7 +213,7 @@ class SplitDriver:
         if engine is None or not engine.copies_by_links:
             return divides_in_place(replica)
         if not replica.is_weighed:
-            return None  # until the weigher has read the keys
+            return None  # The slot sizes are still being measured.
         last, durable_index, count = self._prepared.get(group, (0, 0, 0))
         if last != migration:
             durable_index, count = engine.durable_index, 0
@@ -215,24 +221,25 @@ class SplitDriver:
         if count >= CHECKPOINTS_MAX or (engine.dirty_bytes <= READY_BYTES and self._checkpoints.may_begin()):
             return True
         if not engine.checkpointing:
-            count += engine.durable_index == replica.applier.applied_index  # Its end won't move the index.
+            # Count this checkpoint now if it won't advance the durable index.
+            count += engine.durable_index == replica.applier.applied_index
             self._checkpoints.begin(replica)
         self._prepared[group] = migration, engine.durable_index, count
         return None
 
     def on_question(self, peer: int, group: int, message: SplitQuestion) -> None:
-        """The group's leader is about to split it."""
+        """Tell the leader whether the local replica can split in place, or stay silent until it is ready."""
         if (in_place := self._answer(group, message.migration)) is not None:
             self._links.send(peer, group, SplitAnswer(message.migration, in_place))
 
     def on_answer(self, peer: int, _group: int, message: SplitAnswer) -> None:
-        """A voter answers."""
+        """Record whether a voter can split its replica in place."""
         split = self._splits.get(message.migration)
         if split is not None:
             split.answers[peer] = message.in_place
 
     def status(self) -> list[dict[str, Any]]:
-        """Return how far each split is, as `SlotMigration.status` does."""
+        """Return the phase of each split, in the format of `SlotMigration.status`."""
         nothing = dict.fromkeys(("attempt", "keys", "keys_to_do", "changed", "bytes", "bytes_per_s"), 0)
         return [
             {"id": number, "phase": split.phase, **nothing, "remaining_s": None}

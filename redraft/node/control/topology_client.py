@@ -1,4 +1,4 @@
-"""Commands that a node itself puts to the topology group, as its operators do from outside."""
+"""Lets a node submit its own commands to the topology group, just as an operator would."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ log = logging.getLogger("redraft.node")
 
 
 class TopologyClient:
-    """Puts commands that the node repeats until the topology shows their effect."""
+    """Submits topology commands without duplicates.  Callers repeat a command until they see its effect."""
 
     __slots__ = ("_context", "_submit", "_unanswered")
 
@@ -28,13 +28,13 @@ class TopologyClient:
         self._unanswered: set[Command] = set()
 
     def insist(self, command: Command, has_effect: Callable[[], bool] = lambda: False) -> None:
-        """Repeat a command from a task until it has its effect, or until the task is cancelled."""
+        """Resubmit a topology command until `has_effect()` is true or the calling task is canceled."""
         while not has_effect():
             self.put(command)
             sleep()
 
     def put(self, command: Command) -> None:
-        """Put a command to the topology group unless it is under way already; a refusal is only logged."""
+        """Submit a topology command unless it is already in flight.  A rejection is only logged."""
         key = replace(command, index=0, term=0) if isinstance(command, Settled) else command
         if key in self._unanswered or self._context.stopping:
             return

@@ -1,9 +1,8 @@
-"""What follows on a node when the topology changes: its map of slots, its groups, its links.
+"""Updates a node's slot map, groups and links when the topology changes.
 
-The topology group's replica here is the source.  Whenever it has applied something, the known members, the
-cluster map, the gateways and the replicas follow, in the order in which a crash can do no harm: what the node
-must not forget is on disk before it goes by it (`topology_cache`).  Each of them looks only at what has
-changed (`redraft.topology.changes`).
+Changes come from the local replica of the topology group.  Anything that must survive a crash is saved before
+the node acts on it (`topology_cache`).  Each update examines only the records that changed
+(`redraft.topology.changes`).
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ from redraft.topology.state import TOPOLOGY_GROUP, Command, Refused
 from redraft.topology.users import AclRecord
 
 RETRY_MS: Final = 1000.0
-"""How long after a failure (a full disk) a topology is saved again."""
+"""The delay before retrying to save the topology after a failure, such as a full disk."""
 
 log = logging.getLogger("redraft.node")
 
 
 class TopologyFollower:
-    """The topology as one node goes by it."""
+    """The topology that this node currently acts on, with indexes and change callbacks."""
 
     def __init__(
         self,
@@ -62,24 +61,24 @@ class TopologyFollower:
         self.known_members = startup.known_members
         context.semantics = self.known_members.semantics = startup.metadata.semantics
         self._retry_ms = 0.0
-        """When to try again to save a topology; 0 while none waits for that."""
+        """When to retry saving the topology, or 0 if the last save succeeded."""
         self.cache = TopologyCache(startup.metadata, context.node_id, replicas)
         self.cluster = startup.known_members.map()
         self.group_of_slot = self.cluster.group_of_slot
         self.records: dict[int, GroupRecord] = {}
-        """What the topology says of each group."""
+        """The topology's record of each group, keyed by group id."""
         self.reconfiguring: dict[int, None] = {}
-        """Groups whose replicas are on their way to where they should be, ascending."""
+        """The ids of the groups whose replicas are being moved, as a set in ascending order."""
         self.removed = False
         """Whether this node was removed from the cluster."""
         self.changed: Callable[[], None] = _nothing
-        """Called when the members may be others than before, or the placement of a group."""
+        """Called after every topology change, since members or placements may have changed."""
         self.leaders_reordered: Callable[[], None] = _nothing
-        """Called in the tick after a group has got another preferred leader."""
+        """Called in the tick after a group's preferred leader has changed."""
         self.settings_changed: Callable[[], None] = _nothing
         self.users_unsaved: Callable[[AclRecord], None] = lambda _acl: None
         self.users_changed: Callable[[], None] = _nothing
-        """Called when other users are in force."""
+        """Called after a change to the ACL users has taken effect."""
         self._index(self.current, self.current.groups, ())
 
     @property
@@ -88,13 +87,13 @@ class TopologyFollower:
         return self.known_members.topology
 
     def applied(self) -> None:
-        """The topology group has applied something here, or a snapshot of it was installed."""
+        """Save and adopt the latest topology after its group has applied entries or installed a snapshot."""
         applier = self._replicas[TOPOLOGY_GROUP].applier
         assert isinstance(applier, TopologyApplier)
         if applier.semantics > self._context.semantics:
             self._context.semantics = self.known_members.semantics = applier.semantics
             self._metadata.save_semantics(applier.semantics)
-            self.settings_changed()  # some have waited for it
+            self.settings_changed()  # Some settings take effect only with a newer semantics version.
         topology = applier.topology
         if not self.known_members.is_newer(topology):
             return
@@ -123,9 +122,9 @@ class TopologyFollower:
             self.users_changed()
 
     def _save(self, change: Change, topology: Topology) -> bool:
-        """Put on disk what the node must not forget; False if that failed, and is tried again.
+        """Persist a topology change.  On failure, schedule a retry and return False.
 
-        Until then the node goes by the topology before, like one that hears of changes late.
+        Until the save succeeds, the node keeps using the previous topology, as if it had not yet heard.
         """
         now_ms = self._context.now_ms()
         if now_ms < self._retry_ms:
@@ -143,7 +142,7 @@ class TopologyFollower:
         return True
 
     def _hurry_followers(self) -> None:
-        """Requests wait while slots or users change: let others apply this now, not at the next tick."""
+        """Send followers the commit index at once, because requests wait while slots or users change."""
         replica = self._replicas[TOPOLOGY_GROUP]
         if replica.leads:
             for peer in replica.raft.progress:
@@ -189,10 +188,10 @@ class TopologyFollower:
                 self._context.awake.regrouped(self._replicas[group.group_id])
         self._context.clients.map_changed()
 
-    # ---- questions ----
+    # ---- queries ----
 
     def may_host(self, group: int) -> bool:
-        """Whether this node should have a replica of a group whose leader sends something to it."""
+        """Return whether the topology allows this node to create a replica of a group."""
         record = self.records.get(group)
         if record is None:
             return False
@@ -201,7 +200,7 @@ class TopologyFollower:
         return own in record.voters or (begins_here and record.reconfiguring)
 
     def objection(self, command: Command) -> Refused | None:
-        """Why a command should not be put to the topology group now; None when nothing speaks against it."""
+        """Return the reason not to submit a topology command now, or None if it may be submitted."""
         own, peers = self._context.node_id, self._links.by_peer
         release_0_3 = self._context.semantics >= RELEASE_0_3
         return objection(
@@ -210,4 +209,4 @@ class TopologyFollower:
 
 
 def _nothing() -> None:
-    """Until somebody wants to know."""
+    """Do nothing, as the default for callbacks."""
