@@ -1,9 +1,9 @@
-"""Checkpoints of engines on disk: written by the worker, one at a time on a node; others wait in memory.
+"""Writes the checkpoints of disk engines in a worker thread, one at a time per node.
 
-A checkpoint is of the entry that was applied last when it began.  It is due when the memtables are large
-(`memtables`), or when `snapshot_scheduler` wants to cut the log, or to make a snapshot of it.  One that
-fails, because the disk is full, is tried again until it is written; apply waits when too much gathers
-meanwhile.  Between checkpoints the engines delete what was dropped, a bit at a time.
+A checkpoint captures the state as of the last entry applied before it began.  One is due when the memtables
+are large (`memtables`), or when `snapshot_scheduler` wants to compact the log or read a snapshot.  A
+checkpoint that fails on a full disk is retried until it succeeds, and applying pauses if too many changes
+accumulate meanwhile.  Between checkpoints, the engines incrementally delete dropped data.
 """
 
 from __future__ import annotations
@@ -29,11 +29,14 @@ if TYPE_CHECKING:
     from redraft.storage.snapshot.worker import Done, Job, Worker
 
 RETRY_MS: Final = 2000.0
-"""How long after a failure (a full disk) a checkpoint is tried again."""
+"""The delay before retrying a checkpoint after a failure, such as a full disk."""
 GARBAGE_MS: Final = 50.0
-"""Between two runs that delete what was dropped: the log's syncs come first."""
+"""The pause between steps of deleting dropped data, which leaves the disk free for log syncs."""
 LOG_FACTOR_MAX: Final = 4
-"""For a large memtable a log grows by up to this many times `snapshot_log_bytes`, which a start replays."""
+"""The multiple of `snapshot_log_bytes` by which a log may grow to fill a large memtable.
+
+The limit bounds the replay at startup.
+"""
 
 log = logging.getLogger("redraft.node")
 
@@ -51,7 +54,11 @@ class Checkpoints:
         on_written: Callable[[Replica], None],
         on_failure: Callable[[Replica], None],
     ) -> None:
-        """One of the callbacks follows every attempt, if its replica still has the same state."""
+        """Set up the queue.
+
+        `on_written` or `on_failure` is called after every attempt at a checkpoint, unless the replica's state
+        has been replaced.
+        """
         self._context = context
         self._replicas = replicas
         self.worker = worker
@@ -62,23 +69,23 @@ class Checkpoints:
         self.written: Event[None] = Event()
         """Wakes tasks after each checkpoint, before the next one can begin."""
         self._turns: deque[Action] = deque()
-        """The work that waits for the worker.  One task runs it all, because every group may have some."""
+        """The jobs that wait for the worker.  One task runs them all, to avoid a task for every group."""
         self._writing = SingleTask(context.scheduler, self._take_turns)
         self._collecting = SingleTask(context.scheduler, self._collect_garbage)
         self._due: set[int] = set()
         context.awake.ask(_due_ms)
 
     def may_begin(self) -> bool:
-        """Whether the worker has time for a checkpoint."""
+        """Return whether no checkpoint or other exclusive job is running or queued."""
         return not self._writing.is_running
 
     @property
     def idle(self) -> bool:
-        """Whether there is nothing to do."""
+        """Whether no checkpoint or garbage collection is running or due."""
         return self.may_begin() and not (self._collecting.is_running or self._due or self.memtables.due())
 
     def is_current(self, replica: Replica, engine: DiskEngine) -> bool:
-        """Whether a replica is still on this node, with the same engine."""
+        """Return whether a replica is still hosted on this node and still uses the given engine."""
         return self._replicas.get(replica.group.group_id) is replica and replica.disk is engine
 
     # ---- when a checkpoint is due ----
@@ -90,20 +97,21 @@ class Checkpoints:
             self._due.add(group)
 
     def log_bytes_allowed(self, engine: DiskEngine) -> int:
-        """Return how far a log may grow beyond `snapshot_log_bytes`: while its memtable grows with it.
+        """Return how much log may accumulate before a checkpoint, given the size of the engine's memtable.
 
-        Fewer and larger checkpoints write less.  Those of a few keys that change often are cheap anyway.
+        While the memtable grows with the log, fewer and larger checkpoints write less.  If the memtable stays
+        small because the same keys keep changing, checkpoints are cheap anyway.
         """
         config = self._context.config
         factor = 1 if config.engine_memory_bytes else LOG_FACTOR_MAX
         return min(2 * engine.dirty_bytes, factor * config.snapshot_log_bytes)
 
     def request(self, group: int) -> None:
-        """Write a checkpoint of a group soon."""
+        """Schedule a checkpoint of a group for when the worker is next free."""
         self._due.add(group)
 
     def begin_due(self) -> None:
-        """Begin the checkpoints that free memory or were requested, if the worker has time."""
+        """Start the checkpoints that were requested or are needed to free memory, if the worker is free."""
         if self.may_begin():
             for group in self.memtables.due():
                 self._begin_if_possible(group)
@@ -122,9 +130,10 @@ class Checkpoints:
     # ---- writing ----
 
     def begin(self, replica: Replica, then: Callable[[bool], None] = ignore) -> None:
-        """Write a checkpoint of a replica that is not writing one.
+        """Start a checkpoint of a replica, which must not already be writing one.
 
-        `then` gets True when it is on disk, or False when the state was replaced or dropped before that.
+        `then` is called with True once it is durable, or with False if the state is replaced or dropped
+        first.
         """
         group, engine = replica.group.group_id, replica.disk
         assert engine is not None
@@ -136,7 +145,7 @@ class Checkpoints:
         self._writing.start()
 
     def run_next(self, job: Job, done: Done) -> None:
-        """Submit a job after the write under way.  No engine is written to until `done` has returned."""
+        """Run a job right after the current checkpoint.  No store is written until `done` has returned."""
 
         def run() -> None:
             ended: Event[OSError | None] = Event()
@@ -159,7 +168,7 @@ class Checkpoints:
         replica.finish_checkpoint(engine)
         self.memtables.checkpoint_ended(replica.group.group_id)
         self._work.has_garbage(replica)
-        self._work.stepped(replica)  # Apply may have waited.
+        self._work.stepped(replica)  # Applying may have been stalled by a full memtable.
         then(True)
         self._on_written(replica)
         self.written.notify()
@@ -169,7 +178,7 @@ class Checkpoints:
     def _try_until_written(self, replica: Replica, engine: DiskEngine) -> None:
         failure = ""
         while self.is_current(replica, engine):
-            engine.recover()  # An earlier write may have failed, or this one needs more room.
+            engine.recover()  # An earlier write may have failed, or the store may need to grow.
             try:
                 run_job(self.worker.submit, engine.write_checkpoint)
                 return
@@ -181,7 +190,8 @@ class Checkpoints:
                 log.error(
                     "group %d: a checkpoint could not be written, will retry: %s", replica.group.group_id, why
                 )
-            if failure:  # The first failure is no full disk yet: a B+ tree may only need a larger map.
+            # A single failure doesn't imply a full disk, because LMDB may just need a larger map.
+            if failure:
                 self._context.checkpoints_fail = True
                 self._context.measurements.snapshots_failed += 1
             self._on_failure(replica)
@@ -191,7 +201,7 @@ class Checkpoints:
     # ---- deleted data ----
 
     def find_garbage(self) -> None:
-        """Let deleted data leave the disk, whatever brought an engine here, and even if its group is idle."""
+        """Start reclaiming the disk space of deleted data, even in groups that receive no more writes."""
         for replica, engine in self._awake_engines():
             engine.shrinkage.note(
                 replica.data_bytes, is_stored=engine.durable_index == replica.applier.applied_index

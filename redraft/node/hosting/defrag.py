@@ -1,9 +1,9 @@
-"""Shrinks the files of the engine `btree` while the node serves, one group after another.
+"""Shrinks the files of the `btree` engine online, one group at a time.
 
-A checkpoint brings the last deletions to the disk, and what they have dropped is collected; later
-deletions are not waited for, as they may never end.  Then the worker copies the tree without its free pages,
-and the copy takes its place.  Meanwhile reads go to the old file and writes gather in the memtables, as
-during any checkpoint.
+First a checkpoint flushes recent deletions, and their garbage is collected.  Later deletions are not waited
+for, since they may never stop.  The worker then copies the tree without its free pages, and the copy replaces
+the original.  Meanwhile, reads use the old file and writes accumulate in the memtables, as during a
+checkpoint.
 """
 
 from __future__ import annotations
@@ -32,17 +32,15 @@ class DefragProgress(msgspec.Struct):
     """The reply to REDRAFT DEFRAG."""
 
     is_begun: bool = False
-    """Since the node has started."""
+    """Whether a defragmentation has been requested since the node started."""
     waiting: list[int] = []
-    """Groups; the first one is being worked on."""
+    """The groups that remain to be defragmented.  The first is in progress."""
     sizes: dict[int, tuple[int, int]] = {}
-    """By group: bytes before and after."""
+    """Maps each finished group to its file size in bytes before and after defragmenting."""
     failures: dict[int, str] = {}
 
 
 class Defrag:
-    """Runs REDRAFT DEFRAG on a node."""
-
     def __init__(
         self, context: NodeContext, replicas: Mapping[int, Replica], checkpoints: Checkpoints
     ) -> None:
@@ -52,7 +50,7 @@ class Defrag:
         self.progress = DefragProgress()
 
     def begin(self) -> None:
-        """Shrink the files of all groups here, unless that is under way."""
+        """Start defragmenting all local replicas, unless a run is already in progress."""
         if not self.progress.waiting:
             self.progress = DefragProgress(
                 is_begun=True, waiting=sorted(filter(self._tree_of, self._replicas))
@@ -73,7 +71,10 @@ class Defrag:
             self.progress.waiting.remove(group)
 
     def _shrink(self, group: int, engine: DiskEngine, store: BTreeStore) -> bool:
-        """Return False if the state was replaced meanwhile, or is being read when the copy is done."""
+        """Replace one group's B+ tree file with a compact copy.
+
+        Returns False if the replica's state was replaced meanwhile, or is being read when the copy is ready.
+        """
         checkpoints, replica = self._checkpoints, self._replicas[group]
         bytes_before = store.file_bytes
         checkpoints.begin(replica)
@@ -97,7 +98,7 @@ class Defrag:
         return True
 
     def _wait_for_worker(self) -> None:
-        """Wait for the next tick at which the worker has time.  Raises OSError while checkpoints fail."""
+        """Wait at least one tick, and until the worker is free.  Raises OSError if checkpoints fail."""
         sleep()
         wait_until(lambda: self._checkpoints.may_begin() or self._context.checkpoints_fail)
         if self._context.checkpoints_fail:

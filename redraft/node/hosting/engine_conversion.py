@@ -1,8 +1,8 @@
-"""Conversion of the states on disk when a node is started with another engine than before.
+"""Converts a node's stored data when the node is restarted with a different engine.
 
-The newest checkpoint of the old engine is written to the snapshot store before the node starts, and then
-loaded like any snapshot.  The old engine's directory is removed only when the snapshot is durable.  After a
-crash in between both exist, and the next start continues.
+Before the node starts, the old engine's newest checkpoint is written out as a snapshot, which the new engine
+then loads as usual.  The old engine's directory is removed only once the snapshot is durable, so the next
+start can finish a conversion that a crash interrupted.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from redraft.storage.stores.registry import STORES, opener
 STEP_KEYS: Final = 5000
 STEP_BYTES: Final = 4 << 20
 SUFFIX_DAMAGED: Final = ".damaged"
-"""Suffix of a group's directory that is damaged and no longer used."""
+"""The suffix added to a group's directory when it is found to be corrupt and taken out of use."""
 
 log = logging.getLogger("redraft.node")
 
@@ -50,7 +50,7 @@ def find_checkpoints(path: Path) -> dict[int, bytes]:
 
 
 def open_engine_at(path: Path, group: int, checkpoint: bytes) -> DiskEngine:
-    """Open the engine in which `find_checkpoints` has found a checkpoint."""
+    """Open the engine that contains a checkpoint returned by `find_checkpoints`."""
     return next(
         DiskEngine(opener(kind)(generation))
         for kind, number in _groups(path)
@@ -61,7 +61,7 @@ def open_engine_at(path: Path, group: int, checkpoint: bytes) -> DiskEngine:
 
 
 def _groups(path: Path) -> Iterator[tuple[str, int]]:
-    """The (engine, group) pairs that have a directory."""
+    """Yield the (engine, group) pairs that have a directory below `path`."""
     for kind in STORES:
         below = path / kind
         if below.exists():
@@ -69,7 +69,7 @@ def _groups(path: Path) -> Iterator[tuple[str, int]]:
 
 
 def _checkpoint(kind: str, generation: Path) -> bytes | None:
-    """Return a generation's checkpoint, or None if it is incomplete."""
+    """Return the checkpoint in a store's directory, or None if it has none.  Raises CorruptionError."""
     why = damage_note(generation)
     if why:
         raise CorruptionError(why)
@@ -84,11 +84,11 @@ def convert_engines(
     dropped: Collection[int],
     is_stopped: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Convert the states of engines other than `kind` below `path` to snapshots, and remove them.
+    """Convert the data of all engines other than `kind` to snapshots, and remove their directories.
 
-    This takes long and should run in a thread.  The worker of `store` must have no thread: its work is done
-    here.  The states of groups in `dropped` are only removed.  Returns early if `is_stopped`.  Raises
-    DirectoryError.
+    This is slow and should run in a thread.  It runs the jobs of `store`'s worker itself, so that worker's
+    threads must not be running.  Groups in `dropped` are removed without being converted.  Returns early if
+    `is_stopped()`, and raises DirectoryError on failure.
     """
     for known in STORES:
         remove_leftovers(path / known)
@@ -114,7 +114,7 @@ def convert_engines(
 def _convert_group(
     path: Path, kind: str, group: int, store: SnapshotStore, is_stopped: Callable[[], bool]
 ) -> bool:
-    """Convert a group's newest state to a snapshot.  Returns False if that was stopped."""
+    """Convert a group's newest checkpoint to a snapshot.  Returns False if asked to stop first."""
     for generation in reversed(generations(path, group)):
         checkpoint = _checkpoint(kind, generation)
         header = checkpoint_header(checkpoint) if checkpoint is not None else None

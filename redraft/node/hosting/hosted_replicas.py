@@ -1,7 +1,8 @@
-"""The replicas that run on a node: each begins, gets another state, and ends here.
+"""Adds and removes a node's running replicas, and installs snapshots into them.
 
-A replica that is dropped is marked on disk first: what is left of it must not vote (`raft.membership`), for
-it acknowledged entries that it no longer has.  A new replica of that group starts blank, with a snapshot.
+A replica is marked as dropped on disk before it is deleted.  Its remains must never vote (`raft.membership`),
+because it acknowledged entries that it no longer has.  A later replica of the same group starts *blank*: it
+has no state, and waits for a snapshot.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ log = logging.getLogger("redraft.node")
 
 
 class HostedReplicas:
-    """Keeps a node's `replicas`, by group."""
+    """Owns the mapping from group id to this node's running replica."""
 
     def __init__(
         self,
@@ -56,21 +57,21 @@ class HostedReplicas:
         self._review_incidents()
         self._failure = ""
         self.installed_count = 0
-        """How many snapshots took the place of a replica's state."""
+        """The number of received snapshots that this node has installed."""
         self.before_release: Callable[[Replica], None] = lambda _replica: None
-        """Called with a replica whose state is about to be replaced or dropped: let go of it."""
+        """Called before a replica's state is replaced or dropped, so that readers can release it."""
         self.before_log_loss: Callable[[Replica], None] = lambda _replica: None
-        """Called too if its log goes with that state."""
+        """Called before a replica's log is discarded, by a snapshot or by dropping the replica."""
         self.is_log_needed: Callable[[Replica], bool] = lambda _replica: False
-        """A replica that has moved away is not dropped while this is true."""
+        """A hook that returns True to delay dropping a replica whose log is still being archived."""
         self.topology_installed: Callable[[], None] = lambda: None
-        """Called when a snapshot took the place of the topology group's state."""
+        """Called after a snapshot of the topology group has been installed."""
         self.lends: Callable[[int], bool] = lambda _group: False
-        """Whether a group's snapshot and log have to stay as they are (`divisions`)."""
+        """A hook that says whether a split-off child still depends on a group's snapshot and log."""
         self.may_end_split: Callable[[int, int], bool] = lambda _parent, _child: True
 
     def _review_incidents(self) -> None:
-        """Forget the incidents whose entries the log on disk no longer has, and add that of the last run."""
+        """Discard the crash records of compacted entries, and add one if the last run died applying."""
         for group, index in list(self._witness.incidents):
             if index < self._log.group(group).first_index:
                 del self._witness.incidents[group, index]
@@ -78,35 +79,34 @@ class HostedReplicas:
             log.warning("group %d: the last process ended while it applied entry %d", last.group, last.index)
 
     def has(self, replica: Replica) -> bool:
-        """Whether a replica still runs here."""
+        """Return whether this exact replica object is still hosted on the node."""
         return self.replicas.get(replica.group.group_id) is replica
 
     def group(self, number: int) -> Group:
-        """Return a group as the node's map has it."""
         return self._gateways[number].group
 
     def watch(self, replica: Replica) -> None:
-        """Let a replica's state report to the witness, and ask before it deletes slots of a split."""
+        """Attach crash detection, and the check that guards a split's END, to a replica's state machine."""
         guard = replica.applier.guard = CrashGuard(self._witness, replica.group.group_id)
         for index in guard.indexes:
             is_kept = replica.raft.log.first_index <= index <= replica.applier.applied_index
             if is_kept and guard.incident(index).sets_aside:
-                # A crash has interrupted the installation of a snapshot.  This node does not know how the
-                # entry was applied, so no backup may get it from here.
+                # A crash interrupted the installation of a snapshot.  This node doesn't know which of the
+                # entry's requests were skipped, so backups must not read the entry from here.
                 replica.raft.log.compact(index)
         replica.applier.may_end_split = lambda child: self.may_end_split(guard.group, child)
 
-    # ---- begin ----
+    # ---- adding replicas ----
 
     def enter(self, replica: Replica) -> None:
-        """List a replica; at a start that is all, as its gateway is yet to be made."""
+        """Register a replica without notifying its gateway, which doesn't exist yet at startup."""
         assert replica.group.group_id not in self.replicas
         self.replicas[replica.group.group_id] = replica
         self._awake.add(replica)
         self.watch(replica)
 
     def add(self, replica: Replica) -> None:
-        """A group has a replica here from now on."""
+        """Register a new replica on a running node, and connect it to its group's gateway."""
         group = replica.group.group_id
         gateway = self._gateways[group]
         gateway.replica_added(replica)
@@ -115,13 +115,13 @@ class HostedReplicas:
         self._work.touch(gateway)
 
     def open(self, group: Group) -> bool:
-        """A group has appeared: run the replica that this node has of it, or that it should begin with.
+        """Open or create the local replica of a newly known group, if this node should have one.
 
-        False when that failed and is to be tried again: an engine on disk could not make a state.
+        Returns False if the disk engine could not create its store, in which case the caller should retry.
         """
         number = group.group_id
         if number in self.replicas:
-            return True  # its leader was faster
+            return True  # A message from the group's leader has already created the replica.
         try:
             replica = self._loader.open(group, first_start=self._loader.is_untouched(number))
         except DirectoryError as error:
@@ -133,10 +133,10 @@ class HostedReplicas:
         return True
 
     def add_blank(self, group: int) -> Replica | None:
-        """A leader writes to a replica that should be here: make a blank one; None when that failed."""
+        """Create an empty replica to receive the leader's snapshot.  Returns None if that fails."""
         try:
             replica = self._loader.make_blank(self._gateways[group].group)
-        except DirectoryError as error:  # of an engine on disk: the leader will try again
+        except DirectoryError as error:  # The disk engine failed, and the leader will retry.
             self._log_failure(str(error))
             return None
         self._failure = ""
@@ -144,14 +144,17 @@ class HostedReplicas:
         return replica
 
     def forget_blank(self, group: int) -> None:
-        """Remove a group's blank replica, if there is one; its term and vote stay in the log."""
+        """Remove a group's uninitialized replica, if any.  Its term and vote stay in the log."""
         replica = self.replicas.get(group)
         if replica is not None:
             assert replica.raft.is_uninitialized
             self._remove(replica)
 
     def give_up_state(self, group: int) -> None:
-        """The state before a group's log can't be made again; raises CorruptionError if it has no peers."""
+        """Fall back to a snapshot from peers when a split-off group's first state can't be recreated.
+
+        Raises CorruptionError if the group has no other voter.
+        """
         self._loader.stateless.discard(group)
         error = CorruptionError(
             f"The initial state of group {group} is missing, and so is the state of the group it was split "
@@ -159,26 +162,27 @@ class HostedReplicas:
         )
         try:
             self.add(self._loader.replace_damaged(self.group(group), error))
-        except DirectoryError as failure:  # its leader will ask for another blank replica
+        except DirectoryError as failure:  # The leader's next message will retry creating the replica.
             self._log_failure(str(failure))
 
     def _log_failure(self, why: str) -> None:
-        """Log why a replica can't be made or dropped now, once until another reason or a success."""
+        """Log a failure to create or drop a replica, unless it repeats the previous failure."""
         if why != self._failure:
             log.error("%s", why)
         self._failure = why
 
-    # ---- another state ----
+    # ---- replacing a state ----
 
     def install(self, replica: Replica, applier: Applier, configuration: Configuration, term: int) -> bool:
-        """Put a snapshot, which is durable, in the place of a replica's state; False if it came too late.
+        """Replace a replica's state with a durable snapshot.  Returns False if the snapshot is obsolete.
 
-        Raises OSError, with nothing changed, while the disk is full.
+        Raises OSError, without changing anything, if the disk is full.
         """
         group, index = replica.group.group_id, applier.applied_index
         if not self.has(replica) or not replica.raft.may_restore(index, configuration):
             return False
-        self._metadata.clear_dropped(group)  # from now on the replica answers for what it says
+        # What the replica acknowledges from now on must survive a restart.
+        self._metadata.clear_dropped(group)
         replica.raft.restore(index, term, configuration)
         self.before_release(replica)
         self.before_log_loss(replica)
@@ -193,20 +197,21 @@ class HostedReplicas:
         return True
 
     def reload(self, replica: Replica) -> None:
-        """Replace a replica's state by the same from disk; raises what `ReplicaLoader.reload` does."""
+        """Discard a replica's state and load it again from disk.  Raises as `ReplicaLoader.reload` does."""
         self.before_release(replica)
         replica.applier = self._loader.reload(replica)
         self.watch(replica)
         self._gateways[replica.group.group_id].state_replaced()
         self._work.stepped(replica)
 
-    # ---- end ----
+    # ---- removing replicas ----
 
     def drop(self, replica: Replica, index: int, term: int) -> bool:
-        """Drop a replica and delete its state and log, but for its term, its vote and where its log ended.
+        """Delete a replica's state and log, keeping only its term, its vote and its log position.
 
-        The group had settled elsewhere as of the committed entry (index, term); False if a later
-        configuration has this replica in it, for this node's topology may be old, or if the disk is full.
+        `index` and `term` identify the committed entry as of which the group had left this node.  Returns
+        False if a later configuration includes this node (whose topology may be stale), if a split or the
+        archive still needs the replica, or if the disk is full.
         """
         group = replica.group.group_id
         if not replica.raft.may_retire(index, term) or self.lends(group) or self.is_log_needed(replica):
@@ -220,14 +225,16 @@ class HostedReplicas:
         self._remove(replica)
         try:
             self._loader.delete_state(group)
-        except DirectoryError as error:  # the next start removes it: the group is marked as dropped
+        # The group is marked as dropped, so the next start removes its files.
+        except DirectoryError as error:
             self._log_failure(str(error))
         return True
 
     def group_removed(self, group: int) -> None:
-        """A group is gone: remove what there is of it here; marked first, so that no crash revives it.
+        """Delete the local data of a group that has left the topology.
 
-        Raises OSError, or DirectoryError, while that is impossible; the replica may still be here then.
+        The group is marked as dropped first, so that a crash can't revive it.  Raises OSError or
+        DirectoryError on failure, in which case the replica may still exist.
         """
         if self.lends(group):
             raise DirectoryError(

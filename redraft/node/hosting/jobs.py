@@ -1,4 +1,4 @@
-"""What the tasks that work on stores and files have in common."""
+"""Lets tasks run blocking jobs in the worker thread, and keeps a task from running twice at once."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _Result = TypeVar("_Result")
 def run_job(submit: Submit, job: Callable[[], _Result]) -> _Result:
     """Run a job in the worker and wait for its result.  Raises the job's OSError or CorruptionError.
 
-    The job still runs if the task is cancelled.
+    The job still runs if the calling task is canceled.
     """
     results: list[_Result | CorruptionError] = []
     ended: Event[OSError | None] = Event()
@@ -43,11 +43,10 @@ class SingleTask:
 
     @property
     def is_running(self) -> bool:
-        """Whether the task has begun and not ended."""
         return self._task is not None and not self._task.has_ended
 
     def start(self, *arguments: object) -> None:
-        """Spawn the task, unless it is running."""
+        """Spawn the task, unless it is already running."""
 
         def run() -> None:
             self._task = current_task()
@@ -57,6 +56,5 @@ class SingleTask:
             self._scheduler.spawn(run)
 
     def cancel(self) -> None:
-        """End the task, if it is running."""
         if self._task is not None:
             self._task.cancel()

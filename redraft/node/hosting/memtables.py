@@ -1,11 +1,11 @@
-"""The memtables of a node's replicas share one limit: decides whose checkpoint is due, and who must wait.
+"""Keeps all memtables of a node within one limit, by scheduling checkpoints and stalling writes.
 
-A memtable may grow until the limit leaves just room for the writes that arrive during its checkpoint.  So a
-single busy group gets half of the limit, and each of many up to twice its equal part.  The largest is written
-first, as that frees the most for the fixed cost of a checkpoint.
+A memtable may grow until there is just enough room for the writes that will arrive during its checkpoint.  A
+single busy group thus gets half of the limit, and each of many gets up to twice an equal share.  The largest
+memtable is flushed first, since that frees the most memory for the fixed cost of a checkpoint.
 
-If checkpoints fall behind, apply waits: at the limit in the groups with large memtables, and at
-`OVERDRAFT_SHARE` beyond it in all.  With `engine_memory_bytes` each engine has its own limits instead.
+If checkpoints fall behind, groups with large memtables stop applying entries at the limit, and all groups
+stop a little beyond it.  If `engine_memory_bytes` is set, each engine has its own limits instead.
 """
 
 from __future__ import annotations
@@ -21,36 +21,34 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
 
 HEADROOM_SHARE: Final = 8
-"""Checkpoints begin when less than 1/8 of the limit is free, or earlier."""
+"""Checkpoints start at the latest when only 1/8 of the memtable limit is free."""
 OVERDRAFT_SHARE: Final = 8
-"""Groups with small memtables go on until the limit is exceeded by 1/8."""
+"""Groups with small memtables keep applying entries until the node's limit is exceeded by 1/8."""
 BEGUN_AT_ONCE_MAX: Final = 4
-"""Checkpoints that begin in one tick; each takes the node about a millisecond."""
+"""The maximum number of checkpoints started in one tick.  Starting one takes about a millisecond."""
 _NEVER: Final = sys.maxsize
 
 
 class Memtables:
-    """Counts the memtables of a node."""
-
     def __init__(self, replicas: Mapping[int, Replica], awake: Awake, work: PendingWork) -> None:
         self._awake = awake
         self._replicas = replicas
         self._work = work
         self._bytes_max = 0
-        """0 if the engines have their own limits."""
+        """The limit for all memtables together, or 0 if each engine has its own."""
         self._active: dict[int, int] = {}
-        """By group: the size of the memtable that takes its writes."""
+        """Maps each group to the size in bytes of the memtable that receives its writes."""
         self._immutable: dict[int, int] = {}
-        """By group: that of the memtable which a checkpoint is writing."""
+        """Maps each group to the size in bytes of the memtable that a checkpoint is flushing."""
         self.bytes = 0
-        """The sum of both."""
+        """The total size of all active and immutable memtables."""
         self._stall_bytes = _NEVER
         self._nothing_due = (0, 0)
-        """The size and the limit when `due` last found no group."""
+        """The total size and the limit when `due` last found nothing to flush, to avoid searching again."""
         awake.on_remove.append(self._forget)
 
     def limit(self, bytes_max: int) -> None:
-        """Set the limit, and count the replicas again that are awake: they may have got another engine."""
+        """Set the memtable limit, and recount the awake replicas in case their engines were replaced."""
         self._bytes_max = bytes_max
         for group, replica in self._awake.replicas.items():
             engine = replica.disk
@@ -69,19 +67,22 @@ class Memtables:
         self.bytes -= self._active.pop(group, 0) + self._immutable.pop(group, 0)
 
     def applied(self, group: int, dirty_bytes: int) -> None:
-        """A group has applied entries.  One turn may do that in all groups, so it can't wait for a tick."""
+        """Record a memtable's new size after entries were applied, and stall if the node is over its limit.
+
+        The check can't wait for a tick, because one turn of the event loop may apply entries in every group.
+        """
         self.bytes += dirty_bytes - self._active.get(group, 0)
         self._active[group] = dirty_bytes
         if self.bytes > self._bytes_max > 0:
             self._stall_if_full()
 
     def checkpoint_begins(self, group: int, dirty_bytes: int) -> None:
-        """A group's memtable becomes immutable."""
+        """Record that a checkpoint has frozen a group's active memtable."""
         self.bytes += dirty_bytes - self._active.get(group, 0) - self._immutable.get(group, 0)
         self._active[group], self._immutable[group] = 0, dirty_bytes
 
     def checkpoint_ended(self, group: int) -> None:
-        """A group's immutable memtable is gone."""
+        """Record that a group's immutable memtable was flushed, and resume stalled groups if possible."""
         self.bytes -= self._immutable.pop(group, 0)
         self._stall_if_full()
 

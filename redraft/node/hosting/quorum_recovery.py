@@ -1,23 +1,24 @@
-"""Recovery from the permanent loss of a quorum: one remaining node becomes the whole cluster, offline.
+"""Recovers from the permanent loss of a quorum by making one surviving node the whole cluster, offline.
 
-The log of every group gets a configuration with only this node, in a term above all earlier ones.  The log of
-the topology group also gets the command that removes the other nodes.  Then the node is started as usual and
-elects itself.  The entries in its logs are the cluster's data: entries that only the lost nodes had are lost,
-and entries that were never acknowledged may take effect.  The cluster gets a new random id.  So it refuses
-nodes of the old cluster, and those of another cluster that was recovered from the same data.
+Recovery appends to every group's log a configuration with only this node, in a term above all earlier ones.
+It also appends a topology command that removes the other nodes.  The node then starts normally and elects
+itself.  Its logs define the cluster's data: entries that only the lost nodes had are gone, and entries that
+were never acknowledged may take effect.  The cluster gets a new random id, so it rejects nodes of the old
+cluster and of any other cluster recovered from the same data.
 
-A group without a replica on this node is lost.  A new group with another id replaces it, because the log of
-the old one would start with the slots that it had initially, which may have been migrated since.
-A group that is being split off is not lost if its parent is here and still has its keys: the split goes on.
-If only the parent knows of that split, the topology is told first: the slots are frozen for good.
-If the logs disagree about other slots, they get the commands of `redraft.node.hosting.recovered_slots`.
+A group without a replica on this node is lost.  Its replacement gets a new id, because an empty log under the
+old id would start with the group's initial slots, which may have migrated since.
 
-The processes of a machine become the cluster together.  Each keeps its groups; of two replicas of a group,
-the one that is further counts and the other is dropped.  The process with the furthest log of the topology
-group leads that, and the others follow it.
+A split in progress continues if the parent is here and still has the child's keys.  The child is lost if the
+parent's stored state is past END and the node has no replica of the child.  A split that only the parent
+knows about is added to the topology (`AdoptSplit`), because its slots are permanently frozen.
+`redraft.node.hosting.recovered_slots` resolves any other disagreement about slots.
 
-Invariant: all logs are written before the new cluster id is saved.  Repeating it after a crash in between is
-harmless.
+The processes of one machine are recovered together, and each keeps its groups.  If two have a replica of the
+same group, the more up-to-date replica wins and the other is dropped.  The process with the most up-to-date
+log of the topology group leads that group.
+
+Invariant: all logs are written before the new cluster id is saved, so recovery can be rerun after a crash.
 """
 
 from __future__ import annotations
@@ -66,36 +67,36 @@ from redraft.topology.slots import ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Recover
 
 TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.EVICT, EntryKind.CLOCK_OFFSET, EntryKind.SPLIT)
-"""Entries that advance the group's clock."""
+"""The kinds of log entries that advance a group's clock."""
 READ_BYTES = 4 * MIB
-"""How much of a log is read at once."""
+"""The number of log bytes to read at a time."""
 _MIGRATION_STEP = b"REDRAFT\r\n$4\r\nMOVE\r\n"
 
 
 @dataclass(frozen=True)
 class RecoveryPlan:
-    """What a data directory has: groups with the index of their last entry, and groups that are missing."""
+    """What recovery found in one data directory.  `present_groups` maps groups to their last log index."""
 
     node_id: int
     cluster_id: str
     present_groups: dict[int, int]
     missing_groups: tuple[int, ...]
     clock_ms: int
-    """The clock of the topology group."""
+    """The topology group's clock at the end of its log."""
     ended_splits: tuple[int, ...]
-    """Those of the topology's splits in place whose parent has deleted the slots."""
+    """The ids of the splits still in the topology whose parent has already deleted the child's slots."""
     unknown_splits: tuple[AdoptSplit, ...]
-    """Splits in place that a parent has begun, and the topology may not have."""
+    """The in-place splits that a parent group has begun but the saved topology doesn't list."""
     unborn_groups: dict[int, int]
-    """The groups that splits are still to make here, each with its parent."""
+    """Maps the child of each unfinished split to the parent from which it can be created."""
     topology: Topology
-    """The topology after the last entry of its log."""
+    """The topology that results from replaying the topology group's whole log."""
     holdings: dict[int, Holding]
-    """Those of the present groups that don't need their parent's state."""
+    """The final slots and clock of each local group, except children that depend on their parent's state."""
 
 
 class Survivor(NamedTuple):
-    """A node that becomes the cluster, alone or with the other processes of its machine."""
+    """A surviving node from which the cluster is rebuilt, with its data directory and log."""
 
     directory: DataDirectory
     plan: RecoveryPlan
@@ -110,12 +111,13 @@ def examine(
     store: SnapshotStore,
     checkpoints: Mapping[int, bytes],
 ) -> RecoveryPlan:
-    """Check the data on disk, and align each log with the newest state, as at startup.
+    """Inspect a data directory for recovery, and align each log with its newest state as at startup.
 
-    `topology` is the newest one that the node has seen.  `checkpoints` are those of its engines, by group.
-    Raises CorruptionError if the node cannot become the cluster.
+    `topology` is the newest that the node has saved, and `checkpoints` maps groups to their newest
+    checkpoints.  Raises CorruptionError if the cluster can't be rebuilt from this node.
     """
-    begun: dict[tuple[int, int], AdoptSplit] = {}  # by child and entry; parents come before their children
+    # Splits are keyed by (child, index of BEGIN).  The loop visits parents before their children.
+    begun: dict[tuple[int, int], AdoptSplit] = {}
     stateless = set()
     for group in (TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)):
         if group in store.damaged:
@@ -123,7 +125,8 @@ def examine(
         if group in directory.dropped:
             continue
         view, has_state = log.group(group), group in store.newest or group in checkpoints
-        if has_state or (group, view.first_index - 1) not in begun:  # else the start divides its parent again
+        # A child without a state of its own is split off its parent again at startup.
+        if has_state or (group, view.first_index - 1) not in begun:
             _align_log(view, group, store, checkpoints.get(group), directory)
         else:
             stateless.add(group)
@@ -151,7 +154,7 @@ def examine(
     ended = tuple(
         each.migration_id
         for each in splits
-        if each.target not in by_child  # An END that is only in the log waits for the child.
+        if each.target not in by_child  # An END that is only in the log isn't applied until the child exists.
         and each.source in holdings
         and holdings[each.source].ownership.is_closed(each.migration_id)
     )
@@ -180,7 +183,7 @@ def examine(
 def _newest_state(
     group: int, store: SnapshotStore, checkpoints: Mapping[int, bytes]
 ) -> tuple[Header | None, SlotOwnership | None]:
-    """Return the header of a group's state on disk, and its slots as of then."""
+    """Return the header and owned slots of a group's newest snapshot or checkpoint, or Nones."""
     snapshot, checkpoint = store.newest.get(group), checkpoints.get(group)
     header = checkpoint_header(checkpoint) if checkpoint is not None else None
     if snapshot is not None and (header is None or snapshot.index > header.index):
@@ -197,7 +200,7 @@ def _entries_after(view: GroupLog, index: int) -> Iterator[Entry]:
 
 
 def _replay(applier: Applier, group: int, view: GroupLog, store: SnapshotStore) -> SlotOwnership | None:
-    """Bring a state to the end of its log, and return its slots.  An empty one starts from the snapshot."""
+    """Apply the rest of a group's log and return its slots.  An empty applier loads the snapshot first."""
     if not applier.applied_index and group in store.newest:
         load_snapshot(applier, store.items(store.newest[group]))
     return applier.replay(_entries_after(view, applier.applied_index))
@@ -210,7 +213,10 @@ def _holding(
     checkpoints: Mapping[int, bytes],
     directory: DataDirectory,
 ) -> Holding:
-    """The keys are loaded only if the log may change the group's slots.  No checkpoint is written."""
+    """Return a group's slots and clock at the end of its log, without writing a checkpoint.
+
+    The keys are loaded only if the log has entries that may change the slots or the clock offset.
+    """
     group, slots = record.group_id, sorted(slots_in(record.initial_slots))
     header, ownership = _newest_state(group, store, checkpoints)
     index, clock_ms, offset_ms = (
@@ -238,7 +244,7 @@ def _holding(
 def _open_splits(
     view: GroupLog, group: int, store: SnapshotStore, checkpoints: Mapping[int, bytes]
 ) -> Iterator[tuple[int, AdoptSplit]]:
-    """Yield the splits that a group's state on disk has begun, or its log begins, each with its entry."""
+    """Yield each split begun in a group's stored state or later log, with the index of its BEGIN entry."""
     header, ownership = _newest_state(group, store, checkpoints)
     for migration, each in ownership.outgoing.items() if ownership is not None else ():
         if each.split is not None:
@@ -267,7 +273,7 @@ def _align_log(
 
 
 def check_topology(survivors: Sequence[Survivor], topology: Topology) -> None:
-    """Raise DirectoryError unless the log that will count has all of a topology."""
+    """Raise DirectoryError unless the survivors' best topology log reaches the epoch of `topology`."""
     directory, _plan, log = _furthest(survivors, TOPOLOGY_GROUP)
     if log.group(TOPOLOGY_GROUP).last_index < topology.epoch and topology.epoch > 1:
         raise DirectoryError(
@@ -276,12 +282,12 @@ def check_topology(survivors: Sequence[Survivor], topology: Topology) -> None:
 
 
 def missing_groups(survivors: Sequence[Survivor]) -> tuple[int, ...]:
-    """Return the groups that none of them has."""
+    """Return the groups of which no surviving node has a replica."""
     return tuple(sorted(set.intersection(*(set(each.plan.missing_groups) for each in survivors))))
 
 
 def _furthest(survivors: Iterable[Survivor], group: int) -> Survivor:
-    """Return the one whose log would win an election (Raft §5.4.1)."""
+    """Return the survivor with the most up-to-date log of a group (Raft §5.4.1)."""
 
     def position(survivor: Survivor) -> tuple[int, int]:
         view = survivor.log.group(group)
@@ -291,7 +297,7 @@ def _furthest(survivors: Iterable[Survivor], group: int) -> Survivor:
 
 
 def _holders(survivors: Sequence[Survivor]) -> dict[int, Survivor]:
-    """Return the survivor whose replica counts, for each group that is not lost."""
+    """Map each recoverable group to the survivor whose replica will be kept."""
     holders = {
         group: _furthest((each for each in survivors if group in each.plan.present_groups), group)
         for group in sorted({group for each in survivors for group in each.plan.present_groups})
@@ -318,13 +324,13 @@ def _slot_repair(survivors: Sequence[Survivor]) -> SlotRepair | None:
 
 
 def lost_slots(survivors: Sequence[Survivor]) -> set[int]:
-    """Return the slots of which none of them has a complete copy."""
+    """Return the slots of which no surviving node has a complete copy."""
     repair = _slot_repair(survivors)
     return repair.lost_slots if repair else set()
 
 
 def recover(survivors: Sequence[Survivor]) -> str:
-    """Make a node, or a machine's processes, the cluster.  Returns its new id; everything is durable then."""
+    """Durably turn the surviving nodes into a cluster of their own, and return its new id."""
     holders, repair = _holders(survivors), _slot_repair(survivors)
     for group, holder in holders.items():
         if having := [each for each in survivors if group in each.plan.present_groups]:
@@ -353,7 +359,7 @@ def recover(survivors: Sequence[Survivor]) -> str:
 def _commands(
     survivors: Sequence[Survivor], first: Survivor, holders: Mapping[int, Survivor], repair: SlotRepair | None
 ) -> Iterator[Command]:
-    """Yield what the topology group is told; `first` is the node that leads it."""
+    """Yield the topology commands that complete a recovery.  `first` will lead the topology group."""
     lost = set(missing_groups(survivors))
     if repair:
         lost |= repair.absent_groups

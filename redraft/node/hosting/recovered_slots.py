@@ -1,11 +1,11 @@
 """Makes the topology and the groups agree on the owner of each slot, for `redraft recover`.
 
 A migration is recorded in three logs: the topology's, the source's and the target's.  A survivor may have any
-prefix of each, so a slot may be in another group than the topology says, in two groups, or in none.
+prefix of each, so a slot may be in a different group than the topology says, in two groups, or in none.
 
-The group with the newest complete copy of a slot gets it, and the others drop theirs.  A slot without a copy
-becomes an empty slot of the group that the topology names.  Migrations that copy keys end.  Splits in place
-go on, so their slots are left alone.
+The group with the newest complete copy of a slot keeps it, and the others drop theirs.  A slot without a copy
+is recreated empty in the group that the topology names.  Migrations that copy keys are ended.  In-place
+splits continue, so their slots are left alone.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ class Holding(NamedTuple):
 
 
 class SlotRepair(NamedTuple):
-    """What has to be added to the logs."""
+    """The commands that recovery must append to the logs so that every slot has exactly one owner."""
 
     command: AssignSlots
     requests: dict[int, list[bytes]]
-    """The commands for each group."""
+    """Maps each group to the encoded commands to append to its log."""
     absent_groups: set[int]
-    """The groups of which there is no replica, and which no split will make."""
+    """The groups that have no surviving replica and that no pending split will create."""
     lost_slots: set[int]
 
 
 def plan_repair(
     topology: Topology, holdings: Mapping[int, Holding], unborn: Collection[int], splits: Sequence[AdoptSplit]
 ) -> SlotRepair | None:
-    """Return None if the logs need no repair.
+    """Work out how to give every slot exactly one owner, or return None if the logs already agree.
 
-    `unborn` are the groups whose state will be made from their parent's at the next start.  `splits` are
-    those that the topology is told of after the repair.
+    `unborn` lists the groups that will be split off their parents at the next start.  `splits` lists the
+    splits that will be added to the topology after this repair.
     """
     holdings = {group: each for group, each in holdings.items() if topology.group(group)}
     going_on = [
@@ -82,14 +82,15 @@ def plan_repair(
 
 
 def _newest_copies(holdings: Mapping[int, Holding]) -> dict[int, int]:
-    """Return the group that served each slot last."""
+    """Map each slot that has a surviving copy to the group that served it most recently."""
     found: dict[int, int] = {}
     for group in sorted(
         holdings, key=lambda group: holdings[group].clock_ms - holdings[group].clock_offset_ms
     ):
         ownership = holdings[group].ownership
         slots = set(ownership.owned)
-        for number, migration in ownership.outgoing.items():  # A source's clock goes on after the handover.
+        # Clocks alone can't decide, because a source's clock keeps running after the handover.
+        for number, migration in ownership.outgoing.items():
             target = (
                 holdings[migration.target].ownership if migration.target in holdings else SlotOwnership(())
             )
@@ -113,6 +114,6 @@ def _requests(
 
 
 def _next_migration_id(ownership: SlotOwnership, kept: set[int]) -> int:
-    """A group would refuse a new migration with an id that it has seen."""
+    """Return a migration id above all that a group has seen, since the group would reject a reused id."""
     seen = {*ownership.outgoing, *ownership.incoming, *ownership.decided, *ownership.closed} - kept
     return max([ownership.closed_below, *(number + 1 for number in seen)])

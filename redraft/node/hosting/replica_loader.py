@@ -1,18 +1,19 @@
-"""Opens a node's replicas from disk, makes blank ones, and removes what is left of those that are gone.
+"""Opens a node's replicas from disk, creates blank ones, and deletes the remains of dropped ones.
 
-Invariant: a replica's state, its snapshot and its log fit together before its Raft core exists.  What a crash
-may leave is repaired here, for example a snapshot that was installed while the log was not yet cut to it.
-Anything else is damage: a wrong checksum, or a log that begins after the snapshot ends.  A damaged state is
-never served.  The replica starts blank and gets a snapshot from its peers; if it has no peers, the node does
-not start.  What is left of a dropped replica is never opened either.
+Invariant: a replica's state, snapshot and log are consistent before its Raft core is created.  This module
+repairs what a crash can leave behind, such as an installed snapshot whose log was not yet reset.  Anything
+else is corruption: a wrong checksum, or a gap between the snapshot and the log.  A corrupt state is never
+served.  The replica is rebuilt from its log if that is complete, and otherwise starts blank and gets a
+snapshot from its peers.  If it has no peers, the node does not start.  The remains of a dropped replica are
+never opened.
 
-A group's initial voters all begin with the same configuration and an empty log.  So each may vote at once,
-also when it starts late or hears of the group after years: it has acknowledged nothing.  That is certain
-where neither the log nor `NodeMetadata.dropped` knows the group, for the log loses nothing, a group's id is
-never used again, and the mark of a group that is gone stays for ever.
+A group's initial voters all start with the same configuration and an empty log.  Each may vote at once,
+however late it learns of the group, because it has acknowledged nothing.  That is certain if neither the log
+nor `NodeMetadata.dropped` mentions the group: the log is durable, group ids are never reused, and the mark of
+a deleted group is kept forever.
 
-A group that a split has made begins with a state instead (`divisions`).  A voter that has missed that state
-starts blank, but it may vote for the same reason.
+A split-off group starts with a state instead (`divisions`).  An initial voter that missed the split starts
+blank, but may vote for the same reason.
 """
 
 from __future__ import annotations
@@ -48,11 +49,11 @@ log = logging.getLogger("redraft.node")
 
 
 class _NoStateError(CorruptionError):
-    """A log begins after its first entry, and there is neither a snapshot nor a checkpoint."""
+    """Raised when a log starts after index 1 but there is no snapshot or checkpoint to precede it."""
 
 
 class ReplicaLoader:
-    """Loads a node's replicas.  Of one that runs, it touches only the state that is staged or reloaded."""
+    """Builds replicas from what is on disk, and deletes the data of dropped replicas."""
 
     def __init__(
         self,
@@ -74,15 +75,15 @@ class ReplicaLoader:
         self._liveness = liveness
         self._rng = rng
         self.stateless: set[int] = set()
-        """Groups that a split has made, with a log here and no state: `divisions` makes it again."""
+        """The split-off groups that have a log here but no state, which `divisions` must recreate."""
 
     # ---- opening ----
 
     def open(self, group: Group, *, first_start: bool) -> Replica | None:
-        """Return a group's replica as its snapshot and its log have it; None when there is none here.
+        """Load a group's replica from disk, or return None if this node has none.
 
-        Every node has one of the topology group.  Raises CorruptionError, and DirectoryError where the engine
-        on disk can't make a state.
+        Every node has a replica of the topology group.  Raises CorruptionError, or DirectoryError if the disk
+        engine can't create or open its store.
         """
         number = group.group_id
         snapshot = self._snapshots.newest.get(number)
@@ -93,7 +94,8 @@ class ReplicaLoader:
         has_entries = self._log.has_group(number) and self._log.group(number).last_index
         if initial.nodes or snapshot is not None or has_entries or number in self._snapshots.damaged:
             return self._open(group, initial, first_start=first_start)
-        self.storage.drop(number)  # a division or a snapshot may have ended just before a crash
+        # A crash may have left the store of a split or snapshot that was never put to use.
+        self.storage.drop(number)
         return self.make_blank(group) if number == TOPOLOGY_GROUP else None
 
     def _open(self, group: Group, configuration: Configuration, *, first_start: bool) -> Replica | None:
@@ -114,7 +116,8 @@ class ReplicaLoader:
         if header is not None:
             configuration = Configuration.decode(header.configuration)
             align_log(view, header)
-        # A restarted node forgot whom it promised a lease: it votes for nobody while one may last.
+        # A restarted node has forgotten any lease that it granted, so it must not vote until that has
+        # expired.
         alone = configuration.nodes == (self._context.node_id,) and not view.configurations()
         replica = self._replica(group, applier, configuration, waits=not (first_start or alone))
         if view.hard_state.term != term:
@@ -122,7 +125,10 @@ class ReplicaLoader:
         return replica
 
     def _load(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """Return a state that fits the log: the engine's, or the snapshot's where that holds more."""
+        """Load a group's state from its engine, or from its snapshot if the engine and log fall short.
+
+        Raises CorruptionError if entries are missing between the state and the log.
+        """
         number, snapshots = group.group_id, self._snapshots
         if number in snapshots.damaged:
             raise CorruptionError(f"{snapshots.damaged[number]}.")
@@ -144,9 +150,9 @@ class ReplicaLoader:
         return applier, header
 
     def reload(self, replica: Replica) -> Applier:
-        """Close a replica's engine, and return its state from disk and the log.
+        """Close a replica's engine, and return its state rebuilt from disk and the log.
 
-        Raises CorruptionError, StorageFailedError and DirectoryError.
+        Raises CorruptionError, StorageFailedError or DirectoryError.
         """
         self.storage.release(replica.group.group_id)
         new, _header = self._load(replica.group, replica.raft.log)
@@ -154,16 +160,16 @@ class ReplicaLoader:
         return new
 
     def _stored_state(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """A group's state as its engine has it; empty, without a header, where that is in memory."""
+        """Return a group's state as its engine stored it.  An in-memory state is empty and has no header."""
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view), None
         return self.storage.open(group, view)
 
     def replace_damaged(self, group: Group, error: CorruptionError) -> Replica:
-        """Make a blank replica in the place of one whose state is damaged.
+        """Replace a corrupt replica with an empty one, or raise `error` if the group has no other voter.
 
-        Until it has a snapshot of at least all that it acknowledged it votes for nobody (`raft.membership`),
-        so the quorum's others keep what it promised.  Raises the error if it has no peers.
+        The new replica doesn't vote until it has a snapshot that covers everything it had acknowledged
+        (`raft.membership`), so it can't help elect a leader that lacks those entries.
         """
         if all(voter == self._context.node_id for voter in group.voters):
             raise error
@@ -171,11 +177,15 @@ class ReplicaLoader:
         view = self._log.group(group.group_id)
         self._snapshots.set_aside(group.group_id)
         if view.last_index >= view.first_index:
-            view.restore(view.last_index, view.term(view.last_index))  # it may have acknowledged all of it
+            # Remember the end of the log, because the replica may have acknowledged every entry.
+            view.restore(view.last_index, view.term(view.last_index))
         return self.make_blank(group)
 
     def make_blank(self, group: Group) -> Replica:
-        """Make a replica that waits for the leader's snapshot, and votes for nobody until it has one."""
+        """Create an empty replica that waits for the leader's snapshot.
+
+        Until then it doesn't vote, unless it is an initial voter that missed its group's split.
+        """
         view = self._log.group(group.group_id)
         self.delete_state(group.group_id)
         applier, _header = self._stored_state(group, view)
@@ -187,7 +197,7 @@ class ReplicaLoader:
         return replica
 
     def is_untouched(self, group: int) -> bool:
-        """Whether the log has never held anything of a group: no entry, no vote."""
+        """Return whether this node has never logged an entry, a term or a vote for a group."""
         if not self._log.has_group(group):
             return True
         view = self._log.group(group)
@@ -222,15 +232,15 @@ class ReplicaLoader:
             semantics=lambda: self._context.semantics,
         )
 
-    # ---- groups that splits make ----
+    # ---- split-off groups ----
 
     def _founders(self, group: int) -> tuple[int, ...]:
-        """The initial voters of a group that a split makes; () for other groups."""
+        """Return the initial voters of a group created by an in-place split, or () for other groups."""
         record = self._startup.known_members.topology.group(group)
         return record.initial_voters if record is not None and record.birth is not None else ()
 
     def has_never_followed(self, group: int) -> bool:
-        """Whether this is an initial voter of a group that a split makes, and has never had its state."""
+        """Return whether this node is an initial voter of a split-off group but has never had its state."""
         return (
             self._context.node_id in self._founders(group)
             and group not in self._startup.metadata.dropped
@@ -238,7 +248,10 @@ class ReplicaLoader:
         )
 
     def open_divided(self, group: Group, applier: Applier | None, point: SplitPoint) -> Replica:
-        """Return a new group's replica, with this first state or the one on disk; raises DirectoryError."""
+        """Create a split-off group's replica from `applier`, or from disk if that is None.
+
+        Raises DirectoryError.
+        """
         number, view = group.group_id, self._log.group(group.group_id)
         if applier is None:
             applier, _header = self.storage.open(group, view)
@@ -251,10 +264,10 @@ class ReplicaLoader:
         replica.raft.log_was_written()
         return replica
 
-    # ---- a state beside the one that a replica has ----
+    # ---- staging ----
 
     def stage(self, group: Group) -> Applier:
-        """Return an empty state for a group, to be filled with a snapshot; raises OSError."""
+        """Return an empty state into which a group's snapshot can be loaded.  Raises OSError."""
         view = self._log.group(group.group_id)
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view)
@@ -263,12 +276,12 @@ class ReplicaLoader:
     # ---- removing ----
 
     def delete_state(self, group: int) -> None:
-        """Delete a group's snapshots and state."""
+        """Delete a group's snapshots and store, but not its log."""
         self._snapshots.drop(group)
         self.storage.drop(group)
 
     def remove_leftovers(self, group: int) -> None:
-        """Delete what is left of a dropped replica, but for its term, its vote and where its log ended."""
+        """Delete the remains of a dropped replica, keeping only its term, its vote and its log position."""
         self.stateless.discard(group)
         self.delete_state(group)
         view = self._log.group(group)
@@ -277,17 +290,18 @@ class ReplicaLoader:
             view.restore(base, view.term(base))
 
     def finish_drops(self) -> None:
-        """At start-up: remove what a crash may have left of groups that are gone."""
+        """At startup, finish deleting any removed groups whose deletion a crash interrupted."""
         for group in self._startup.metadata.dropped:
             if group != TOPOLOGY_GROUP and self._startup.known_members.topology.group(group) is None:
                 self.remove_leftovers(group)
 
 
 def align_log(view: LogView, header: Header | SplitPoint) -> None:
-    """Let a log begin after a state's last entry where it does not hold that entry.
+    """Reset a log to start after a state's last entry, unless the log already covers that entry.
 
-    The state was installed, and the log not yet cut to it; or others committed the entry, and it was applied
-    here and in a checkpoint before it was durable here.  The current term is never before that entry's.
+    A crash can cause such a gap in two ways: a snapshot was installed before the log was reset, or an entry
+    that others had committed was checkpointed before it was synced here.  The current term is also raised to
+    at least the entry's term.
     """
     if view.hard_state.term < header.term:
         view.save(HardState(header.term))
@@ -296,12 +310,12 @@ def align_log(view: LogView, header: Header | SplitPoint) -> None:
 
 
 def _term(view: LogView, index: int) -> int:
-    """The term of an entry; 0 where the log has been compacted beyond it."""
+    """Return the term of a log entry, or 0 if the entry has been compacted away."""
     return view.term(index) if index >= view.first_index - 1 else 0
 
 
 def _reaches(view: LogView, header: Header | None, snapshot: Header) -> bool:
-    """Whether a state on disk and the log after it hold all that a newer snapshot does."""
+    """Return whether replaying the log on a stored state would reach everything in `snapshot`."""
     applied_index = header.index if header is not None else 0
     if snapshot.index <= applied_index:
         return True

@@ -1,10 +1,10 @@
-"""Storage for the state machines of a node's replicas, in memory or in an engine on disk.
+"""Stores the state machines of a node's replicas, in memory or in a disk engine.
 
-With an engine on disk each group has a directory, which contains a directory for each *generation* of its
-state.  A received snapshot becomes a new generation, which replaces the current one when it is complete.  A
-generation is valid once it has a checkpoint.  A crash may leave several: the one with the latest checkpoint
-is opened, and the others are removed.  A directory is renamed before it is removed, so that an incomplete one
-is never used.
+With a disk engine, each group has a directory with one subdirectory per *generation* of its store.  A
+received snapshot is *staged* as a new generation, which replaces the current one when it is complete.  A
+generation is valid once it has a checkpoint.  If a crash leaves several, the one with the latest checkpoint
+is opened and the others are removed.  Directories are renamed before removal, so a partly deleted one is
+never opened.
 """
 
 from __future__ import annotations
@@ -38,31 +38,31 @@ from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 
 REMOVED_SUFFIX: Final = ".renamed"
-"""Suffix of a directory that is being removed."""
+"""The suffix of a directory that is being removed."""
 
 DIVIDED: Final = "divided"
-"""In a new group's directory: a copy of its parent's store, until that has become the group's own."""
+"""The temporary directory in which a split turns a copy of the parent's store into the child's."""
 
 OpenStore = Callable[[Path], DiskStore]
-"""Opens a store in a directory, creating it if needed."""
+"""A function that opens the store in a directory, creating it if necessary."""
 _OS_FILES: Final = OsFileTree()
 
 
 class ReplicaStorage:
-    """Keeps the states of a node's replicas, except that of the topology group.
+    """The interface for storing the states of all local replicas except the topology group's.
 
-    The defaults are those for states without files.
+    The default implementations suit states that have no files.
     """
 
     incoming: TransferDirectories
     outgoing: TransferDirectories
-    """These exist only where a group has a `file_format`."""
+    """The directories for sending store files.  Like `incoming`, this is set only for disk engines."""
 
     def start(self, scheduler: Scheduler) -> None:
-        """Take the node's scheduler, before any state is opened."""
+        """Attach the node's scheduler.  Must be called before any state is opened."""
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """Return the state of a group with the header of its checkpoint, or an empty state.
+        """Return a group's stored state and its checkpoint's header, or an empty state and None.
 
         Raises CorruptionError.
         """
@@ -77,26 +77,27 @@ class ReplicaStorage:
         return ""
 
     def sent_store(self, group: int) -> SentStore:
-        """Return the store of a group that has a `file_format`."""
+        """Return a group's store for transferring its files.  Requires a nonempty `file_format`."""
         raise NotImplementedError
 
     def stage_files(self, group: Group, view: LogView, directory: Path) -> tuple[Applier, Header]:
-        """Make a synced directory in `incoming` the group's staged state, from a task.
+        """Open a synced directory of received files as the candidate to replace a group's state.
 
-        Raises OSError, CorruptionError and StorageFailedError.
+        Must be called from a task.  Raises OSError, CorruptionError or StorageFailedError.
         """
         raise NotImplementedError
 
     def commit_staged(self, group: int) -> None:
-        """Replace the current state by the staged one."""
+        """Replace a group's current state with the state staged from a snapshot."""
 
     def discard_staged(self, group: int) -> None:
-        """Remove the staged state, if any.  It must no longer be in use."""
+        """Remove a group's staged snapshot state, if any.  The state must no longer be in use."""
 
     def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
-        """Return a job that stores an edited copy of a group's newest checkpoint as another group's state.
+        """Return a job that creates the child's store by copying the parent's checkpoint and editing it.
 
-        That group must have none.  The job runs between checkpoints.  None if states are not on disk.
+        The child must have no store yet, and the job must run between checkpoints.  Returns None if states
+        are kept in memory.
         """
 
     def release(self, group: int) -> None:
@@ -110,13 +111,12 @@ class ReplicaStorage:
 
 
 class MemoryStorage(ReplicaStorage):
-    """Keeps states in memory, so they are empty at each start."""
+    """Keeps replica states in memory, so each starts empty and is loaded from its snapshot and log."""
 
     def __init__(self, make: Callable[[Group, LogView], Applier] | None = None) -> None:
         self._make = make or _in_memory
 
     def stage(self, group: Group, view: LogView) -> Applier:
-        """Create an empty state."""
         return self._make(group, view)
 
 
@@ -125,7 +125,7 @@ def _in_memory(group: Group, view: LogView) -> Applier:
 
 
 class DiskStorage(ReplicaStorage):
-    """Keeps states in engines on disk."""
+    """Keeps each replica's state in its own store of a disk engine."""
 
     def __init__(
         self,
@@ -136,7 +136,7 @@ class DiskStorage(ReplicaStorage):
         memory_bytes: int,
         files: FileTree = _OS_FILES,
     ) -> None:
-        """Keep states below `path`.  The worker closes and removes stores, after its other work for them."""
+        """Keep stores below `path`.  `worker` closes and removes a store after its pending jobs for it."""
         self._path = path
         self._open_store = open_store
         self._worker = worker
@@ -144,11 +144,11 @@ class DiskStorage(ReplicaStorage):
         self._current: dict[int, tuple[Path, DiskEngine]] = {}
         self._staged: dict[int, tuple[Path, DiskEngine]] = {}
         self._busy: dict[Path, DiskEngine | DiskStore | None] = {}
-        """The generations that the worker is making or removing, each with what is open in it."""
+        """Maps each store directory that the worker is creating or removing to what is open in it."""
         self._files = files
 
     def start(self, scheduler: Scheduler) -> None:
-        """Begin to remove what the transfers of an earlier process have left."""
+        """Set up the transfer directories, and schedule the removal of any that an earlier run left."""
         self._scheduler = scheduler
         self.incoming = TransferDirectories(
             self._path / INCOMING,
@@ -166,7 +166,7 @@ class DiskStorage(ReplicaStorage):
         )
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """Open the generation with the latest checkpoint.  Raises DirectoryError if that is impossible."""
+        """Open the store with the latest checkpoint, or create an empty one.  Raises DirectoryError."""
         number = group.group_id
         self._finish_removals(number)
         try:
@@ -176,7 +176,8 @@ class DiskStorage(ReplicaStorage):
                 elif path not in {self._current[number][0], self._staged.get(number, (None,))[0]}:
                     try:
                         self._open_generation(number, path)
-                    except (CorruptionError, OSError):  # A newer generation is open.
+                    # This generation isn't needed, because a newer one is open.
+                    except (CorruptionError, OSError):
                         self._remove(path)
             if number not in self._current:
                 self._current[number] = self._new(number)
@@ -188,9 +189,9 @@ class DiskStorage(ReplicaStorage):
         return open_checkpoint(self._current[number][1], group.initial_slots, view)
 
     def _open_generation(self, number: int, path: Path) -> None:
-        """Make a generation the current one, or remove it if it is incomplete or has no later checkpoint.
+        """Use a store directory if its checkpoint is the latest so far, and otherwise remove it.
 
-        A newer generation has the earlier checkpoint if it is a snapshot that came too late.
+        A newer directory can have an older checkpoint if it holds a snapshot that arrived too late.
         """
         if why := damage_note(path):
             raise CorruptionError(why)
@@ -202,22 +203,20 @@ class DiskStorage(ReplicaStorage):
             self._current[number] = path, engine
 
     def stage(self, group: Group, view: LogView) -> Applier:
-        """Create a new generation.  Raises OSError."""
+        """Create an empty store beside the group's current one.  Raises OSError."""
         number = group.group_id
         self.discard_staged(number)
         self._staged[number] = self._new(number)
         return self._empty_applier(group, view, self._staged[number][1])
 
     def file_format(self, group: int) -> str:
-        """Ask the group's store, if it has one."""
         return self._current[group][1].store.file_format if group in self._current else ""
 
     def sent_store(self, group: int) -> SentStore:
-        """Return the store of the current generation."""
         return cast("SentStore", self._current[group][1].store)
 
     def stage_files(self, group: Group, view: LogView, directory: Path) -> tuple[Applier, Header]:
-        """Let the worker make the directory a generation, after its work for earlier ones."""
+        """Move received files into place and open them, in the worker so that earlier removals end first."""
         path = self._next_path(group.group_id)
 
         def adopt() -> DiskStore:
@@ -242,17 +241,15 @@ class DiskStorage(ReplicaStorage):
         return state
 
     def commit_staged(self, group: int) -> None:
-        """Remove the current generation, and go on with the staged one."""
         if group != TOPOLOGY_GROUP:
             self._close(self._current.pop(group, None))
             self._current[group] = self._staged.pop(group)
 
     def discard_staged(self, group: int) -> None:
-        """Remove the staged generation, if there is one."""
         self._close(self._staged.pop(group, None))
 
     def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job:
-        """Return a job that edits the copy under another name, and opens it as the current generation."""
+        """Return a job that builds the child's store under a temporary name, then renames and opens it."""
         store, path, files = self._current[parent][1].store, self._next_path(child), self._files
         copy = path.with_name(DIVIDED)
 
@@ -273,12 +270,11 @@ class DiskStorage(ReplicaStorage):
         return job
 
     def release(self, group: int) -> None:
-        """Close the current generation, and keep its files."""
         if group in self._current:
             self._current.pop(group)[1].close()
 
     def drop(self, group: int) -> None:
-        """Let the worker remove all generations."""
+        """Schedule the removal of all of a group's stores in the worker."""
         self._close(self._current.pop(group, None))
         self.discard_staged(group)
         try:
@@ -291,7 +287,7 @@ class DiskStorage(ReplicaStorage):
         self._finish_removals(group)
 
     def close(self) -> None:
-        """Close all stores, also those that the worker has not come to."""
+        """Close all stores, including those that the worker has yet to remove."""
         for _path, opened in (*self._current.values(), *self._staged.values(), *self._busy.items()):
             if opened is not None:
                 opened.close()
@@ -302,7 +298,7 @@ class DiskStorage(ReplicaStorage):
         return Applier(Keyspace(engine, group.initial_slots, (0, 0, 0)), view)
 
     def _generations(self, group: int) -> list[Path]:
-        """The generations of a group that are not the worker's, the oldest first."""
+        """Return a group's store directories, oldest first, except those being created or removed."""
         found = generations(self._path, group, self._files)
         return [path for path in found if path not in self._busy]
 
@@ -313,7 +309,7 @@ class DiskStorage(ReplicaStorage):
         return below / str(max(names, default=0) + 1)
 
     def _sync_parents(self, path: Path) -> None:
-        """Sync a directory and its parents up to the node's."""
+        """Sync a directory and its ancestors, up to the node's data directory."""
         top = self._path.parent.parent
         for each in (path, *path.parents):
             if each.is_relative_to(top):
@@ -356,7 +352,7 @@ class DiskStorage(ReplicaStorage):
         remove_in_worker(self._scheduler, self._worker.submit, remove, lambda: self._busy.pop(path, None))
 
     def _finish_removals(self, group: int) -> None:
-        """Finish removals that a crash interrupted."""
+        """Finish deleting the store directories of a group whose removal a crash interrupted."""
         remove_in_worker(
             self._scheduler,
             self._worker.submit,
@@ -365,13 +361,13 @@ class DiskStorage(ReplicaStorage):
 
 
 def generations(path: Path, group: int, files: FileTree = _OS_FILES) -> list[Path]:
-    """Return the directories of a group's generations in an engine's directory, the oldest first."""
+    """Return the numbered store directories of a group below an engine's directory, oldest first."""
     below = path / str(group)
     return [below / name for name in sorted(filter(str.isdecimal, files.children(below)), key=int)]
 
 
 def remove_directory(path: Path, files: FileTree = _OS_FILES) -> None:
-    """Remove a directory atomically: after a crash it is complete or has another name.  Raises OSError."""
+    """Remove a directory so that a crash leaves it either intact or renamed.  Raises OSError."""
     renamed = path.with_name(path.name + REMOVED_SUFFIX)
     with suppress(OSError):
         files.remove_tree(renamed)
@@ -385,7 +381,7 @@ def remove_directory(path: Path, files: FileTree = _OS_FILES) -> None:
 
 
 def remove_leftovers(below: Path) -> None:
-    """Remove directories whose removal or division a crash interrupted, as far as that is possible."""
+    """Delete the temporary directories of interrupted removals and splits, ignoring errors."""
     with suppress(OSError):
         _remove_leftovers(below, _OS_FILES)
 

@@ -1,10 +1,10 @@
-"""The directories in which a store's files wait while they are sent or received.
+"""Manages the directories that hold a store's files while they are sent or received.
 
     DIR/engine/ENGINE/outgoing/GROUP-NUMBER/          a copy of a store, made of hard links
     DIR/engine/ENGINE/incoming/GROUP-PEER-STORE_ID/   the files that have arrived
 
-Invariant: a directory that nobody claims is removed, and that is tried until it succeeds.  Incoming files
-that a start finds count as claimed for `KEEP_MS`, so that their transfer can resume.
+Invariant: a directory that no transfer has claimed is eventually removed, with retries.  Incoming files that
+are found at startup are kept for `KEEP_MS`, so that their transfer can resume.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ if TYPE_CHECKING:
 
 OUTGOING, INCOMING = "outgoing", "incoming"
 KEEP_MS: Final = 300_000.0
-"""How long the part of a snapshot that has arrived is kept while its sender says nothing."""
+"""How long a partly received snapshot is kept while its sender is silent."""
 RETRY_MS: Final = 2000.0
 
 log = logging.getLogger("redraft.node")
 
 
 def remove_in_worker(scheduler: Scheduler, submit: Submit, removal: Job, then: Action = lambda: None) -> None:
-    """Submit a job that removes files, and repeat it until it succeeds.
+    """Submit a job that removes files, and retry it until it succeeds.
 
-    This is no task, because a start submits one for each group.
+    This uses callbacks instead of a task, because startup submits such a job for every group.
     """
 
     def ended(error: OSError | None) -> None:
@@ -46,7 +46,10 @@ def remove_in_worker(scheduler: Scheduler, submit: Submit, removal: Job, then: A
 
 
 class TransferDirectories:
-    """Keeps the directories of one direction.  `submit` leads to the lane of the worker that uses them."""
+    """The directories of all incoming or all outgoing transfers.
+
+    `submit` must queue jobs on the worker lane that also runs the transfers' file operations.
+    """
 
     def __init__(
         self, path: Path, files: FileTree, submit: Submit, scheduler: Scheduler, *, resumes: bool
@@ -59,19 +62,23 @@ class TransferDirectories:
         self._sweep_later(None, KEEP_MS if resumes else 0)
 
     def claim(self, name: str) -> Path:
-        """Return the path of a directory, which may not exist yet, and keep it until `release`."""
+        """Protect a transfer's directory from removal until `release`, and return its path.
+
+        The directory is not created.
+        """
         self._claimed.add(name)
         return self._path / name
 
     def release(self, name: str) -> None:
-        """Remove a directory with the next tick, unless it is claimed again."""
+        """Remove a transfer's directory at the next tick, unless another transfer claims it first."""
         self._claimed.discard(name)
         self._sweep_later(name, 0)
 
     def _sweep_later(self, only: str | None, delay_ms: float) -> None:
-        """Remove one directory or all, as far as they are not claimed after a delay."""
+        """After a delay, remove the directory `only`, or all if that is None, unless they are in use."""
 
-        def sweep() -> None:  # A name that is claimed meanwhile is new, or its jobs come later in this lane.
+        # A concurrent claim is safe: either its name is new, or its jobs run after this one in the same lane.
+        def sweep() -> None:
             for found in self.files.children(self._path):
                 name = found.removesuffix(PARTIAL_SUFFIX)
                 if name not in self._claimed and only in {None, name}:

@@ -1,8 +1,8 @@
-"""Finds the weights of the slots in a store that an older release has written (`keyspace.slot_weights`).
+"""Measures the slot sizes of a store from a release that didn't track them (`keyspace.slot_weights`).
 
-The worker reads some slots of the newest checkpoint at a time, while writes go on.  A slot's weight now is
-its weight in that checkpoint, plus what the keyspace has counted since the checkpoint began.  A slot that was
-deleted meanwhile is counted from zero, and needs no correction.
+The worker scans the newest checkpoint a few slots at a time while writes continue.  A slot's current size is
+its size in that checkpoint plus the changes that the keyspace has counted since the checkpoint began.  A slot
+that was emptied in the meantime is counted from zero, and needs no correction.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 from redraft.topology.slots import SLOTS
 
 STEP_KEYS: Final = 10_000
-"""Keys that one job reads, unless a single slot has more: checkpoints wait for it."""
+"""The number of keys after which a scan job stops at the next slot, so that checkpoints can run."""
 PAUSE_FACTOR: Final = 2.0
-"""After a job nothing is read for this many times as long as it took."""
+"""After each scan job, scanning pauses for this multiple of the job's duration."""
 RETRY_MS: Final = 1000.0
 
 
 class Weigher:
-    """Weighs a node's replicas, one at a time."""
+    """Measures unknown slot sizes in the background, one replica at a time."""
 
     def __init__(self, context: NodeContext, checkpoints: Checkpoints) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class Weigher:
         context.awake.ask(lambda replica: NEVER if replica.is_weighed else ALWAYS)
 
     def _weigh_all(self) -> None:
-        if self._context.semantics >= RELEASE_0_3:  # Before that, the result could not be stored.
+        if self._context.semantics >= RELEASE_0_3:  # Older checkpoint formats can't store the sizes.
             for replica in list(self._context.awake.replicas.values()):
                 if not replica.is_weighed and isinstance(replica.disk, DiskEngine):
                     self._weigh(replica, replica.disk, replica.weights)
@@ -79,7 +79,7 @@ class Weigher:
 
 
 def _read(engine: DiskEngine, first: int) -> dict[int, Weight]:
-    """Weigh some slots from `first` on, in the worker.  At the end the result includes the last slot."""
+    """Measure a batch of slots starting at `first`.  The final batch always includes the last slot."""
     found: dict[int, Weight] = {}
     count = 0
     with closing(engine.store.view()) as view:
