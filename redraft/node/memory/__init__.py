@@ -1,1 +1,1 @@
-"""The memory budget of a node, and the caches that share it."""
+"""A node's memory budget and the caches that share it.  Start with `memory_budget`."""

@@ -1,8 +1,8 @@
-"""The caches of a node's engines on disk share one limit: evicts from them when they exceed it together.
+"""Keeps the caches of all disk engines on a node within one shared limit.
 
-Each cache may grow to the whole limit.  The groups take turns to give up the same fraction of what they have,
-of the kind that takes the most memory on the node.  A group that needs its keys reads them again and an idle
-one does not, so the memory goes to the groups that use it.
+Any one cache may grow to the whole limit.  When the total exceeds it, the groups take turns to evict an equal
+fraction of their contents, starting with the kind of cache that uses the most memory.  Busy groups reload
+their keys and idle groups don't, so the memory ends up where it is used.
 """
 
 from __future__ import annotations
@@ -19,15 +19,13 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Cached
 
 EVICTED_SHARE: Final = 16
-"""In its turn a group gives up 1/16 of its cache."""
+"""Each eviction step removes 1/16 of one group's cache."""
 EVICTED_BYTES_MIN: Final = 16 * KIB
 SHRINK_BYTES_MAX: Final = 2 * MIB
-"""What a tick evicts beyond what was added since the last one: a lower limit is reached in steps."""
+"""The most that the caches shrink in total per tick, so that a lowered limit is reached gradually."""
 
 
 class EngineCaches:
-    """Counts and limits the caches of a node."""
-
     def __init__(self, replicas: Mapping[int, Replica], awake: Awake, checkpoints: Checkpoints) -> None:
         self._awake = awake
         self._totals = [awake.total(partial(_cached_bytes, kind)) for kind in Cached]
@@ -35,14 +33,17 @@ class EngineCaches:
         self._replicas = replicas
         self._checkpoints = checkpoints
         self._hand = 0
-        """The position of the engine whose turn it is."""
+        """The position of the round-robin eviction in the list of engines."""
         self.bytes = [0] * len(Cached)
-        """By kind, as of the last `limit`."""
+        """The total size of each kind of cache, as of the last call of `limit`."""
         self.is_shrinking = False
-        """Whether the next tick has more to evict."""
+        """Whether the caches are still over their limit and eviction continues in the next tick."""
 
     def limit(self, bytes_max: int, engine_bytes_max: int) -> None:
-        """Count, and evict towards `bytes_max`; not if it is 0.  Tell the engines their own limit."""
+        """Recount the caches, evict toward a total of `bytes_max`, and set each engine's own limit.
+
+        If `bytes_max` is 0, the caches are only counted.
+        """
         if engine_bytes_max != self._engine_bytes_max:
             self._engine_bytes_max = engine_bytes_max
             self._awake.wake_all()
@@ -62,7 +63,7 @@ class EngineCaches:
             self.is_shrinking = target >= sum(self.bytes) > bytes_max
 
     def _evict(self, engines: list[tuple[int, DiskEngine]], kind: Cached, target: int) -> None:
-        """Evict of one kind until all caches are within the target, or a whole round has freed nothing."""
+        """Evict from one kind of cache until the total fits `target` or a whole round frees nothing."""
         fruitless = 0
         pinned: list[tuple[int, int]] = []
         while sum(self.bytes) > target and fruitless < len(engines):
@@ -78,7 +79,8 @@ class EngineCaches:
                     pinned.append((size, group))
             self.bytes[kind] -= freed
             fruitless = 0 if freed else fruitless + 1
-        if pinned and self.bytes[kind] > target:  # collections that were written since the last checkpoint
+        # Modified collections can't be evicted until a checkpoint has written them.
+        if pinned and self.bytes[kind] > target:
             self._checkpoints.request(max(pinned)[1])
 
 

@@ -1,8 +1,8 @@
-"""Holds the real size of the heap near the budget: what the budget does not count is taken off it.
+"""Keeps the real heap size near the memory budget, by withholding untracked memory from the budget.
 
-That is mostly free memory that the allocators can't return, as when small values make way for large ones.
-Evicting may not shrink such a heap, but it stops its growth.  So only growth beyond the limit is withheld,
-and it is given back when the heap has room again, or slowly in any case.
+Untracked memory is mostly free space that the allocators can't return, as when large values replace small
+ones.  Eviction may not shrink such a heap, but it does stop its growth.  Only growth beyond the limit is
+therefore withheld.  It is released quickly when the heap has room again, and slowly otherwise.
 """
 
 from __future__ import annotations
@@ -12,29 +12,27 @@ from typing import Final, Protocol
 from redraft.base.limits import MIB
 
 INTERPRETER_BYTES: Final = 64 * MIB
-"""What the heap may have besides the budget."""
+"""The allowance for the Python interpreter, by which the heap may exceed the memory budget."""
 CHECK_MS: Final = 100.0
 WITHHELD_PERCENT_MAX: Final = 50
 RETURNED_SHARE: Final = 256
-"""Each check releases 1/256 of what is withheld."""
+"""Each heap check returns 1/256 of the withheld memory to the budget."""
 ROOM_SHARE: Final = 8
-"""Each check also releases 1/8 of the room below the limit."""
+"""While the heap is below its limit, each check also returns 1/8 of that headroom to the budget."""
 TRIM_SHARE: Final = 16
-"""Free pages go back to the system when the limit is exceeded by 1/16 of the budget."""
+"""Free pages are returned to the OS when the heap exceeds its limit by 1/16 of the budget."""
 TRIM_MS: Final = 1000.0
-"""The least time between two trims, because the node waits during each."""
+"""The minimum interval between returning free pages to the OS, which blocks the node."""
 
 
 class Heap(Protocol):
-    """The memory of the process, without files."""
+    """Measures and trims the memory of the process, excluding mapped files."""
 
     def resident_bytes(self) -> int: ...
     def trim(self) -> None: ...
 
 
 class HeapFeedback:
-    """Watches the heap of a node."""
-
     def __init__(self, heap: Heap) -> None:
         self._heap = heap
         self._last_bytes = 0
@@ -42,7 +40,7 @@ class HeapFeedback:
         self.withheld_bytes = 0
 
     def check(self, now_ms: float, budget_bytes: int) -> bool:
-        """Look at the heap, and return whether more is withheld now.  Call it every CHECK_MS."""
+        """Measure the heap, and return whether `withheld_bytes` has grown.  Call this every `CHECK_MS`."""
         limit, resident = budget_bytes + INTERPRETER_BYTES, self._heap.resident_bytes()
         if resident > limit + budget_bytes // TRIM_SHARE and now_ms >= self._next_trim_ms:
             self._next_trim_ms = now_ms + TRIM_MS

@@ -1,9 +1,9 @@
-"""A node's memory budget (`memory_budget`): divides it among all that keeps data in memory by choice.
+"""Divides a node's `memory_budget` among its caches and buffers.
 
-Memtables, the log's entries, the messages to followers, unanswered writes and the block cache each have a
-limit, a share of the budget.  The engines' caches get what is not in use, so they give way to the others, to
-clients' buffers, to search indexes and to the fixed memory of each replica.  The keys of the engine `hash`
-are no cache: `maxmemory` limits them.
+Memtables, cached log entries, messages to followers, pending writes and the block cache are each limited to a
+share of the budget.  The engines' caches get whatever is unused, so they shrink to make room for those, for
+client buffers, for search indexes and for each replica's fixed overhead.  The keys of the `hash` engine are
+not a cache, and are limited by `maxmemory` instead.
 """
 
 from __future__ import annotations
@@ -26,30 +26,32 @@ from redraft.storage.engine.interface import Cached
 
 MEMTABLES_PERCENT: Final = 50
 MEMTABLES_BYTES_MIN: Final = 4 * MIB
-"""However low `maxmemory` is."""
+"""The memory that memtables may use no matter how low `maxmemory` is."""
 BLOCK_CACHE_PERCENT: Final = 20
 LOG_CACHE_PERCENT: Final = 10
 APPENDS_PERCENT: Final = 10
-"""For entries that followers have not acknowledged."""
+"""The share of the memory budget for log entries that followers have not yet acknowledged."""
 REQUESTS_PERCENT: Final = 15
-"""For clients' writes that are not answered."""
+"""The share of the memory budget for client writes that have not yet been answered."""
 REQUESTS_BYTES_MIN: Final = 16 * MIB
 CACHES_PERCENT_MIN: Final = 10
 INDEXES_PERCENT: Final = 50
 INDEXES_PERCENT_IN_MEMORY: Final = 80
-"""The engine `hash` has no memtables or caches, which leaves more for search indexes."""
+"""The share of the budget for search indexes with the `hash` engine, which has no memtables or caches."""
 FIXED_PERCENT_MAX: Final = 60
-"""The shares are of what the replicas' fixed memory and the heap's waste leave; these count up to so much."""
+"""The most that replica overhead, search indexes and heap waste may take from the budget before the rest is
+divided into shares.
+"""
 REPLICA_BYTES: Final = 512 * KIB
-"""The fixed memory of a replica on disk (measured): arrays by slot, and an open store."""
+"""The measured memory overhead of a replica in a disk engine: per-slot arrays and an open store."""
 PROCESS_BYTES: Final = 128 * MIB
-"""What a process needs besides its data: the interpreter, the stacks of its threads, and free blocks."""
+"""The memory that a process needs besides its data: the interpreter, thread stacks and free blocks."""
 WINDOW_BYTES_MIN: Final = 64 * KIB
-"""Of one group's entries in flight to one follower."""
+"""The smallest window of unacknowledged log entries that a leader may have for one follower."""
 
 
 class SharedCache(Protocol):
-    """A cache for all groups that keeps within a limit by itself."""
+    """A cache that all groups share and that enforces its own size limit."""
 
     @property
     def bytes(self) -> int: ...
@@ -57,16 +59,19 @@ class SharedCache(Protocol):
 
 
 class NoCache:
-    """Stands in where a node has no such cache."""
+    """An always empty placeholder for a shared cache that the node doesn't have."""
 
     bytes = 0
 
     def limit(self, bytes_max: int) -> None:
-        """Do nothing."""
+        """Ignore the limit, since nothing is cached."""
 
 
 class MemoryBudget:
-    """Divides the budget.  Until `attach` it assumes a fixed machine, so that simulations repeat."""
+    """Sets the memory limits of a node's caches and buffers.
+
+    Until `attach` is called, it assumes a machine of fixed size, which keeps simulations deterministic.
+    """
 
     def __init__(
         self,
@@ -93,12 +98,12 @@ class MemoryBudget:
         self._feedback: HeapFeedback | None = None
         self._withheld_bytes = 0
         self.indexes_bytes = 0
-        """The search indexes keep their total size here."""
+        """The total size of the search indexes, which they update themselves."""
         self.bytes = 0
-        """The budget."""
+        """The total memory budget of this process."""
         self._replicas_bytes = 0
         self._shared_bytes = 0
-        """What the shares are of."""
+        """The budget that remains after fixed overhead, and to which the percentages apply."""
         self.review()
 
     def attach(
@@ -109,7 +114,7 @@ class MemoryBudget:
         log_cache: SharedCache,
         block_cache: SharedCache,
     ) -> None:
-        """Go by the limits of a real process, and take charge of its caches."""
+        """Start using the real system's memory limits, and managing the given heap and caches."""
         self._read_system, self._log_cache, self._block_cache = read_system, log_cache, block_cache
         self._feedback = HeapFeedback(heap)
         self.system = read_system()
@@ -117,18 +122,18 @@ class MemoryBudget:
 
     @property
     def idle(self) -> bool:
-        """Whether it needs no frequent ticks."""
+        """Whether no gradual cache eviction is in progress, so the node may tick less often."""
         return not self._caches.is_shrinking
 
     @property
     def indexes_bytes_max(self) -> int:
-        """The limit of the search indexes.  A machine's processes divide it by slots, like their keys."""
+        """The memory limit for search indexes, which a machine's processes share in proportion to slots."""
         config = self._context.config
         percent = INDEXES_PERCENT_IN_MEMORY if config.engine == "hash" else INDEXES_PERCENT
         return self._context.share.by_slots(self.bytes * max(1, config.processes)) * percent // 100
 
     def review(self) -> None:
-        """Set the shares by the settings and the replicas as they are now."""
+        """Recompute the memory budget and its shares from the current settings and replicas."""
         config = self._context.config
         self.bytes = self.system.budget(config.memory_budget, max(1, config.processes))
         buffers = (
@@ -152,11 +157,11 @@ class MemoryBudget:
         self._limit_appends()
 
     def read_system(self) -> None:
-        """Read the system's limits again, because a container may be resized."""
+        """Reread the system's memory limits, because a container can be resized."""
         self.system = self._read_system()
 
     def check_heap(self) -> None:
-        """Take what the heap wastes off the budget."""
+        """Reduce the usable budget by the memory that heap fragmentation wastes."""
         config, feedback = self._context.config, self._feedback
         if feedback is not None and config.engine != "hash" and not config.engine_memory_bytes:
             withholds_more = feedback.check(self._context.now_ms(), self.bytes)
@@ -165,7 +170,7 @@ class MemoryBudget:
                 self.review()
 
     def parts(self) -> dict[str, int]:
-        """Return the bytes in use, by what uses them."""
+        """Return the bytes of memory in use, broken down by consumer."""
         cached = self._caches.bytes
         return {
             "memtables": self._checkpoints.memtables.bytes,
@@ -193,16 +198,18 @@ class MemoryBudget:
             memtables.limit(0)
             self._caches.limit(0, 0)
             return
-        # What is in memtables is applied again after a crash; the other half of the log is for its tails.
+        # The log must keep whatever is only in memtables.  Half of its limit is left for the followers'
+        # tails.
         bytes_max = min(self._share(MEMTABLES_PERCENT), config.log_bytes_max // 2)
-        if config.maxmemory and not self._context.evicts:  # it counts the memtables then, and refuses writes
+        # Memtables then count toward `maxmemory`, and must not cause writes to be rejected.
+        if config.maxmemory and not self._context.evicts:
             bytes_max = min(bytes_max, max(config.share(config.maxmemory) // 2, MEMTABLES_BYTES_MIN))
         memtables.limit(bytes_max)
         unused = self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
         self._caches.limit(max(unused, self._share(CACHES_PERCENT_MIN)), self.bytes)
 
     def _limit_appends(self) -> None:
-        """Divide the share among the followers that lack entries, also those that are away."""
+        """Divide the memory for in-flight entries among all followers that are behind, even offline ones."""
         config, awake = self._context.config, self._context.awake.replicas
         leaders = [replica.raft for replica in awake.values() if replica.raft.progress]
         if not leaders:
