@@ -1,7 +1,8 @@
-"""What a node keeps for backups under way: the stream of a group's snapshot, and the log after it.
+"""Retains a group's snapshot stream, and the log after it, for each backup in progress.
 
-A pin outlives its connection, so that a backup can resume.  It ends when the backup says so, has not asked
-for that group for `PIN_MS`, or has lost its stream (`snapshot_sources`).  No file is written.
+Such a *pin* outlives the backup's connection, so that the backup can resume.  It ends when the backup
+releases it, hasn't read the group for `PIN_MS`, or has lost its stream (`snapshot_sources`).  No file is
+written.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ if TYPE_CHECKING:
 PIN_MS: Final = 600_000
 BACKUPS_MAX: Final = 8
 READ_BYTES: Final = 512 * KIB
-"""Of a snapshot or a log, for one request."""
+"""The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB
 
 
 class _Pin(Struct):
     index: int
-    """The backup needs the entries after it, unless there is a stream."""
+    """The index after which the backup needs the log.  An open stream's index takes precedence."""
     used_ms: float = 0.0
     stream: SnapshotSource | None = None
 
@@ -42,7 +43,10 @@ class _Pin(Struct):
 
 
 class BackupPins:
-    """Keeps pins by the name of their backup.  Methods raise CommandError, and -GONE asks for a new copy."""
+    """Serves snapshots and log entries to backups, which are identified by name.
+
+    The methods raise CommandError.  A -GONE error tells the backup to start copying the group again.
+    """
 
     def __init__(
         self, context: NodeContext, replicas: Mapping[int, Replica], sources: SnapshotSources
@@ -52,23 +56,23 @@ class BackupPins:
         self._sources = sources
         self._budget = context.pacer.budget()
         self._pins: dict[bytes, dict[int, _Pin]] = {}
-        """The backup that has been silent longest comes first."""
+        """Each backup's pins by group, ordered from the least recently active backup to the most."""
         self.started_over = context.measurements.started_over
-        """For those who copy by way of pins, and find that they have to begin again."""
+        """A function with which readers of pinned data report that they had to restart a copy."""
 
     def has_new_stream(self, name: bytes, group: int) -> bool:
-        """Whether a backup has a stream that can be read from its start."""
+        """Return whether a backup has a snapshot stream that can still be read from the beginning."""
         stream = self._pin(name, group)[0].stream
         return stream is not None and not stream.released and not stream.error
 
     def open_stream(self, name: bytes, group: int, index_min: int) -> None:
-        """Begin a snapshot as of that entry, or a later one."""
+        """Start a snapshot stream for a backup that includes at least entry `index_min`."""
         pin, replica = self._pin(name, group)
         pin.close_stream()
         pin.stream = self._sources.open(replica, index_min)
 
     def stream_index(self, name: bytes, group: int) -> int | None:
-        """Return the last entry in the snapshot; None until it has begun."""
+        """Return the index of the last entry in a backup's snapshot, or None if it hasn't started yet."""
         pin, _replica = self._pin(name, group)
         assert pin.stream is not None
         if pin.stream.header is None and self._context.checkpoints_fail:
@@ -77,7 +81,10 @@ class BackupPins:
         return None if pin.stream.header is None else pin.stream.index
 
     def read_snapshot(self, name: bytes, group: int, index: int, offset: int) -> bytes | None:
-        """Return the next bytes of that snapshot, and forget those before; b"" at its end, None: not yet."""
+        """Return a backup's snapshot bytes at `offset`, and free the bytes before it.
+
+        Returns b"" at the end of the snapshot, and None if the caller should try again later.
+        """
         pin = self._pins.get(name, {}).get(group)
         stream = pin.stream if pin is not None else None
         if stream is not None and stream.error:
@@ -97,7 +104,7 @@ class BackupPins:
         return data
 
     def read_log(self, name: bytes, group: int, after: int, last: int) -> list[Entry]:
-        """Return the next applied entries, through `last` at most; let go of all before them."""
+        """Return applied entries from `after + 1` up to at most `last`, and unpin the log before them."""
         pin, replica = self._pin(name, group)
         pin.close_stream()
         self._check_log(name, group, replica, after)
@@ -110,12 +117,12 @@ class BackupPins:
             raise self._gone(group, f"The log of group {group} was compacted beyond entry {after + 1}")
 
     def release(self, name: bytes) -> None:
-        """End the pins of a backup."""
+        """Close a backup's snapshot streams and let its part of the log be compacted."""
         for pin in self._pins.pop(name, {}).values():
             pin.close_stream()
 
     def release_silent(self) -> None:
-        """End the pins that their backup has given up."""
+        """Release the snapshots and logs that their backups haven't read for `PIN_MS`."""
         for name, pins in list(self._pins.items()):
             for group in [
                 group for group, pin in pins.items() if self._context.now_ms() - pin.used_ms > PIN_MS
@@ -125,7 +132,7 @@ class BackupPins:
                 del self._pins[name]
 
     def pinned_index(self, group: int) -> int | None:
-        """Return the entry after which a group's log is still needed."""
+        """Return the index after which backups still need a group's log, or None if none does."""
         pins = [pins[group] for pins in self._pins.values() if group in pins]
         return min(
             ((pin.stream or pin).index for pin in pins if not (pin.stream and pin.stream.error)),
@@ -133,7 +140,7 @@ class BackupPins:
         )
 
     def progress(self) -> Iterator[tuple[int, int, int]]:
-        """Yield the group, the bytes that were read and an estimate of all bytes, for each stream."""
+        """Yield (group, bytes read, estimated total bytes) for each snapshot that a backup is reading."""
         for pins in self._pins.values():
             for group, pin in pins.items():
                 if pin.stream is not None and pin.stream.header is not None and not pin.stream.error:

@@ -1,7 +1,10 @@
-"""Reads a copy of a store once in the worker, to verify the store's own checksums.
+"""Verifies the checksums in a copy of a store by reading all of its data in the worker thread.
 
-Files are sent as they are, so only this finds a block that the sender's or the receiver's disk has damaged.
-Invariant: it reads what is on the disk, and leaves little of it in the page cache.
+Store files are sent verbatim, so only this check finds a block that the sender's or receiver's disk has
+corrupted.  It reads from the disk instead of the page cache, and leaves little in that cache.
+
+Blocks that a full read doesn't need are not verified: Bloom filters, overwritten values in blob files, and
+blocks within a deleted range.
 """
 
 from __future__ import annotations
@@ -20,15 +23,18 @@ from redraft.storage.snapshot.worker import ignore
 from redraft.storage.stores.disk_store import SentStore
 
 CACHED_BYTES: Final = 64 * MIB
-"""The files leave the page cache after this much was read, or after 1 MiB per file if that is more."""
+"""The bytes to verify before the files are dropped from the page cache again.
+
+A store with many files reads 1 MiB per file instead.
+"""
 
 
 def check_copy(
     store: SentStore, path: Path, directories: TransferDirectories, *, is_own: bool
 ) -> Iterator[int]:
-    """Run the steps of `SentStore.verify_copy` from a task, and yield the bytes of each.
+    """Verify a copy of a store in steps, and yield the number of bytes that each step read.
 
-    Raises StoreCorruptionError and OSError.
+    Must be called from a task.  Raises StoreCorruptionError or OSError.
     """
     steps = store.verify_copy(path, is_own=is_own)
     defer(partial(directories.submit, steps.close, ignore))
@@ -41,7 +47,11 @@ def check_copy(
 
 
 def _read(steps: Iterator[int], path: Path, files: FileTree, room: int) -> tuple[int | None, int]:
-    """Take a step in the worker.  Return its bytes, None at the end, and the room left in the page cache."""
+    """Run one verification step.
+
+    Returns the bytes read (None at the end), and the bytes that may still be read before the files are
+    dropped from the page cache.
+    """
     if room <= 0:
         room = _uncache(path, files)
     count = next(steps, None)
@@ -49,7 +59,7 @@ def _read(steps: Iterator[int], path: Path, files: FileTree, room: int) -> tuple
 
 
 def _uncache(path: Path, files: FileTree) -> int:
-    """Drop the files from the page cache, and return how much may be read until the next time."""
+    """Drop a store's files from the page cache, and return the bytes to read before doing so again."""
     names = files.children(path)
     for name in names:
         with opened(files, path / name) as fd:

@@ -1,10 +1,11 @@
-"""Digests of the replicas here, each as of the entry that requested it.
+"""Computes digests of the local replicas, so that the replicas of a group can be compared.
 
-The entry is in the group's log, so every replica makes its digest of the same state.  It is made from a read
-view, and is shown in REDRAFT STATUS until the next one.  An engine on disk first writes a checkpoint of that
-state.  A replica whose state is being written can't be read as of another entry: its digest is "busy", and
-has to be requested again.  A request replaces the one before it.  The replicas of a node are read one after
-the other, for a part of each tick, as far as the pacer allows.
+A digest is requested by an entry in the group's log, so every replica hashes the same state.  It is computed
+from a read view, for which a disk engine first writes a checkpoint, and is shown by REDRAFT STATUS.  A new
+request replaces the previous one.  A replica whose state is already being read or checkpointed reports
+"busy", and the request must be repeated.
+
+A node hashes one replica at a time, for part of each tick, at the rate that the pacer allows.
 """
 
 from __future__ import annotations
@@ -21,15 +22,13 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.replica import Replica
 
 STEP_KEYS: Final = 200
-"""Keys read between two looks at the clock."""
+"""The number of keys to hash between checks of the time slice."""
 SLICE_MS: Final = TICK_MS / 2
 TICK_STEPS_MAX: Final = 100
 BUSY: Final = "busy"
 
 
 class Digests:
-    """Makes the digests of a node's replicas."""
-
     def __init__(
         self, context: NodeContext, checkpoints: Checkpoints, ask_for_view: Callable[[Replica], bool]
     ) -> None:
@@ -43,23 +42,23 @@ class Digests:
 
     @property
     def idle(self) -> bool:
-        """Whether none is under way."""
+        """Whether no digest is being computed."""
         return not self._builders
 
     def latest(self, group: int) -> tuple[int, str]:
-        """Return (entry, digest) of a group's last one; the digest is "" while it is made."""
+        """Return the log index and value of a group's latest digest.  The value is "" until it is ready."""
         return self._latest.get(group, (0, ""))
 
     def reads(self, group: int) -> bool:
-        """Whether a group's state is being read for a digest."""
+        """Return whether a group's state is being read for a digest."""
         return group in self._builders
 
     def progress(self) -> Iterator[tuple[int, int, int]]:
-        """Yield the group, the keys read and all keys of each one that is under way."""
+        """Yield (group, keys read, total keys) for each digest in progress."""
         return ((group, each.keys_read, each.keys_total) for group, each in self._builders.items())
 
     def begin(self, replica: Replica) -> None:
-        """Begin the digest that the last applied entry requests."""
+        """Start computing a digest of a replica's state as of its last applied entry."""
         group, index = replica.group.group_id, replica.applier.applied_index
         self.cancel(group)
         if not self._ask_for_view(replica):

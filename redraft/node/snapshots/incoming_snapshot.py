@@ -1,6 +1,6 @@
-"""The follower's end of a transfer: turns a leader's chunks into bytes that a task reads in order.
+"""The follower's end of a snapshot transfer, which turns chunks into a byte stream for a task to read.
 
-The sender is answered only as fast as the disk and the pacer allow, and so it sends no faster.
+Chunks are acknowledged only as fast as the disk and the pacer allow, which throttles the sender.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from redraft.storage.snapshot.file_writer import FileWriter
 from redraft.storage.snapshot.format import SnapshotCorruptionError, unseal_file_chunk
 
 UNWRITTEN_BYTES_MAX: Final = 8 * MIB
-"""No sender is answered while more bytes of all snapshots wait for the disk."""
+"""The amount of received snapshot data waiting for the disk above which acknowledgments are withheld."""
 
 log = logging.getLogger("redraft.node")
 
 
 class IncomingSnapshot:
-    """One snapshot from one leader."""
+    """The state of one snapshot that is being received from a leader."""
 
     task: Task
     heard_ms: float
@@ -49,27 +49,30 @@ class IncomingSnapshot:
         self._budget = budget
         self._all_incoming = all_incoming
         self.offset = 0
-        """The next byte that is needed."""
+        """The offset of the next snapshot byte that the receiver needs."""
         self.writer: FileWriter | None = None
         self.has_turn = False
         self.is_installing = False
-        """Whether it is being made durable, which is never interrupted."""
+        """Whether the snapshot is complete and being made durable, which must not be interrupted."""
         self._owes_reply = True
         self._chunk: InstallSnapshot | None = None
         self._changed: Event[None] = Event()
 
     def is_of(self, peer: int, chunk: InstallSnapshot) -> bool:
-        """Whether a chunk belongs to this snapshot."""
+        """Return whether a chunk belongs to this snapshot transfer."""
         own = self.peer, self.offer.index, self.offer.snapshot_term, self.offer.transfer_id
         return (peer, chunk.index, chunk.snapshot_term, chunk.size) == own
 
     def deliver(self, chunk: InstallSnapshot) -> None:
-        """Hand a chunk to the task.  If that is not reading now, the sender will repeat the chunk."""
+        """Pass a chunk to the receiving task.  If the task is busy, the chunk is dropped and later resent."""
         self._owes_reply, self._chunk = True, chunk
         self._changed.notify()
 
     def read(self) -> memoryview:
-        """Wait for the bytes at `offset`, which the caller then advances.  Raises the writer's OSError."""
+        """Wait for the snapshot bytes at `offset`, which the caller must then advance.
+
+        Raises OSError if a write has failed.
+        """
         while True:
             self.answer()
             self._chunk = None
@@ -86,7 +89,8 @@ class IncomingSnapshot:
         if self.offer.store is not None:
             try:
                 data = unseal_file_chunk(self.offer.transfer_id, chunk.offset, chunk.data)
-            except SnapshotCorruptionError as error:  # It is sent again after the next offer.
+            # The chunk is resent after the leader repeats its offer.
+            except SnapshotCorruptionError as error:
                 self.log_damage(error)
                 return None
         return data[self.offset - chunk.offset :] if chunk.offset <= self.offset else None
@@ -97,7 +101,10 @@ class IncomingSnapshot:
             each._changed.notify()
 
     def answer(self) -> None:
-        """Reply to the sender's last message if there is room for more.  Raises the writer's OSError."""
+        """Acknowledge the sender's last message, if the disk and the pacer can accept more data.
+
+        Raises OSError if a write has failed.
+        """
         if self.writer is not None and self.writer.error is not None:
             raise self.writer.error
         unwritten = sum(each.writer.unwritten_bytes for each in self._all_incoming.values() if each.writer)
@@ -106,12 +113,11 @@ class IncomingSnapshot:
             self.reply(self.offset)
 
     def reply(self, offset: int, *, done: bool = False) -> None:
-        """Tell the sender how much has arrived."""
+        """Tell the sender how many bytes of the snapshot have arrived."""
         reply = InstallSnapshotReply(
             self.replica.raft.term, self.offer.index, self.offer.snapshot_term, offset, done
         )
         self._links.send(self.peer, self.group, reply)
 
     def log_damage(self, error: Exception) -> None:
-        """Log that a chunk is damaged."""
         log.error("group %d: the snapshot that node %d sent is damaged: %s", self.group, self.peer, error)

@@ -1,13 +1,14 @@
 """Ships the committed entries of this node's replicas to the archive (docs/operating/backup.md).
 
-Every replica does so, whoever leads: a fail-over needs no hand-over, and one node's files mend the holes in
-another's.  `LogArchiver` chooses the frames; `ship` has a thread write them, so a slow archive delays nobody.
+Followers archive as well as leaders, so a failover needs no handover, and one node's files can fill the gaps
+in another's.  A thread does the writing, so a slow archive doesn't delay clients.
 
-A *hole* is counted only where entries are known to be missing.  A group's archive may begin with any entry:
-its replica came from a split or a snapshot, or is older than the archive.
+A gap, or *hole*, is counted only if entries are known to be missing.  A group's archive may start at any
+index, because its replica may come from a split or a snapshot, or predate the archive.
 
-Requests to a bucket cost money, so a node without new entries *rests*: it writes its watermarks only rarely.
-A restore needs recent watermarks of every group, so the nodes that do write include those of all groups.
+Requests to an object store cost money, so a node without new entries *rests*: it rarely writes *watermarks*,
+which record how far each group's log had got at a given time.  A restore needs recent watermarks for every
+group, so the nodes that do write include those of all groups.
 """
 
 from __future__ import annotations
@@ -34,22 +35,25 @@ INTERVAL_S: Final = 0.5
 BUCKET_INTERVAL_S: Final = 1.0
 RESTING_INTERVAL_MS: Final = 60_000
 RESTING_GROUPS_MAX: Final = 64
-"""With more groups, asking all of them would cost too much, so a node asks only its own and never rests."""
+"""The most groups for which one node collects all watermarks.
+
+With more, that would cost too much, so each node covers only its own groups and uploads even when idle.
+"""
 ANSWER_S: Final = 0.15
-"""Watermarks are requested this long before a write.  A later answer goes into the next write."""
+"""How long a write to the archive waits for the groups' watermarks.  Late ones go into the next write."""
 RETRY_S: Final = 2.0
 AWAITED_LAG_S_MAX: Final = 10.0
-"""A replica that has moved away waits for the archive, unless that is further behind than this."""
+"""The archive lag above which a replica that has moved away is dropped without waiting for the archive."""
 FRAME_BYTES: Final = 256 * KIB
-"""Entries that are read in one turn of the event loop."""
+"""The bytes of log entries that the archiver reads in one turn of the event loop."""
 SYNC_BYTES: Final = 8 * MIB
-"""Entries that are written with one sync or one upload."""
+"""The bytes of log entries that the archiver writes with one sync or one upload."""
 
 log = logging.getLogger("redraft.node")
 
 
 class LogArchiver:
-    """Knows what the archive has of each replica."""
+    """Tracks how much of each replica's log is archived, and archives the rest."""
 
     def __init__(
         self,
@@ -64,23 +68,30 @@ class LogArchiver:
         self._watermarks: dict[int, Watermark] = {}
         self._watermarks_asked_ms: dict[int, float] = {}
         self._entries_ms = self._covered_ms = -inf
-        """These tell when entries were last found, and when the last written watermarks were requested."""
+        """When new entries were last found, and when the last archived watermarks were requested."""
         self._withheld: list[Frame] = []
-        """A resting node keeps its latest watermarks, because the next may name entries that get lost."""
+        """The latest watermarks that an idle node has not uploaded.
+
+        They go into the next write, because newer watermarks may refer to entries that never reach the
+        archive.
+        """
         self.positions: dict[int, int] = {}
-        """By group, the last entry that is durable in the archive."""
+        """Maps each group to the index of its last entry that is durable in the archive."""
         self.complete_ms = context.now_ms()
-        """When the archive last had all that was applied."""
+        """The last time at which the archive contained every applied entry."""
         self.failure = ""
         self.holes = 0
         self._hole_starts: dict[int, int] = {}
 
     def pinned_index(self, group: int) -> int | None:
-        """Return the entry after which a group's log is still needed."""
+        """Return the index after which the archive still needs a group's log, or None if it is disabled."""
         return self.positions.get(group, 0) if self._context.config.archive_dir else None
 
     def ask_for_watermarks(self, other_groups: Collection[int] = ()) -> None:
-        """Begin a read in each hosted group and in the others; the next `frames` have the answers."""
+        """Ask the local groups and `other_groups` for their current log index and time.
+
+        The answers appear as watermarks in the next call of `frames`.
+        """
         if self._context.semantics >= semantics.RELEASE_0_2:
             for group in sorted({*self._replicas, *other_groups} - self._asked):
                 self._asked.add(group)
@@ -96,13 +107,13 @@ class LogArchiver:
     def _answered(self, group: int, asked_ms: float, answer: Answer) -> None:
         self._asked.discard(group)
         if answer.is_done:
-            read = decode_answer(answer.reply)  # by the leader's clock, as entries are
+            read = decode_answer(answer.reply)  # Watermarks use the leader's clock, like entries.
             unix_ms = read.clock_ms - read.clock_offset_ms - (self._context.now_ms() - asked_ms)
             self._watermarks[group] = Watermark(group, read.index, int(unix_ms))
             self._watermarks_asked_ms[group] = asked_ms
 
     def frames(self) -> Iterator[Frame]:
-        """Yield what the archive lacks as of now.  The node may go on between two frames."""
+        """Yield the entries and watermarks that are not yet archived.  The node may run between frames."""
         watermarks, self._watermarks = list(self._watermarks.values()), {}
         for group, replica in list(self._replicas.items()):
             index, end = self.positions.get(group, 0), replica.applier.applied_index
@@ -119,7 +130,10 @@ class LogArchiver:
             yield Frame(Kind.WATERMARKS, msgspec.msgpack.encode(watermarks))
 
     def needs_log(self, replica: Replica) -> bool:
-        """Return whether entries are about to be archived.  A successor lacks those before its snapshot."""
+        """Return whether a replica should be kept because its last entries are about to be archived.
+
+        The replica that replaces it can't archive the entries that precede its snapshot.
+        """
         index = self.pinned_index(replica.group.group_id)
         return (
             index is not None
@@ -128,11 +142,11 @@ class LogArchiver:
         )
 
     def before_log_loss(self, replica: Replica) -> None:
-        """A replica is about to lose its log."""
+        """Count a hole if a replica's log is about to be discarded while the archive is lagging behind it."""
         group, opened = replica.group.group_id, replica.opened_log
         if (index := self.pinned_index(group)) is None or self._lag_s() <= RETRY_S:
             return
-        # Until the archive has been read, it may have all that an earlier process had.
+        # Until the archive's positions are known, assume that it has all entries from before the restart.
         wanted = index + 1 if index else opened.start if self.positions else opened.stop
         if wanted <= replica.applier.applied_index:
             self._note_hole(group, wanted)
@@ -149,7 +163,10 @@ class LogArchiver:
     async def ship(
         self, writer: ArchiveWriter, wake: Callable[[], None], all_groups: Collection[int]
     ) -> None:
-        """Keep the archive up to date; `wake` makes the node flush, and `all_groups` is a live view."""
+        """Archive new entries forever.
+
+        `wake` triggers the node's flush cycle, and `all_groups` must be a live view of the cluster's groups.
+        """
         interval_s = BUCKET_INTERVAL_S if writer.is_in_bucket else INTERVAL_S
         while True:
             try:
@@ -171,7 +188,11 @@ class LogArchiver:
                 await trio.sleep(RETRY_S)
 
     async def _write_all(self, writer: ArchiveWriter, groups: Collection[int]) -> None:
-        """Write what is new.  The node rests once `groups`, if any, have watermarks after its entries."""
+        """Write new entries and watermarks to the archive.
+
+        The write is skipped if `groups` is not empty and all of them have recently archived watermarks that
+        are newer than this node's last entries.
+        """
         began_ms, size = self._context.now_ms(), 0
         covered_ms = min((self._watermarks_asked_ms.pop(group, -inf) for group in groups), default=-inf)
         gathered: list[Frame] = []
@@ -198,7 +219,7 @@ class LogArchiver:
         self.positions = await trio.to_thread.run_sync(writer.append, frames, abandon_on_cancel=True)
 
     def info(self) -> dict[str, object]:
-        """Return the fields of INFO persistence."""
+        """Return the archive's fields for the persistence section of INFO."""
         is_enabled = self._context.config.archive_dir is not None
         return {
             "archive_enabled": int(is_enabled),

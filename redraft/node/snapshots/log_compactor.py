@@ -1,8 +1,8 @@
-"""Cuts the logs of replicas whose state is on disk, and leaves what followers still need.
+"""Compacts each replica's log up to its durable state, keeping the entries that others still need.
 
-A replica itself needs its log from its last durable state on.  Beyond that a tail of the log is kept for
-followers that were away for a moment.  So is what the archive still needs, and all that comes after a
-snapshot which a follower or a backup is taking, unless that would let the logs fill the disk (`bytes_max`).
+A replica itself needs only the entries after its last snapshot or checkpoint.  A tail is also kept for
+followers that were briefly offline.  So are unarchived entries, and those after a snapshot that a follower or
+a backup is reading, unless the logs would exceed `bytes_max`.
 """
 
 from __future__ import annotations
@@ -19,17 +19,15 @@ PINNED_FACTOR: Final = 2
 """Followers, backups and the archive may let the logs grow to this many times `log_bytes_max`."""
 
 Pin = Callable[[int], int | None]
-"""Returns the entry after which somebody needs the log of a group."""
+"""A function that returns the index after which a reader still needs a group's log, or None."""
 
 
 def tail_bytes(config: Config, replica_count: int) -> int:
-    """Return how much of each log is always kept: all tails together are at most half of `log_bytes_max`."""
+    """Return the bytes that each log always keeps.  Together, these use at most half of `log_bytes_max`."""
     return min(config.log_tail_bytes, config.log_bytes_max // (2 * max(1, replica_count)))
 
 
 class LogCompactor:
-    """Cuts the logs of a node's replicas."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -40,7 +38,11 @@ class LogCompactor:
         give_up: Callable[[int, int, str], None],
         archived_index: Pin,
     ) -> None:
-        """`copies` are the pins of followers and backups.  `give_up` hears of a cut that ignores them."""
+        """Set up compaction.
+
+        `copies` report the entries that followers and backups need, and `give_up(group, index, reason)` is
+        called before such entries are discarded anyway.
+        """
         self._context = context
         self._replicas = replicas
         self._store = store
@@ -48,15 +50,15 @@ class LogCompactor:
         self._give_up = give_up
         self._archived_index = archived_index
         self._delayed: set[int] = set()
-        """Groups with more log than their snapshot needs, for a pin."""
+        """The groups whose compaction was held back for a follower, a backup or the archive."""
 
     @property
     def tail_bytes(self) -> int:
-        """How much of each log is always kept."""
+        """The number of bytes at the end of each log that compaction always keeps."""
         return tail_bytes(self._context.config, len(self._replicas))
 
     def durable_index(self, replica: Replica) -> int:
-        """Return the last entry that a replica would not need its log for after a restart."""
+        """Return the index of a replica's latest durable checkpoint or snapshot, or 0 if it has none."""
         if replica.disk is not None:
             return replica.disk.durable_index
         newest = self._store.newest.get(replica.group.group_id)
@@ -64,9 +66,9 @@ class LogCompactor:
 
     @property
     def bytes_max(self) -> int:
-        """The size of all logs beyond which nothing is kept for others.
+        """The total log size above which entries are no longer kept for followers, backups or the archive.
 
-        A larger group takes longer to copy, so each group that is being copied adds its size.
+        A larger group takes longer to copy, so each group that is being copied adds its size to the limit.
         """
         copied = sum(
             replica.stored_bytes
@@ -76,7 +78,7 @@ class LogCompactor:
         return PINNED_FACTOR * self._context.config.log_bytes_max + copied
 
     def compact(self, replica: Replica) -> None:
-        """Cut the log up to a replica's durable state, but for the tail and what others need."""
+        """Compact a log up to the replica's durable state, keeping the tail and what other readers need."""
         group, raft_log = replica.group.group_id, replica.raft.log
         index = min(self.durable_index(replica), raft_log.tail_index(self.tail_bytes))
         pins = (*self._copies, self._archived_index)
@@ -90,7 +92,8 @@ class LogCompactor:
             else:
                 why = f"the logs have outgrown {bytes_max} bytes; raise snapshot_bytes_per_s or log_bytes_max"
                 self._give_up(group, index, why)
-        if replica.raft.spare and index >= replica.raft.deferred_index:  # they get these within a tick
+        # Keep the entries deferred for spare replicas, which receive them within a tick.
+        if replica.raft.spare and index >= replica.raft.deferred_index:
             index = replica.raft.deferred_index - 1
             self._delayed.add(group)
         if index >= raft_log.first_index:
@@ -98,10 +101,11 @@ class LogCompactor:
             raft_log.compact(index)
         newest = self._store.newest.get(group)
         if newest is not None and newest.index + 1 < raft_log.first_index and replica.disk is not None:
-            self._store.drop(group)  # no follower could go on after it, and the engine does not need it
+            # The log no longer connects to this snapshot, and the disk engine doesn't need it.
+            self._store.drop(group)
 
     def compact_delayed(self) -> None:
-        """Cut what was kept for others, as far as they have taken it."""
+        """Retry the log compactions that were held back for other readers."""
         self._delayed &= self._replicas.keys()
         for group in sorted(self._delayed):
             self.compact(self._replicas[group])

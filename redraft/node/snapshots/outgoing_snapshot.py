@@ -1,9 +1,10 @@
-"""The leader's end of a transfer: offers a snapshot to a follower, and sends what it lacks in chunks.
+"""The leader's end of a snapshot transfer, which offers the snapshot and sends it in chunks.
 
-The follower says how much it has, so nothing is sent twice after a broken link or an election.
+The follower answers an offer with the amount that it already has, so the transfer resumes at that byte after
+a broken link or a reelection.
 
-Invariants: one window of bytes is under way to a peer, and a chunk for each transfer beyond that.  All
-transfers together follow the pacer.
+Invariants: the bytes in flight to a peer are limited to one window, plus one chunk per transfer.  All
+transfers share one rate from the pacer.
 """
 
 from __future__ import annotations
@@ -29,38 +30,44 @@ from redraft.storage.snapshot.format import Header, seal_file_chunk
 
 CHUNK_BYTES: Final = 128 * KIB
 UNPACED_CHUNKS: Final = 4
-"""Without a limit, files are sent in chunks this many times as large, which saves CPU time at both ends."""
+"""The factor by which file chunks grow when the rate is unlimited, which saves CPU time at both ends."""
 STREAM_WINDOW_BYTES: Final = 1 * MIB
-"""This window is small, because the follower's loop may have to load all of it in one turn."""
+"""The most unacknowledged bytes per peer for snapshots in the engine-independent format.
+
+The window is small because the follower's event loop may have to load all of it in one turn.
+"""
 FILES_WINDOW_BYTES: Final = 4 * MIB
 QUEUED_BYTES_MAX: Final = 512 * KIB
-"""No chunk is added to a link that has this much to send: entries and replies wait behind it."""
+"""The backlog on a link at which snapshot chunks are held back, so they don't delay entries and replies."""
 SILENCE_MS: Final = 2000.0
-"""How long a follower may say nothing before it is asked again how much it has."""
+"""How long a follower may stay silent before the leader asks again how much of the snapshot it has."""
 GARBAGE_FACTOR: Final = 4
 GARBAGE_BYTES: Final = 256 * MIB
-"""Files that exceed GARBAGE_FACTOR times their data by this much, as after FLUSHALL, are not sent."""
+"""A store's files are not sent if they exceed `GARBAGE_FACTOR` times the live data by this many bytes.
+
+That happens after FLUSHALL, when streaming the keys is faster.
+"""
 
 log = logging.getLogger("redraft.node")
 
 
 class StartOverError(Exception):
-    """The transfer can't go on with its source.  The message says why."""
+    """Raised when a snapshot transfer must restart with a new snapshot.  The message gives the reason."""
 
 
 def progress_of(replica: Replica, peer: int) -> Progress | None:
-    """Return what a leader knows of a follower, or None if the replica does not lead it."""
+    """Return a follower's Raft replication progress, or None if this replica is not its leader."""
     return replica.raft.progress.get(peer) if replica.leads else None
 
 
 def awaits_snapshot(replica: Replica, peer: int, links: Links) -> bool:
-    """Whether a replica leads, knows that a follower needs a snapshot, and has a link to it."""
+    """Return whether this replica is the leader of a connected follower that needs a snapshot."""
     progress = progress_of(replica, peer)
     return progress is not None and progress.state is ProgressState.SNAPSHOT and peer in links.by_peer
 
 
 class OutgoingSnapshot:
-    """One snapshot for one follower."""
+    """The state of one snapshot that is being sent to one follower."""
 
     def __init__(
         self,
@@ -82,27 +89,30 @@ class OutgoingSnapshot:
         self.transfer_id = TRANSFER_ID_MIN + source.number
         self.acked = self.sent = 0
         self._furthest, self.advanced_ms = 0, context.now_ms()
-        """The most that the follower has had, and since when.  With a full disk it loses that again."""
+        """The highest offset that the follower has ever acknowledged, and when it did.
+
+        `acked` can fall below this if the follower's disk fills up.
+        """
         self._term = 0
-        """The term of the last offer, or 0 if that has to be repeated."""
+        """The term in which the snapshot was last offered, or 0 if the offer must be repeated."""
         self._silent_since_ms = 0.0
         self._reply: InstallSnapshotReply | None = None
 
     def deliver(self, reply: InstallSnapshotReply) -> None:
-        """Hand a reply to the task, if it may answer an offer of this term."""
+        """Pass a follower's reply to the sending task, unless it is for another snapshot or term."""
         if reply.index == self.source.index and self._term == self.source.replica.raft.term:
             self._reply, self._silent_since_ms = reply, self._now_ms()
             self.source.changed.notify()
 
     def offer_again(self) -> None:
-        """Ask the follower how much it has, because what was under way may be lost."""
+        """Ask the follower how much of the snapshot it has, because chunks in flight may have been lost."""
         self._term = 0
         self.source.changed.notify()
 
     def send(self) -> bool:
-        """Return True once the follower has installed the snapshot, or False if a stream would be faster.
+        """Send the snapshot, and return True once the follower has installed it.
 
-        Raises StartOverError.
+        Returns False without sending if the store's files are mostly garbage.  Raises StartOverError.
         """
         source = self.source
         while source.header is None:
@@ -129,7 +139,10 @@ class OutgoingSnapshot:
         self._links.send(self.peer, self.group, offer if takes_offers else offer.probe)
 
     def _send_rest(self, header: Header) -> bool:
-        """Go on where the answer to the offer says.  Return False if the follower has to be asked again."""
+        """Send chunks from the offset that the follower reports.
+
+        Returns True once the snapshot is installed, or False if the offer must be repeated.
+        """
         source, has_answered = self.source, False
         while True:
             reply = self._wait()
@@ -139,10 +152,10 @@ class OutgoingSnapshot:
                 if reply.done:
                     return True
                 if has_answered and (reply.offset < self.acked or (self.sent and not reply.offset)):
-                    return False  # It has lost a part, or this reply is old.
+                    return False  # The follower has lost data, or this reply is stale.
                 if reply.offset < source.released:
                     raise StartOverError("the receiver lost what it had received")
-                if source.has(reply.offset):  # Otherwise the reply is of an earlier transfer.
+                if source.has(reply.offset):  # Otherwise the reply belongs to an earlier transfer.
                     self.sent = max(self.sent, reply.offset) if has_answered else reply.offset
                     self._acknowledge(reply.offset)
                     has_answered = True
@@ -150,7 +163,7 @@ class OutgoingSnapshot:
                 self._send_chunks(header)
 
     def _wait(self) -> InstallSnapshotReply | None:
-        """Wait for a reply, more bytes or the next tick, and sit out elections and broken links."""
+        """Wait for a reply, more snapshot data or a tick.  Keeps waiting during elections and outages."""
         while True:
             self._reply = None
             wait(self.source.changed, 0)

@@ -1,6 +1,6 @@
-"""Stores the files of a leader's store as they arrive.
+"""Writes the files of a leader's store to disk as they arrive.
 
-Invariant: a file has its name only when it is complete and synced, so a later transfer may keep it.
+Invariant: a file gets its final name only when it is complete and synced, so a later transfer can reuse it.
 """
 
 from __future__ import annotations
@@ -22,15 +22,18 @@ from redraft.storage.snapshot.file_writer import SUFFIX_NEW, FileWriter
 from redraft.storage.stores.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 
 WRITE_BYTES: Final = 1 * MIB
-"""The bytes that one job of the worker writes."""
+"""The number of received bytes that one job of the worker thread writes."""
 SYNC_BYTES: Final = 2 * MIB
-"""The bytes between two syncs, which then leave the page cache.  One large sync would delay the log's."""
+"""The number of bytes after which a received file is synced and dropped from the page cache.
+
+One large sync at the end would delay the log's syncs.
+"""
 FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
 def check_file_list(store: StoreFileList, file_format: str) -> str:
-    """Return why a peer's files can't be taken by a node whose stores have a format; "" if they can."""
+    """Return the reason to reject the store files that a peer offers, or "" if they are acceptable."""
     if not file_format or store.file_format != file_format:
         return f"it can't open files of {store.file_format[:100]!r}"
     names = {name for name, _size in store.files}
@@ -45,9 +48,10 @@ def check_file_list(store: StoreFileList, file_format: str) -> str:
 def receive_files(
     incoming: IncomingSnapshot, listed: StoreFileList, directories: TransferDirectories
 ) -> Path:
-    """Write the files of a list that has passed `check_file_list`, and return their directory.
+    """Receive the listed store files and return their directory.  The list must pass `check_file_list`.
 
-    The directory is removed when the task ends, unless another transfer claims it at once.  Raises OSError.
+    The directory is removed when the task ends, unless another transfer takes it over at once.  Raises
+    OSError.
     """
     files = directories.files
     path = directories.claim(f"{incoming.group}-{incoming.peer}-{listed.store_id}")
@@ -61,7 +65,7 @@ def receive_files(
         else:
             _receive_file(incoming, writer, path / name, size)
     incoming.answer()
-    run_job(writer.submit, lambda: None)  # This waits for the writes, and raises their error.
+    run_job(writer.submit, lambda: None)  # An empty job waits for the pending writes and raises their error.
     return path
 
 
@@ -79,7 +83,10 @@ def _receive_file(incoming: IncomingSnapshot, writer: FileWriter, path: Path, si
 
 
 def _prepare(files: FileTree, path: Path, group: int, sizes: dict[str, int]) -> set[str]:
-    """Keep only the immutable files of an earlier transfer from the same store, and return their names."""
+    """Prepare a directory for receiving, and return the files that can be reused from an earlier transfer.
+
+    Only immutable files from the same store are reused.  Raises OSError if the rest won't fit on the disk.
+    """
     for name in files.children(path.parent):
         if name != path.name and name.startswith(f"{group}-"):
             files.remove_tree(path.parent / name)

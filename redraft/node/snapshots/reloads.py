@@ -1,7 +1,7 @@
-"""DEBUG RELOAD and LOADAOF: this node's replicas drop their states, and get them from disk as at a start.
+"""Implements DEBUG RELOAD and DEBUG LOADAOF, which reload the local replicas from disk.
 
-A replica is reloaded within one tick, up to the entry that it had applied, so Raft notices nothing.  The node
-does nothing else meanwhile.
+Each replica is restored to its applied index within a single tick, so Raft is unaffected.  The node is
+blocked during that time.
 """
 
 from __future__ import annotations
@@ -13,7 +13,10 @@ from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 
 def reload_all(hosted: HostedReplicas, snapshots: SnapshotScheduler) -> str:
-    """Reload each replica as soon as nothing reads its state, from a task.  Return the last failure."""
+    """Reload each replica once its state has no readers, and return the last error message or "".
+
+    Must be called from a task.
+    """
     failure = ""
     for replica in reversed(list(hosted.replicas.values())):
         sleep()

@@ -1,6 +1,6 @@
-"""SAVE and BGSAVE: a snapshot or checkpoint of each replica on this node, and what INFO says of them.
+"""Implements SAVE and BGSAVE, which write a snapshot or checkpoint of every local replica.
 
-Writes are durable without it; it shortens the log, and so the next start.
+Writes are already durable in the log.  Saving only shortens the log, and with it the next startup.
 """
 
 from __future__ import annotations
@@ -14,29 +14,29 @@ from redraft.replica.replica import Replica
 
 
 class Saves:
-    """Runs one save at a time, and keeps the figures of the last one."""
+    """Runs one save at a time, and keeps the statistics that INFO reports about saves."""
 
     def __init__(self, context: NodeContext, write_all: Callable[[], bool]) -> None:
-        """`write_all` waits until all states are on disk, and returns False if that fails."""
+        """Set up saving.  `write_all` must wait until all replicas are on disk, or return False."""
         self._context = context
         self._write_all = write_all
         self._saving = SingleTask(context.scheduler, self._save)
         self.began_ms: float | None = None
-        """None: no save is under way."""
+        """When the current save started, or None if none is running."""
         self.last_unix_s = int(context.clock.wall_ms() / 1000)
         self.last_seconds = -1
         self.has_failed = False
         self.count = 0
         self._ended_ms = context.now_ms()
         self._writes: dict[int, int] = {}
-        """By group, the writes that were applied when the last save began."""
+        """Maps each group to its count of applied writes when the last save began."""
         self._written = context.awake.total(self._unsaved_writes)
 
     def _unsaved_writes(self, replica: Replica) -> int:
         return abs(replica.applier.writes - self._writes.get(replica.group.group_id, 0))
 
     def begin_if_due(self) -> None:
-        """Follow the setting `save`."""
+        """Start a save if the time and write count of any point in the `save` setting are reached."""
         points = self._context.config.save
         if not points or self.began_ms is not None:
             return
@@ -49,12 +49,15 @@ class Saves:
             self.begin()
 
     def begin(self) -> None:
-        """Save what the replicas have applied by the next tick."""
+        """Start a save at the next tick, replacing any save in progress."""
         self._saving.cancel()
         self._saving.start()
 
     def cancel(self) -> None:
-        """Begin no further snapshots for the save that is under way; it counts as neither done nor failed."""
+        """Stop the current save from starting more snapshots.
+
+        It counts as neither a success nor a failure.
+        """
         self._saving.cancel()
         self._end(is_saved=False)
 

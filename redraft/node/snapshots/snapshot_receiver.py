@@ -1,12 +1,16 @@
-"""Receives snapshots from leaders.  A task stages each one beside the replica's state, and then installs it.
+"""Receives snapshots from leaders, staging each beside the replica's state before installing it.
 
-Always true:
+Invariants:
 
-- A replica's state is replaced only when a restart would find the snapshot, in a file or in a generation with
-  a checkpoint.  Until then the replica goes on with the state it has.  A process that dies in between starts
-  with the snapshot and cuts its log to it (`replica_loader`).
-- A store's files become a generation only after all of them were read back, because a restart would open it.
-- A group takes one snapshot at a time, and SNAPSHOT_RECEIVES_MAX make progress at once.
+- A replica keeps its old state until the snapshot is durable, as a file or as a store with a checkpoint.  If
+  the process dies just after that, it restarts from the snapshot and resets its log (`replica_loader`).
+- Received store files are read back in full before they are moved into place, where a restart would open
+  them.
+- A group receives one snapshot at a time, and at most `SNAPSHOT_RECEIVES_MAX` make progress at once.  The
+  topology group never waits for a turn, and stalled transfers don't count.
+
+A corrupt chunk of a file is resent, whereas a corrupt stream starts over.  If the disk is full, the partial
+snapshot is discarded.
 """
 
 from __future__ import annotations
@@ -45,14 +49,12 @@ from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS: Final = 5000.0
-"""How long after a failure (a full disk) a group takes nothing, and its sender gets no answer."""
+"""How long a group ignores incoming snapshots after failing to store one, as on a full disk."""
 
 log = logging.getLogger("redraft.node")
 
 
 class SnapshotReceiver:
-    """Receives all snapshots of a node."""
-
     def __init__(
         self,
         context: NodeContext,
@@ -71,24 +73,24 @@ class SnapshotReceiver:
         self.incoming: dict[int, IncomingSnapshot] = {}
         self._retry_ms: dict[int, float] = {}
         self._damaged: dict[int, tuple[int, int]] = {}
-        """By group, the peer and the id of the last transfer with damaged files.  It may be offered again."""
+        """Maps each group to the (peer, transfer id) whose files were corrupt, to reject a repeated offer."""
 
     def progress(self, group: int) -> tuple[int, int] | None:
-        """Return the bytes that have arrived and the size, or None when nothing is coming in."""
+        """Return the received and total bytes of a group's incoming snapshot, or None if there is none."""
         incoming = self.incoming.get(group)
         if incoming is None:
             return None
         return incoming.offset, max(incoming.offset, 0 if incoming.is_installing else incoming.offer.size)
 
     def drop(self, group: int) -> None:
-        """Discard what has arrived, unless it is being installed."""
+        """Discard a group's partly received snapshot, unless it is already being installed."""
         if group in self.incoming and not self.incoming[group].is_installing:
             self.incoming[group].task.cancel()
 
     # ---- messages that the group's Raft core has accepted ----
 
     def on_message(self, peer: int, replica: Replica, message: InstallSnapshot | SnapshotOffer) -> None:
-        """Take a message of a group's leader.  During an installation the answer follows when it is done."""
+        """Handle a snapshot offer or chunk from a leader.  During an installation, the reply is deferred."""
         group, now_ms = replica.group.group_id, self._context.now_ms()
         current = self.incoming.get(group)
         if (current is not None and current.is_installing) or now_ms < self._retry_ms.get(group, 0.0):
@@ -103,7 +105,8 @@ class SnapshotReceiver:
             peer, replica, offer, self._links, self._budget, all_incoming=self.incoming
         )
         if chunk.data and not offer.size:
-            incoming.reply(0)  # The sender will say what this is a part of.
+            # The chunk belongs to an unknown transfer, so make the sender repeat its offer.
+            incoming.reply(0)
         elif not self._refuse(incoming):
             if current is not None and current.offset:
                 why = f"node {peer} is sending a different snapshot, as of entry {offer.index}"
@@ -117,7 +120,7 @@ class SnapshotReceiver:
                 incoming.deliver(chunk)
 
     def _refuse(self, incoming: IncomingSnapshot) -> bool:
-        """Tell the sender if it offers files that can't be used, and return whether it does."""
+        """Reject an offer of store files that this node can't use, and return whether it was rejected."""
         offer = incoming.offer
         if offer.store is None:
             return False
@@ -167,7 +170,10 @@ class SnapshotReceiver:
             log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
 
     def _receive_stream(self, incoming: IncomingSnapshot) -> None:
-        """Load the common format.  An engine in memory also keeps it in a file."""
+        """Receive and install a snapshot in the engine-independent format.
+
+        The in-memory engine also saves it to a file.
+        """
         group, store = incoming.group, self._store
         applier = self._loader.stage(incoming.replica.group)
         if applier.disk is None:
@@ -177,7 +183,8 @@ class SnapshotReceiver:
             incoming.is_installing = True
             defer(partial(store.discard, group, writer.path))
             run_job(writer.submit, writer.finish)
-            if not store.add(header, writer.path, writer.size):  # The replica has written a newer one.
+            # The replica has written a newer snapshot of its own.
+            if not store.add(header, writer.path, writer.size):
                 incoming.reply(incoming.offset, done=True)
                 return
         else:
@@ -189,7 +196,8 @@ class SnapshotReceiver:
             )
             try:
                 self._write_checkpoint(applier.disk)
-            except OSError:  # The first failure is no full disk yet: a B+ tree may only need a larger map.
+            # A single failure doesn't imply a full disk, because LMDB may just need a larger map.
+            except OSError:
                 self._write_checkpoint(applier.disk)
         self._install(incoming, applier, header)
 
@@ -199,12 +207,12 @@ class SnapshotReceiver:
         engine.finish_checkpoint()
 
     def _receive_store(self, incoming: IncomingSnapshot, listed: StoreFileList) -> None:
-        """Take the files of the leader's store, verify them, and make them a generation."""
+        """Receive the files of the leader's store, verify them, and install them as the replica's state."""
         group, offer, storage = incoming.group, incoming.offer, self._loader.storage
         path = receive_files(incoming, listed, storage.incoming)
         try:
             for count in check_copy(storage.sent_store(group), path, storage.incoming, is_own=False):
-                self._budget.spend(count // 2)  # Reading costs less than receiving and writing.
+                self._budget.spend(count // 2)  # Verifying is cheaper than receiving, so it counts half.
                 wait_until(lambda: self._budget.available > 0)
                 incoming.answer()
             incoming.is_installing = True
@@ -225,14 +233,17 @@ class SnapshotReceiver:
                 incoming.replica, applier, Configuration.decode(header.configuration), header.term
             ):
                 log.info("group %d: installed the snapshot of entry %d", incoming.group, header.index)
-        except OSError:  # The replica is still marked as dropped, so the leader has to send it again.
+        except OSError:  # The replica is still marked as dropped, so the leader must resend the snapshot.
             self._store.drop(incoming.group)
             raise
         incoming.reply(incoming.offset, done=True)
 
 
 def _offer_of(chunk: InstallSnapshot) -> SnapshotOffer:
-    """Releases 0.1 and 0.2 make no offers, and their chunks have the snapshot's size in place of an id."""
+    """Derive a snapshot offer from a chunk, for releases 0.1 and 0.2, which send no offers.
+
+    Their chunks carry the snapshot's size where later releases put the transfer id.
+    """
     size = chunk.size if chunk.size < TRANSFER_ID_MIN else 0
     return SnapshotOffer(chunk.term, chunk.index, chunk.snapshot_term, chunk.size, size)
 
@@ -241,7 +252,8 @@ def _load_stream(incoming: IncomingSnapshot, applier: Applier) -> Header:
     """Fill an empty state with a snapshot as it arrives.  Raises SnapshotCorruptionError and OSError."""
     decoder, loader = Decoder(), SnapshotLoader(applier)
     while not decoder.ended:
-        if incoming.offset >= incoming.offer.transfer_id:  # Older releases send the size there.
+        # Older releases send the snapshot's size as the id.
+        if incoming.offset >= incoming.offer.transfer_id:
             raise SnapshotCorruptionError(f"it ends at offset {incoming.offset}")
         data = incoming.read()
         incoming.offset += len(data)

@@ -1,16 +1,17 @@
-"""When a replica's state is written to disk.
+"""Decides when to write a replica's state to disk.
 
-One snapshot is made at a time on a node, a slice in each tick:
+A node writes one snapshot at a time, a little in each tick.  A snapshot is due for
 
-- of the group whose log has grown by `snapshot_log_bytes`, or by the size of its last snapshot if that is
-  more, so that every byte is written twice at most.  A group's replicas take turns, so that they are seldom
-  busy at once;
-- of the group with the largest log, when all logs together exceed `log_bytes_max`;
-- of a group whose last snapshot is older than `snapshot_interval`;
-- of every group, when a client asks for it (`saves`).
+- a group whose log has grown by `snapshot_log_bytes`, or by the size of its last snapshot if that is larger,
+  so that each byte is written at most twice on average.  The threshold is staggered so that a group's
+  replicas are rarely busy at the same time;
+- the group with the largest log, when all logs together exceed `log_bytes_max`;
+- a modified group whose last snapshot is older than `snapshot_interval`;
+- every group, when a client requests it (`saves`).
 
-After a snapshot is durable its group's log is cut (`log_compactor`).  An engine on disk writes checkpoints
-instead (`checkpoints`).  What followers and backups get is made while it is sent (`snapshot_sources`).
+Once a snapshot is durable, its group's log is compacted (`log_compactor`).  Disk engines write checkpoints
+instead (`checkpoints`).  Snapshots for followers and backups are generated as they are sent
+(`snapshot_sources`).
 """
 
 from __future__ import annotations
@@ -40,25 +41,30 @@ from redraft.replica.snapshot_conversion import SnapshotBuilder
 from redraft.storage.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 3000
-"""Keys written in one tick at most."""
+"""The maximum number of keys added to a snapshot in one tick."""
 STEP_BYTES: Final = 2 << 20
-"""Bytes, when the keys have many: a millisecond or two of copying and checksums (a record is never split)."""
+"""The maximum bytes added to a snapshot in one tick, which take 1 to 2 ms.  Records are never split."""
 STAGGER: Final = 0.75
-"""Over how much of the limit a group's replicas are spread: of three, the second is due at 1.25 times its
-limit, the third at 1.5 times, when the first has long finished."""
+"""The fraction of the log threshold over which the snapshots of a group's replicas are spread.
+
+With three replicas, the second is due at 1.25 times the threshold and the third at 1.5 times.
+"""
 SNAPSHOT_PAUSE_MS: Final = 500.0
 CHECKPOINT_PAUSE_MS: Final = 50.0
-"""The least time between two that are due.  Hundreds of groups need more than two checkpoints a second."""
+"""The minimum interval between scheduled checkpoints.
+
+It is shorter than for snapshots, because hundreds of groups need more than two checkpoints a second.
+"""
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
-"""With more bytes waiting for the disk no more are made."""
+"""The amount of snapshot data waiting for the disk above which encoding pauses."""
 RETRY_MS: Final = 5000.0
-"""How long after a failure (a full disk) the next snapshot is tried."""
+"""The delay before retrying a snapshot after a failure, such as a full disk."""
 
 log = logging.getLogger("redraft.node")
 
 
 class SnapshotScheduler:
-    """Makes snapshots, and ties together what sends, receives and follows them."""
+    """Writes a node's snapshots, and owns the components that transfer them and compact the logs."""
 
     def __init__(
         self,
@@ -102,7 +108,7 @@ class SnapshotScheduler:
         self.writing_due = SingleTask(context.scheduler, self._write_due)
         self._writing_file = SingleTask(context.scheduler, self._write_file)
         self._builders: dict[int, SnapshotBuilder] = {}
-        """By group, the one snapshot that is being written to a file."""
+        """The snapshot that is being written to a file, keyed by group.  There is at most one."""
         self._last_made_ms: dict[int, float] = {}
         self._retry_ms = 0.0
         self._budget = context.pacer.budget()
@@ -111,7 +117,7 @@ class SnapshotScheduler:
         context.awake.ask(self._due_ms)
 
     def applied(self, replica: Replica) -> None:
-        """A replica has applied entries: they may have filled its engine's memory, or asked for a digest."""
+        """Check whether newly applied entries have filled a replica's memtable or requested a digest."""
         applier = replica.applier
         if applier.disk is not None:
             self.checkpoints.applied(replica.group.group_id, applier.disk.dirty_bytes)
@@ -120,17 +126,21 @@ class SnapshotScheduler:
             self.digests.begin(replica)
 
     def free_logs(self) -> None:
-        """Cut what the logs have kept for others, whatever is under way: a checkpoint may need the room."""
+        """Compact the log entries that other readers no longer need.
+
+        This runs even during a checkpoint, which may need the disk space.
+        """
         self.backups.release_silent()
         self._compactor.compact_delayed()
         if not self.sources.idle and self._log_bytes() > (bytes_max := self._compactor.bytes_max):
             largest = max(self._replicas.values(), key=lambda each: each.raft.log.bytes)
-            if largest.disk is None:  # It can't write a snapshot while a stream has its read view.
+            # An in-memory replica can't write a snapshot while a stream holds its read view.
+            if largest.disk is None:
                 self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
 
     @property
     def idle(self) -> bool:
-        """Whether no state is being read, written or received."""
+        """Whether no snapshot, checkpoint or digest is being written, sent or received."""
         is_busy = self._builders or self.receiver.incoming
         return not is_busy and self.checkpoints.idle and self.digests.idle and self.sources.idle
 
@@ -138,7 +148,7 @@ class SnapshotScheduler:
         return self.checkpoints.may_begin() and not self._builders
 
     def _write_due(self) -> None:
-        """Write the states that are due, one after the other."""
+        """Write the snapshots and checkpoints that are due, one at a time."""
         while wait_until(self._may_make) and self._context.now_ms() >= self._retry_ms:
             self.saves.begin_if_due()
             if (replica := self._find_due()) is None:
@@ -147,9 +157,9 @@ class SnapshotScheduler:
             sleep(SNAPSHOT_PAUSE_MS if self._builders else CHECKPOINT_PAUSE_MS)
 
     def _write_all(self) -> bool:
-        """Bring what the replicas have applied by now to the disk.  Return False after a failure."""
+        """Wait until everything applied so far is in a snapshot or checkpoint.  Returns False on failure."""
         wanted = {group: each.applier.applied_index for group, each in self._replicas.items()}
-        retry_ms = self._retry_ms  # A snapshot that fails changes it.
+        retry_ms = self._retry_ms  # A change of the retry time reveals that a snapshot has failed.
         while self._retry_ms == retry_ms and not self._context.checkpoints_fail:
             if self._may_make():
                 unsaved = [
@@ -169,9 +179,9 @@ class SnapshotScheduler:
     # ---- which replica is next ----
 
     def _find_due(self) -> Replica | None:
-        """The replica whose state should be written now, if there is one.
+        """Return the replica that most needs a snapshot or checkpoint, or None if none is due.
 
-        First the one that has grown most beyond its limit.
+        A newly split-off replica goes first, then the one whose log is furthest over its threshold.
         """
         now_ms = self._context.now_ms()
         due = old = None
@@ -186,7 +196,10 @@ class SnapshotScheduler:
         return due or self._find_largest() or old
 
     def _grown(self, replica: Replica) -> float:
-        """Return a log's size in multiples of its limit; 0 below that, or if a snapshot frees too little."""
+        """Return a log's size as a multiple of its snapshot threshold.
+
+        Returns 0 if the log is below the threshold or a snapshot would free too little.
+        """
         newest = self._store.newest.get(replica.group.group_id)
         size = newest.size if newest is not None else 0
         if replica.disk is not None:
@@ -196,7 +209,7 @@ class SnapshotScheduler:
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
 
     def _old_ms(self, replica: Replica) -> float:
-        """Return when a replica's state is written however little its log has grown."""
+        """Return the time at which `snapshot_interval` makes a replica's next snapshot due."""
         made_ms = self._last_made_ms.setdefault(replica.group.group_id, self._context.now_ms())
         return made_ms + self._context.config.snapshot_interval * 1000
 
@@ -206,7 +219,7 @@ class SnapshotScheduler:
         return ALWAYS if replica.borrows or self._grown(replica) else self._old_ms(replica)
 
     def _find_largest(self) -> Replica | None:
-        """When all logs together are too large, the largest that a snapshot would make smaller."""
+        """If the logs exceed `log_bytes_max`, return the replica with the largest log that can shrink."""
         replicas, bytes_max = self._replicas.values(), self._context.config.log_bytes_max
         if self._log_bytes() <= bytes_max:
             return None
@@ -215,12 +228,12 @@ class SnapshotScheduler:
         return max(useful, key=lambda replica: replica.raft.log.bytes, default=None)
 
     def _would_free(self, replica: Replica, bytes_min: int) -> bool:
-        """Whether `bytes_min` were written since the last durable state: a snapshot frees no others."""
+        """Return whether a log has grown by `bytes_min` since its last snapshot or checkpoint."""
         raft_log, index = replica.raft.log, self.durable_index(replica)
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
     def _has_news(self, replica: Replica) -> bool:
-        """Whether a replica has applied something that is not in its newest snapshot or checkpoint."""
+        """Return whether a replica has unsaved changes and is free to write a snapshot or checkpoint."""
         applier, group = replica.applier, replica.group.group_id
         has_news = applier.applied_index > self.durable_index(replica)
         lacks_view = replica.disk is None and self.sources.stream_of(replica)
@@ -228,10 +241,10 @@ class SnapshotScheduler:
             return False
         return has_news and not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
 
-    # ---- making one ----
+    # ---- writing ----
 
     def make(self, replica: Replica) -> None:
-        """Begin a snapshot of a replica's state as of now, or a checkpoint where its engine is on disk."""
+        """Start a snapshot of a replica's current state, or a checkpoint if it uses a disk engine."""
         if replica.disk is not None:
             self.checkpoints.begin(replica)
         else:
@@ -271,31 +284,31 @@ class SnapshotScheduler:
         self._compactor.compact(replica)
 
     def _checkpoint_failed(self, replica: Replica) -> None:
-        """Writes come first: while a B+ tree is read, it can neither grow its map nor reuse its pages."""
+        """Abort the replica's snapshot stream, since LMDB can't grow or reuse pages while it is read."""
         self.sources.take_view(replica, NO_ROOM)
 
     def _is_read(self, replica: Replica) -> bool:
-        """Whether a digest or a snapshot file has a replica's read view."""
+        """Return whether a digest or a local snapshot is using a replica's read view."""
         group = replica.group.group_id
         return self.digests.reads(group) or (group in self._builders and not self._builders[group].finished)
 
     def cancel(self, replica: Replica) -> None:
-        """Let go of a state that is about to be replaced or dropped."""
+        """Abort all snapshot and digest work on a replica whose state is about to be replaced or dropped."""
         self.receiver.drop(replica.group.group_id)
         self.sources.cancel(replica)
         self.digests.cancel(replica.group.group_id)
         if self._is_read(replica):
             self._writing_file.cancel()
 
-    # ---- what can be seen ----
+    # ---- status ----
 
     @property
     def newest_bytes(self) -> int:
-        """The size of the newest snapshots of all replicas."""
+        """The total size of the newest snapshot files of all local replicas."""
         return sum(each.size for each in self._store.newest.values())
 
     def status(self, group: int) -> dict[str, object]:
-        """Return a replica's newest snapshot, and what is under way."""
+        """Return a group's status fields: its latest snapshot and digest, and transfers in progress."""
         newest = self._store.newest.get(group)
         received = self.receiver.progress(group)
         digest_index, digest = self.digests.latest(group)
@@ -313,6 +326,6 @@ class SnapshotScheduler:
 
 
 def _turn(replica: Replica) -> float:
-    """Where a replica stands among those of its group: from 0 for the first, less than 1 for the last."""
+    """Return a replica's position among its group's members, scaled to [0, 1), to stagger snapshots."""
     nodes = replica.raft.configuration.nodes
     return nodes.index(replica.raft.node_id) / len(nodes) if replica.raft.node_id in nodes else 0.0

@@ -1,13 +1,14 @@
-"""Helps followers that are too far behind for the log: sends each a snapshot, and pins the log after it.
+"""Sends snapshots to followers that are too far behind for the log, and retains the log after each.
 
-A follower gets the files of the store if it can use them, and otherwise the common format.  Up to
-SNAPSHOT_SENDS_MAX transfers make progress at once, each in a task, and the other followers wait.
+A follower receives the store's files if it can use them.  It receives the engine-independent format instead
+if it rejects the files, or if they are unreadable or mostly garbage.  Each transfer is a task, and at most
+`SNAPSHOT_SENDS_MAX` make progress at once.  The topology group never waits, and stalled transfers don't
+count.
 
-A pin lasts while the snapshot is sent and installed, and while the follower takes the entries that were
-written meanwhile.  Otherwise the follower would need the next snapshot as soon as it has one.  A pin ends
-when another node leads, when the follower has been out of reach for `ABSENCE_MS`, or when the logs get too
-large (`log_compactor`).  It outlasts an election that the same node wins: a stall of a second must not undo
-minutes of work.
+The log is *pinned* until the follower has installed the snapshot and caught up, since it would otherwise need
+another snapshot right away.  A pin ends early if another node becomes leader, the follower is unreachable for
+`ABSENCE_MS`, or the logs grow too large (`log_compactor`).  It survives an election that the same node wins,
+so that a one-second stall doesn't waste minutes of work.
 """
 
 from __future__ import annotations
@@ -43,9 +44,9 @@ from redraft.replica.replica import Replica
 from redraft.topology.state import TOPOLOGY_GROUP
 
 ABSENCE_MS: Final = 60_000.0
-"""How long a snapshot and the log after it are kept for a follower without a link."""
+"""How long a snapshot and the log after it are kept for a disconnected follower."""
 RETRY_MS: Final = 2000.0
-"""How long a follower waits after its second failed transfer, and after later ones."""
+"""The delay before restarting a snapshot transfer, from a follower's second failure onward."""
 
 log = logging.getLogger("redraft.node")
 
@@ -58,7 +59,7 @@ class _Follower(Struct):
     takes_files: bool = True
     retry_ms: float = 0.0
     installed_index: int | None = None
-    """The last entry in its snapshot, once it has that."""
+    """The index of the snapshot that the follower has installed, or None until it has done so."""
 
     @property
     def key(self) -> tuple[int, int]:
@@ -66,7 +67,7 @@ class _Follower(Struct):
 
 
 def _lacks_a_voter(replica: Replica) -> bool:
-    """Whether a voter is unreachable or needs a snapshot, so that the group's transfers are repairs."""
+    """Return whether a voter is unreachable or needs a snapshot, which makes transfers urgent repairs."""
     return any(
         not progress.reachable or progress.state is ProgressState.SNAPSHOT
         for peer, progress in replica.raft.progress.items()
@@ -75,7 +76,7 @@ def _lacks_a_voter(replica: Replica) -> bool:
 
 
 class SnapshotSender:
-    """Keeps a node's lagging followers and their transfers, by group and peer."""
+    """Tracks the followers that need snapshots from this node, and runs their transfers."""
 
     def __init__(
         self,
@@ -96,7 +97,7 @@ class SnapshotSender:
         self._budget = context.pacer.budget()
 
     def begin(self, replica: Replica, peer: int) -> None:
-        """Go on with the snapshot that a follower is getting since an earlier term, or queue it for one."""
+        """Queue a snapshot for a follower, or resume the transfer that began in an earlier term."""
         key = replica.group.group_id, peer
         transfer, progress = self._transfers.get(key), progress_of(replica, peer)
         if transfer is None or transfer.source.replica is not replica:
@@ -109,7 +110,7 @@ class SnapshotSender:
             transfer.offer_again()
 
     def progress(self, group: int) -> dict[int, tuple[int, int]]:
-        """Return the bytes that have arrived and the size by follower, for the snapshots that have begun."""
+        """Return the acknowledged and total bytes of a group's outgoing snapshots, keyed by follower."""
         return {
             each.peer: (each.acked, max(each.acked, each.source.size))
             for each in self._transfers.values()
@@ -135,7 +136,7 @@ class SnapshotSender:
         except StartOverError as error:
             self._count_restart(follower, str(error))
             follower.retry_ms = self._context.now_ms() + (RETRY_MS if follower.retry_ms else 1)
-            if source.error:  # It may be the files that fail.
+            if source.error:  # The files may be the cause, so use the common format next time.
                 follower.takes_files = False
             return
         log.info("group %d: node %d has the snapshot of entry %d", *key, source.index)
@@ -143,15 +144,15 @@ class SnapshotSender:
         replica.raft.snapshot_finished(peer, source.index)
         self._work.stepped(replica)
 
-    # ---- what followers say ----
+    # ---- messages from followers ----
 
     def on_reply(self, peer: int, group: int, message: InstallSnapshotReply) -> None:
-        """Take a follower's word on how much it has."""
+        """Handle a follower's acknowledgment of snapshot data."""
         if (group, peer) in self._transfers:
             self._transfers[group, peer].deliver(message)
 
     def on_refusal(self, peer: int, group: int, message: SnapshotRefusal) -> None:
-        """Fall back to the common format for a follower that can't use the files."""
+        """Fall back to the engine-independent format for a follower that rejected the store's files."""
         transfer = self._transfers.get((group, peer))
         if transfer is not None and transfer.transfer_id == message.transfer_id:
             text = "group %d: node %d can't use the engine's files, sending the common format: %.200s"
@@ -161,7 +162,7 @@ class SnapshotSender:
             self._followers[group, peer].sending.cancel()
 
     def on_link_up(self, peer: int) -> None:
-        """Repeat the offers: what was on the old link is lost, and the peer may run another release now."""
+        """Repeat the snapshot offers to a reconnected peer, which may have lost chunks or changed release."""
         for transfer in list(self._transfers.values()):
             if transfer.peer == peer:
                 transfer.offer_again()
@@ -169,7 +170,7 @@ class SnapshotSender:
     # ---- periodic work ----
 
     def review_followers(self) -> None:
-        """Forget the followers that are gone or have caught up, and begin the transfers that have a turn."""
+        """Forget followers that are gone or have caught up, and start waiting transfers where possible."""
         for follower in list(self._followers.values()):
             self._review(follower, self._context.now_ms())
             if follower.key in self._followers and self._has_turn(follower, self._context.now_ms()):
@@ -191,7 +192,8 @@ class SnapshotSender:
             follower.reached_ms = now_ms
             if progress.state is ProgressState.REPLICATE:
                 follower.installed_index = self._pin_of(follower)
-                follower.sending.cancel()  # After an election it may need no snapshot.
+                # After an election, the follower may turn out not to need a snapshot.
+                follower.sending.cancel()
                 tail_index = replica.raft.log.tail_index(
                     tail_bytes(self._context.config, len(self._replicas))
                 )
@@ -199,7 +201,10 @@ class SnapshotSender:
                     self._forget(follower)
 
     def _has_turn(self, follower: _Follower, now_ms: float) -> bool:
-        """None is begun for a follower without a link: it would be too old for the node that replaces it."""
+        """Return whether a snapshot transfer to this follower may start now.
+
+        No snapshot is started for a disconnected follower, because it would be stale by the time it was used.
+        """
         if not awaits_snapshot(follower.replica, follower.peer, self._links):
             return False
         moving = sum(now_ms - each.advanced_ms < SNAPSHOT_STALLED_MS for each in self._transfers.values())
@@ -207,7 +212,7 @@ class SnapshotSender:
         return has_room and now_ms >= follower.retry_ms
 
     def announce_floor(self) -> None:
-        """Tell the followers that clients are being served, and how fast their snapshots must be anyway."""
+        """While this node has clients, tell snapshot receivers to pace themselves, and the minimum rate."""
         pacer = self._context.pacer
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
             floor = max(pacer.log_floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
@@ -218,7 +223,7 @@ class SnapshotSender:
     # ---- pins ----
 
     def pinned_index(self, group: int) -> int | None:
-        """Return the entry after which followers still need a group's log."""
+        """Return the index after which followers being sent snapshots need a group's log, or None."""
         pins = (self._pin_of(each) for (of, _peer), each in self._followers.items() if of == group)
         return min((pin for pin in pins if pin is not None), default=None)
 
@@ -228,13 +233,13 @@ class SnapshotSender:
         return index if index is None or progress is None else max(index, progress.match_index)
 
     def give_up(self, group: int, index: int, why: str) -> None:
-        """Let the followers start over that need some of a group's log through `index`."""
+        """Restart the transfers of followers that still need any of a group's entries up to `index`."""
         for (of, _peer), follower in list(self._followers.items()):
             if of == group and (pin := self._pin_of(follower)) is not None and pin < index:
                 self._give_up(follower, why)
 
     def _give_up(self, follower: _Follower, why: str) -> None:
-        """Raft probes the follower again, and asks for another snapshot if need be."""
+        """Abandon a transfer.  Raft then probes the follower, and requests a new snapshot if necessary."""
         if self._pin_of(follower) is not None:
             self._count_restart(follower, why)
         self._forget(follower)

@@ -1,11 +1,12 @@
-"""Where the bytes of a snapshot come from while it is sent; none of it is written to a file.
+"""Produces the bytes of a snapshot while it is being sent, without writing a snapshot file.
 
-- `StreamSource` makes the common format from a read view, as fast as it is read.
-- `FilesSource` is the files of a hard-linked copy of a store, one after the other, read by the worker.
+- `StreamSource` encodes the engine-independent format from a read view, on demand, on the main thread.
+- `FilesSource` concatenates the files of a hard-linked copy of a store.  The worker reads them, bypassing the
+  page cache.
 
-Invariants: a source's bytes never change, and are the state as of `header.index`; it keeps a bounded number
-of them in memory.  An engine has one read view, so streams of a group take turns, and one that nobody reads
-gives way.  Whoever reads a source keeps the log after `index`, and pays the pacer.
+Invariants: a source's bytes never change and represent the state as of `header.index`, and only a bounded
+number are in memory.  An engine has a single read view, so a group's streams take turns, and a stream that is
+not being read loses the view.  The reader must retain the log after `index` and charge the pacer.
 """
 
 from __future__ import annotations
@@ -39,31 +40,34 @@ if TYPE_CHECKING:
 
 STEP_KEYS: Final = 250
 STEP_BYTES: Final = 128 * KIB
-"""A stream is made in steps of at most STEP_KEYS keys and about STEP_BYTES bytes."""
+"""The approximate number of bytes that a snapshot stream encodes in one step."""
 SLICE_MS: Final = TICK_MS / 2
 SLICE_MS_MAX: Final = 2 * TICK_MS
-"""Between two ticks all streams together get as much time as the rest of the node took, within these."""
+"""The most time that snapshot streams may use between two ticks.
+
+Between `SLICE_MS` and this limit, they get as much time as the rest of the node used.
+"""
 KEPT_BYTES_MAX: Final = 4 * MIB
-"""A stream makes no more while this many bytes are not released."""
+"""The number of unacknowledged bytes at which a snapshot stream stops encoding."""
 UNREAD_MS_MAX: Final = 60_000.0
-"""After this long without progress a stream gives up its read view."""
+"""How long a snapshot stream may go unread before it is aborted to free the engine's read view."""
 GIVE_WAY_MS: Final = 5000.0
-"""It does so after this time if somebody waits for the view."""
+"""How long a snapshot stream may go unread while another reader waits for the engine's read view."""
 KEY_OVERHEAD_BYTES: Final = 8
-"""What the common format adds to each key."""
+"""The bytes of framing per key in a snapshot, used to estimate its size."""
 NO_ROOM: Final = "the engine had no room for new writes meanwhile"
-"""Why a stream has given way to a checkpoint.  Backups look for these words."""
+"""The error of a snapshot stream that was aborted for a checkpoint.  Backups match on this text."""
 READ_BYTES: Final = 1 * MIB
 READS_AHEAD: Final = 4
-"""A source of files has this many pieces of READ_BYTES in memory, or in the worker."""
+"""The number of blocks of `READ_BYTES` that a file transfer keeps buffered or being read."""
 
 
 class SnapshotSource(ABC):
-    """The bytes of one snapshot.  A task holds what they are read from, and then sets `header`."""
+    """The contents of one outgoing snapshot.  It is readable once its task has set `header`."""
 
     task: Task
     is_suspect = False
-    """Whether its reader has found the bytes damaged."""
+    """Whether the receiver rejected the data after getting some, so the local copy may be corrupt."""
 
     def __init__(self, sources: SnapshotSources, replica: Replica, index_min: int) -> None:
         self._sources = sources
@@ -71,25 +75,25 @@ class SnapshotSource(ABC):
         self.replica = replica
         self.index_min = index_min
         self.index = self._readable_index()
-        """Its last entry; until it begins, that or an earlier one."""
+        """The index of the snapshot's last entry, or a lower bound on it until `header` is set."""
         self.header: Header | None = None
         self.size = 0
-        """Exact for files, an estimate for a stream."""
+        """The snapshot's size in bytes, which is exact for store files and an estimate for a stream."""
         self.store: StoreFileList | None = None
-        """None for the common format."""
+        """The list of store files, or None for a snapshot in the engine-independent format."""
         self.released = 0
-        """The first offset that can be read."""
+        """The lowest offset that can still be read.  Earlier bytes have been freed."""
         self.error = ""
-        """Why it was given up."""
+        """The reason that the snapshot was aborted, or "" if it is still usable."""
         self.changed: Event[None] = Event()
-        """Wakes the reader when the source has begun, and when the worker has read more."""
+        """Wakes the reader when the snapshot becomes readable, and whenever more data is available."""
 
     def _readable_index(self) -> int:
         disk = self.replica.disk
         return self.replica.applier.applied_index if disk is None else disk.durable_index
 
     def _has_state(self) -> bool:
-        """Whether a recent enough state can be read.  Requests the checkpoint that this may need."""
+        """Return whether a recent enough state is readable, and request a checkpoint if one is needed."""
         replica = self.replica
         index_min = max(self.index_min, replica.raft.log.first_index - 1, 1)
         if (
@@ -105,39 +109,39 @@ class SnapshotSource(ABC):
 
     @abstractmethod
     def run(self) -> None:
-        """Wait for the replica's state, and keep it readable until the task is cancelled."""
+        """Wait for the replica's state, and keep it readable until the task is canceled."""
 
     @abstractmethod
     def has(self, offset: int) -> bool:
-        """Whether a reader can continue at an offset."""
+        """Return whether reading the snapshot can continue at `offset`."""
 
     @abstractmethod
     def read(self, offset: int, bytes_max: int) -> bytes | None:
-        """Return bytes from an offset that it `has`: b"" at the end, None if there are none at present.
+        """Return snapshot bytes from `offset`, b"" at the end, or None if none are available yet.
 
-        The source must have a `header`, and no `error`.
+        Requires that `has(offset)` is true, `header` is set and `error` is empty.
         """
 
     def release(self, offset: int) -> None:  # noqa: B027 - only a stream keeps bytes
-        """Forget the bytes below an offset, which have arrived."""
+        """Free the snapshot bytes before `offset`, which the receiver has acknowledged."""
 
     def close(self) -> None:
-        """Free what it holds; may be called again."""
+        """Release the snapshot's read view or files.  It is safe to call this more than once."""
         self.task.cancel()
 
     def fail(self, why: str) -> None:
-        """Give it up."""
+        """Abort the snapshot, and record the reason for its reader."""
         self.error = self.error or why
         self.task.cancel()
 
 
 class StreamSource(SnapshotSource):
-    """Makes the common format."""
+    """A snapshot that is encoded on demand in the engine-independent format."""
 
     has_view = False
 
     def run(self) -> None:
-        """Hold the read view until all is made, or nobody reads on."""
+        """Acquire the engine's read view, and abort the stream if its reader stalls before the end."""
         sources, replica = self._sources, self.replica
         wait_until(
             lambda: self._has_state() and sources.ask_for_view(replica), changed=sources.checkpoints.written
@@ -152,11 +156,10 @@ class StreamSource(SnapshotSource):
         self.fail(f"it was not read for {UNREAD_MS_MAX / 1000:.0f} s")
 
     def has(self, offset: int) -> bool:
-        """Whether the offset is in the bytes that are made and not released, or right after them."""
         return self.released <= offset <= self.released + len(self._kept)
 
     def read(self, offset: int, bytes_max: int) -> bytes | None:
-        """Make the bytes that are missing, as long as this tick has time for streams."""
+        """Return snapshot bytes, encoding more as needed while this tick's time slice lasts."""
         assert self.has(offset)
         start, kept, sources = offset - self.released, self._kept, self._sources
         end = min(start + bytes_max, KEPT_BYTES_MAX)
@@ -171,7 +174,6 @@ class StreamSource(SnapshotSource):
         return data if data or not self.has_view else None
 
     def release(self, offset: int) -> None:
-        """Free the bytes below an offset that it `has`."""
         if offset > self.released:
             del self._kept[: offset - self.released]
             self.released = offset
@@ -179,10 +181,10 @@ class StreamSource(SnapshotSource):
 
 
 class FilesSource(SnapshotSource):
-    """Reads a copy of a store."""
+    """A snapshot that consists of the files of a hard-linked copy of a store."""
 
     def run(self) -> None:
-        """Let the worker copy the store between its writes, and keep the copy."""
+        """Copy the store in the worker, between checkpoints, and keep the copy until the task ends."""
         sources, group = self._sources, self.replica.group.group_id
         store, directories = sources.storage.sent_store(group), sources.storage.outgoing
         submit = sources.checkpoints.worker.submit
@@ -190,7 +192,8 @@ class FilesSource(SnapshotSource):
         self._pieces: dict[int, bytes] = {}
         self._reading: set[int] = set()
         self._suspected: Event[None] = Event()
-        submit(store.pause_compactions, ignore)  # The checkpoint that it may need could set off a compaction.
+        # Pause first, because the checkpoint that the copy may need could trigger a compaction.
+        submit(store.pause_compactions, ignore)
         defer(lambda: submit(store.resume_compactions, lambda _error: directories.release(self._path.name)))
         wait_until(self._has_state, changed=sources.checkpoints.written)
         try:
@@ -199,17 +202,18 @@ class FilesSource(SnapshotSource):
             self.fail(f"its store could not be copied: {error.strerror or error}")
             return
         self._starts = list(accumulate((size for _, size in self._files), initial=0))
-        """The offset of each file, and the end."""
+        """The offset at which each file starts in the transfer, followed by the total size."""
         self.store = StoreFileList(
             store.file_format, sources.store_ids.setdefault(group, self.number), self._files
         )
         self._begin(header, self._starts[-1])
         wait(self._suspected)
-        with suppress(OSError):  # If the files are damaged here too, the node stops as for any damage.
+        # If the local files are corrupt too, the error stops the node like any other corruption.
+        with suppress(OSError):
             sum(check_copy(store, self._path, directories, is_own=True))
 
     def close(self) -> None:
-        """Remove the copy, but verify a suspect one first."""
+        """Remove the copy of the store, first verifying it if the receiver rejected its contents."""
         self._pieces = {}
         if self.is_suspect:
             self._suspected.set(None)
@@ -217,11 +221,10 @@ class FilesSource(SnapshotSource):
             super().close()
 
     def has(self, offset: int) -> bool:
-        """Whether the offset is in the files, or at their end."""
         return offset <= self.size
 
     def read(self, offset: int, bytes_max: int) -> bytes | None:
-        """Return bytes of one file, and let the worker read ahead."""
+        """Return buffered bytes from a single file, and have the worker read ahead."""
         if offset >= self.size:
             return b""
         wanted = list(islice(self._pieces_from(offset), READS_AHEAD))
@@ -233,7 +236,7 @@ class FilesSource(SnapshotSource):
         return pieces[first][offset - first : offset - first + bytes_max] if first in pieces else None
 
     def _pieces_from(self, offset: int) -> Iterator[tuple[int, int]]:
-        """Yield the offset of each piece with the number of its file, beginning with the one at `offset`."""
+        """Yield (start offset, file number) for each read block, beginning with the block at `offset`."""
         starts = self._starts
         for number in range(bisect_right(starts, offset) - 1, len(self._files)):
             start = starts[number] + max(0, offset - starts[number]) // READ_BYTES * READ_BYTES
@@ -268,7 +271,7 @@ def _copy(store: SentStore, path: Path, files: FileTree) -> tuple[Header, list[t
 
 
 class SnapshotSources:
-    """Opens the sources of a node, and shares the read views and the time among its streams."""
+    """Opens a node's outgoing snapshots, and shares read views and CPU time among them."""
 
     def __init__(
         self,
@@ -277,7 +280,7 @@ class SnapshotSources:
         checkpoints: Checkpoints,
         is_read: Callable[[Replica], bool],
     ) -> None:
-        """`is_read` tells whether anything but a stream has a replica's read view."""
+        """Set up the sources.  `is_read` says whether a digest or local snapshot holds a read view."""
         self._context = context
         self.storage = storage
         self.checkpoints = checkpoints
@@ -285,24 +288,24 @@ class SnapshotSources:
         self.now_ms = context.now_ms
         self._open: list[SnapshotSource] = []
         self.store_ids: dict[int, int] = {}
-        """The id of each group's store, for `StoreFileList`."""
+        """An id for each group's current store, by which a receiver recognizes files that it can reuse."""
         self._count = 0
         self._renewed_ms = 0.0
         self.slice_ms = self._allowed_ms = SLICE_MS
-        """The time that is left for streams until the next tick."""
+        """The time that snapshot streams may still spend encoding before the next tick."""
 
     @property
     def idle(self) -> bool:
-        """Whether no source is open."""
+        """Whether no snapshot is open for a follower or a backup."""
         return not self._open
 
     def new_number(self) -> int:
-        """Return a number below 2**62 that this node uses once, also across its starts."""
+        """Return an id below 2**62 that is unique on this node, even across restarts."""
         self._count += 1
         return (self._context.incarnation << 36 | self._count) % (1 << 62)
 
     def open(self, replica: Replica, index_min: int, *, prefers_files: bool = False) -> SnapshotSource:
-        """Return a replica's state as of entry `index_min` or a later one."""
+        """Open a snapshot of a replica that includes at least entry `index_min`."""
         sends_files = prefers_files and self.storage.file_format(replica.group.group_id)
         source = (FilesSource if sends_files else StreamSource)(self, replica, index_min)
         source.task = self._context.scheduler.spawn(self._run, source)
@@ -313,33 +316,33 @@ class SnapshotSources:
         self._open.append(source)
         defer(partial(self._open.remove, source))
         if is_behind_others and isinstance(source, StreamSource):
-            sleep()  # Those that wait for the read view get it first.
+            sleep()  # Streams that are already waiting get the read view first.
         source.run()
 
     def renew_slice(self) -> None:
-        """Give the streams their time until the next tick."""
+        """Grant the snapshot streams their CPU time until the next tick."""
         others_ms = self.now_ms() - self._renewed_ms - (self._allowed_ms - self.slice_ms)
         self._renewed_ms = self.now_ms()
         self.slice_ms = self._allowed_ms = min(max(others_ms, SLICE_MS), SLICE_MS_MAX)
 
     def stream_of(self, replica: Replica) -> StreamSource | None:
-        """Return the stream that has a replica's read view."""
+        """Return the snapshot stream that holds a replica's read view, or None."""
         streams = (each for each in self._open if isinstance(each, StreamSource))
         return next((each for each in streams if each.has_view and each.replica is replica), None)
 
     def ask_for_view(self, replica: Replica) -> bool:
-        """Return whether a replica's read view is free, after a stream without progress has given it up."""
+        """Return whether a replica's read view is free, first aborting a stalled stream that holds it."""
         if (stream := self.stream_of(replica)) and self.now_ms() - stream.advanced_ms > GIVE_WAY_MS:
             stream.fail("it made no progress while others waited for the group's state")
         return not (self.stream_of(replica) or replica.is_checkpointing or self._is_read(replica))
 
     def take_view(self, replica: Replica, why: str) -> None:
-        """Give up the stream that has a replica's read view."""
+        """Abort the snapshot stream that holds a replica's read view, if any."""
         if stream := self.stream_of(replica):
             stream.fail(why)
 
     def cancel(self, replica: Replica) -> None:
-        """Give up the sources of a state that is about to be replaced or dropped."""
+        """Abort all outgoing snapshots of a replica whose state is about to be replaced or dropped."""
         self.store_ids.pop(replica.group.group_id, None)
         for source in [each for each in self._open if each.replica is replica]:
             source.fail("the replica's state was replaced")
