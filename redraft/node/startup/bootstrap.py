@@ -1,13 +1,13 @@
-"""Who a node is to other nodes, and which of them it accepts, from its first start on.
+"""Establishes a node's identity toward its peers, and decides which peers it accepts.
 
-A new node becomes a member in one of two ways.  It bootstraps a cluster with the other listed nodes
-(`stages`), or it becomes FORMED in one step when a cluster admits it (`joining`).  From then on
-`known_members` tells who belongs to the cluster.
+A new node becomes a member in one of two ways.  It either bootstraps a cluster with the other listed nodes
+(`stages`), or is admitted to an existing cluster and becomes FORMED in one step (`joining`).  From then on,
+`known_members` says who belongs to the cluster.
 
-Invariant: no node is accepted under an id whose votes and entries it may have lost.  An emptied directory
-has another hex id, and one that was restored from an older copy has a start that others have seen before.
+Invariant: a node is never accepted under an id whose votes and entries it may have lost.  A wiped directory
+gets a new hex id, and a directory restored from an older copy repeats an incarnation that peers have seen.
 
-This module makes the decisions and keeps them in the data directory.  `discovery` does the communication.
+This module makes the decisions and saves them in the data directory.  `discovery` does the communication.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Bootstrap:
-    """The bootstrap state of this node, and its checks of other nodes."""
+    """Holds this node's bootstrap state, and checks other nodes during the peer handshake."""
 
     def __init__(
         self,
@@ -66,14 +66,15 @@ class Bootstrap:
         machine: str = "",
         process: int = 0,
     ) -> None:
-        """Raises DirectoryError if the directory belongs to another node or cluster.
+        """Load the bootstrap state.  Raises DirectoryError if it belongs to another node or cluster.
 
-        With `gathers` it asks that a new cluster begin with its slots gathered.
-        With `joins` a new node does not form a cluster, but waits until one admits it (`complete_join`).
-        With `auto_join` it finds out by itself which of the two it has to do (`stages`).
-        `has_users`: its settings have users; then those of all founders must, or one of them would be open.
-        `previous` is the address from which the node has moved.
-        `machine` and `process` go into the node's record if it joins (`redraft.topology.machines`).
+        - `gathers` requests that a new cluster start with nearly all slots in one group.
+        - `joins` makes a new node wait to be admitted (`complete_join`) instead of forming a cluster.
+        - `auto_join` lets the node work out whether to form or join a cluster (`stages`).
+        - `has_users` says that ACL users are configured.  All founders must agree on this, or one of them
+          would accept clients without authentication.
+        - `previous` is the node's former address, if it has moved.
+        - `machine` and `process` go into the node's record if it joins (`redraft.topology.machines`).
         """
         self._directory = directory
         self._own = own
@@ -100,19 +101,19 @@ class Bootstrap:
                 self._move()
             self._check_directory()
             self._update_ports(self.descriptor())
-            self.known_members.peer_seen(self.descriptor())  # the topology may have its previous address
+            # The topology may still list this node's previous address.
+            self.known_members.peer_seen(self.descriptor())
         self.stages.begin()
 
     # ---- state ----
 
     @property
     def stage(self) -> BootstrapStage:
-        """The bootstrap stage of this node."""
         return self.stages.stage
 
     @property
     def is_formed(self) -> bool:
-        """Whether the cluster is formed, as far as this node knows, so that it may vote."""
+        """Whether this node knows that its cluster is formed, and may therefore vote."""
         return self.stage == BootstrapStage.FORMED
 
     @property
@@ -122,24 +123,24 @@ class Bootstrap:
 
     @property
     def is_joining(self) -> bool:
-        """Whether this new node is to join an existing cluster and is not admitted yet."""
+        """Whether this is a new node that is waiting to be admitted to an existing cluster."""
         return self.stages.is_joining
 
     @property
     def groups_given(self) -> bool:
-        """Whether the initial number of groups was given, here now or when the cluster was formed."""
+        """Whether the number of groups was set explicitly, either at this start or at bootstrap."""
         return self._directory.identity.groups_given or self._wanted.groups_given
 
     @property
     def initial_cluster(self) -> InitialCluster:
-        """The initial cluster; available once the stage is FORMED."""
+        """The cluster's founding members and settings.  Available only once the stage is FORMED."""
         identity = self._directory.identity
         assert identity.stage == BootstrapStage.FORMED, "no cluster is formed yet"
         return initial_cluster_of(identity)
 
     @property
     def known_members(self) -> KnownMembers:
-        """The members of the cluster; available once the stage is PROMISED."""
+        """The current members of the cluster.  Available only from the stage PROMISED onward."""
         known = self._known_members
         if known is None or known.cluster_id != self._directory.identity.cluster_id:
             assert self.stage != BootstrapStage.NEW, "no cluster is formed yet"
@@ -147,7 +148,7 @@ class Bootstrap:
         return known
 
     def descriptor(self) -> NodeDescriptor:
-        """The current descriptor of this node."""
+        """Return the description of this node that it sends in peer handshakes."""
         identity = self._directory.identity
         return self._describe(
             hex_id=identity.hex_id,
@@ -166,7 +167,7 @@ class Bootstrap:
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
-        """The last starts of the other members, for nodes that were down then."""
+        """Return each member's latest known incarnation, to inform peers that were down when it started."""
         if not self.is_formed:
             return ()
         members = (member.hex_id for member in self.known_members.topology.nodes)
@@ -179,9 +180,10 @@ class Bootstrap:
     # ---- other nodes ----
 
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
-        """Return why an authenticated node is refused, or None.
+        """Return the reason to reject an authenticated peer, or None to accept it.
 
-        A new node with `auto_join` also takes note of members here, as its handshakes with them fail.
+        A new node with `auto_join` also records existing members here, because they will reject its
+        handshake.
         """
         if peer.hex_id == self._directory.identity.hex_id:
             return Refusal(
@@ -197,7 +199,8 @@ class Bootstrap:
         if self._wanted.auto_join and not self.is_formed:
             if peer.stage != BootstrapStage.FORMED:
                 if peer.auto_join and purpose == Purpose.INTRODUCE:
-                    return None  # whatever their lists and promises are, each has to learn of the other's
+                    # Both nodes must learn each other's lists and promises, even if those differ.
+                    return None
             elif self.stage == BootstrapStage.NEW:
                 return self._check_member_of_any_cluster(peer, purpose)
         if purpose == Purpose.JOIN or self.is_joining:
@@ -213,7 +216,10 @@ class Bootstrap:
         return self.known_members.check_peer(peer, purpose)
 
     def _check_member_of_any_cluster(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
-        """Check by a new node with `auto_join`.  It shows itself, so that a member can see who is here."""
+        """Check an existing cluster's member on behalf of a new node with `auto_join`.
+
+        Introductions are always accepted, so that the member can see which node now has this address.
+        """
         self.stages.member_seen(peer)
         if purpose == Purpose.INTRODUCE:
             return None
@@ -228,13 +234,14 @@ class Bootstrap:
         return self._check_join(peer)
 
     def members(self) -> list[Member]:
-        """All nodes that should be linked, including this one."""
+        """Return all nodes that should be connected to each other, including this one."""
         return self.known_members.members()
 
     def peer_seen(self, peer: NodeDescriptor) -> bool:
-        """Record the descriptor of an accepted node.  Returns whether that changed anything."""
+        """Record an accepted peer's handshake.  Returns whether the identity or the members changed."""
         before = self._directory.identity
-        if not (peer.auto_join and peer.stage == BootstrapStage.NEW):  # see `_has_forgotten_admission`
+        # `_has_forgotten_admission` relies on the starts of such new nodes not being saved.
+        if not (peer.auto_join and peer.stage == BootstrapStage.NEW):
             self._save_starts(peer)
         if not self.is_formed:
             self.stages.peer_seen(peer)
@@ -243,7 +250,7 @@ class Bootstrap:
         return (self.stage != BootstrapStage.NEW and self.known_members.peer_seen(peer)) or has_advanced
 
     def _save_starts(self, peer: NodeDescriptor) -> None:
-        """Remember the start of a peer, and later ones of other nodes that it has seen."""
+        """Save a peer's incarnation, and any newer incarnations of other nodes that it reports."""
         news = {peer.hex_id: PeerStart(peer.incarnation, peer.start_id)}
         for hex_id, incarnation, start_id in peer.seen_starts:
             known = self._peer_starts.get(hex_id)
@@ -256,27 +263,31 @@ class Bootstrap:
             self._directory.save_peer_starts(self._peer_starts)
 
     def mark_older_copy(self) -> None:
-        """Another node has seen a later start of this one: it must not start again with this directory."""
+        """Bar this data directory from starting again, because a peer has seen a later incarnation."""
         self._directory.update(is_older_copy=True)
 
     def mark_duplicate(self) -> None:
-        """This node is still linked elsewhere: restarts must not get in as soon as that link ends."""
+        """Bar this data directory from starting, because the same node is connected at another address.
+
+        Otherwise a restart would be accepted as soon as that connection ended.
+        """
         self._directory.mark_duplicate()
 
     def _is_older_copy(self, peer: NodeDescriptor) -> bool:
-        """Whether this node has seen a later start of a peer, or another one with the same incarnation."""
+        """Return whether a peer's incarnation is outdated or reused, which reveals a restored directory."""
         seen = self._peer_starts.get(peer.hex_id)
         if seen is None or peer.incarnation > seen.incarnation:
             return False
         if self.is_formed and peer.cluster_id not in {"", self._directory.identity.cluster_id}:
-            return False  # the copy was made another cluster by `redraft recover`
+            return False  # `redraft recover` has turned the copy into a different cluster.
         same = peer.start_id == seen.start_id or not (peer.start_id and seen.start_id)
         return peer.incarnation < seen.incarnation or not same
 
     def _has_forgotten_admission(self, peer: NodeDescriptor) -> bool:
-        """Whether a member is NEW again.  If only the reply to its join was lost, it was never seen since.
+        """Return whether a member claims to be new because its directory was restored from before it joined.
 
-        A start that was seen as a member has forgotten nothing: its handshake was overtaken by later ones.
+        Two harmless cases look similar.  If only the reply to its join was lost, it has never been seen as a
+        member.  If this same start was seen as a member, the handshake is merely a delayed one.
         """
         seen = self._peer_starts.get(peer.hex_id)
         return (
@@ -288,7 +299,7 @@ class Bootstrap:
         )
 
     def complete_join(self, join_info: JoinInfo, node_id: int) -> None:
-        """The cluster admitted this node.  Everything that it needs to know is on disk when this returns."""
+        """Durably record that an existing cluster has admitted this node."""
         assert self.is_joining
         self._directory.save_topology(join_info.topology)
         self._directory.update(
@@ -310,7 +321,7 @@ class Bootstrap:
         )
 
     def join_info(self, topology: Topology) -> JoinInfo:
-        """What a new member of this topology needs to know."""
+        """Return the cluster's founding settings and the given topology, to send to a new member."""
         identity = self._directory.identity
         return JoinInfo(
             identity.cluster_id,
@@ -326,7 +337,7 @@ class Bootstrap:
         )
 
     def _check_join(self, peer: NodeDescriptor) -> Refusal | None:
-        """Check between a node that joins and the member that it asks; both sides do it."""
+        """Return the reason that a join can't proceed, or None.  Both the new node and the member check."""
         member, new = (peer.stage, self.stage) if self.is_joining else (self.stage, peer.stage)
         if member != BootstrapStage.FORMED:
             return Refusal(RefusalKind.NOT_READY, "The cluster is not formed yet, so no node can join it.")
@@ -352,7 +363,10 @@ class Bootstrap:
     # ---- the directory ----
 
     def _move(self) -> None:
-        """Take the new address.  The founders' first addresses stay: the initial topology has them."""
+        """Save this node's new address.
+
+        The founders' original addresses are kept, because the initial topology is derived from them.
+        """
         identity = self._directory.identity
         if not self.is_formed or self._directory.semantics < semantics.RELEASE_0_2:
             raise DirectoryError(
@@ -382,7 +396,7 @@ class Bootstrap:
             )
 
     def _update_ports(self, peer: NodeDescriptor) -> None:
-        """Update the ports of a member, which may change between starts."""
+        """Save a founding member's current ports, which may change between starts."""
         members = tuple(
             msgspec.structs.replace(
                 each,
@@ -396,5 +410,6 @@ class Bootstrap:
         )
         try:
             self._directory.update(members=members)
-        except OSError as error:  # The next handshake tries again, and until then only a restart needs it.
+        # The next handshake retries, and the saved ports matter only after a restart.
+        except OSError as error:
             log.warning("the new ports of %s can't be saved yet: %s", peer.address, error)

@@ -3,27 +3,26 @@
     DIR/lock        locked (flock) by the running node; contains its process id
     DIR/identity    one line of JSON, then its CRC-32 as eight hex digits; always replaced as a whole
     DIR/topology    the newest topology that the node has seen, with DIR/topology-changes (`topology_file`)
-    DIR/peers       the last start of each other node that this one has seen, in JSON
-    DIR/clock       the wall clock minus the monotonic one, since the machine started, in JSON
-    DIR/semantics   the semantics version that the cluster uses, in JSON; missing for the oldest
-    DIR/password    the password of the node's local user; a new one at each start
-    DIR/flags       in a container, the flags and the file of the last start, in JSON; for commands there
-    DIR/duplicate   exists if the node was still linked at another address; only an operator removes it
-    DIR/witness     which log entry is being applied (`witness_file`)
-    DIR/reserve     space for a new version of these files on a full disk; unused otherwise
+    DIR/peers       the latest known incarnation of each other node, in JSON
+    DIR/clock       the offset of the wall clock from the monotonic clock during this boot, in JSON
+    DIR/semantics   the semantics version that the cluster uses, in JSON; absent for the oldest version
+    DIR/password    the password of the node's local user, regenerated at each start
+    DIR/flags       in a container, the flags and configuration file of the last start, in JSON, for the CLI
+    DIR/duplicate   exists if the node was still connected at another address; only an operator removes it
+    DIR/witness     the log entry that is being applied (`witness_file`)
+    DIR/reserve     space that is released to update these files on a full disk
     DIR/log/        the write-ahead log (`redraft.storage.wal`)
     DIR/snapshots/  the newest snapshot of each group (`redraft.storage.snapshot`)
-    DIR/engine/     the keys of engines on disk (`redraft.storage.engine`)
-    DIR/damaged/    files of a damaged node, kept for inspection and never read
-    DIR/former-ID/  files of the node that was here before, until the cluster confirms that it was removed
+    DIR/engine/     the stores of disk engines (`redraft.storage.engine`)
+    DIR/damaged/    the files of a damaged node, kept for inspection and never read
+    DIR/former-ID/  the files of the previous node here, until the cluster confirms its removal
     DIR/processes/  the other processes of a machine (`machine_directory`)
 
 Invariants:
 - Only one process at a time uses the directory.
-- The hex id is generated at the first start.  A log never gets another one, nor a member another log.
+- The hex id is generated at the first start.  A log never changes its id, and a member never changes its log.
 - The incarnation increases at each start, and is on disk before another node learns of it.
-- A directory with a log but without an identity is damaged, not new: a node that lost its identity must not
-  vote.
+- A directory with a log but no identity is damaged, not new: a node that lost its identity must not vote.
 """
 
 from __future__ import annotations
@@ -56,8 +55,11 @@ from redraft.topology.role import ClusterRole
 
 FORMAT: Final = 1
 GATHERED_FORMAT: Final = 2
-"""The format of an identity whose cluster began with its slots gathered.  It has the same fields, but
-releases before 0.4 must refuse it, because they would compute another initial topology."""
+"""The identity file's format version if the cluster started with nearly all slots in one group.
+
+The fields are the same, but releases before 0.4 must reject it: they would derive a different initial
+topology.
+"""
 LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
 ENGINE: Final = "engine"
 RESERVE: Final = "reserve"
@@ -79,29 +81,29 @@ REPLACED: Final = (
     FLAGS,
     DUPLICATE,
 )
-"""Files that are replaced as a whole, by way of NAME.new."""
+"""The files that are updated by writing NAME.new and renaming it."""
 OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, WITNESS, *REPLACED)) | {
     f"{name}.new" for name in REPLACED
 }
 DAMAGED: Final = "damaged"
-"""Name of the folder to which `redraft rebuild` moves a damaged node; later ones get a number."""
+"""The folder to which `redraft rebuild` moves a damaged node's files.  Later folders are numbered."""
 FORMER: Final = "former-"
-"""With the beginning of a hex id: the folder to which `retire` moves that node."""
+"""The prefix of the folder to which `retire` moves a node's files.  The start of its hex id follows."""
 NODE_FILES: Final = (
     *(LOG, SNAPSHOTS, ENGINE, EXPORT),
     *(PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
 )
-"""What goes with a node's identity when it is set aside."""
+"""The files and folders that are moved away together with a node's identity."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 MOUNT_POINT: Final = "lost+found"
-"""Present in the root of a new file system."""
+"""The folder in the root of a new file system, which is ignored when checking for an empty directory."""
 IDENTITY_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger("redraft.node")
 
 
 def other_owner(path: Path) -> str:
-    """If root runs this and the node in a directory belongs to somebody else, return that user, else ""."""
+    """Return the owner of a data directory if root is accessing another user's node, and otherwise ""."""
     try:
         owner = (path / IDENTITY).stat().st_uid
     except OSError:
@@ -115,7 +117,7 @@ def other_owner(path: Path) -> str:
 
 
 def check_owner(path: Path) -> None:
-    """Raise DirectoryError if a command would leave files in a directory that its node can't write."""
+    """Raise DirectoryError if running as root would create files that the directory's node can't use."""
     if owner := other_owner(path):
         raise DirectoryError(
             f"{path} belongs to the user {owner}, who could not use the files that root writes: "
@@ -136,22 +138,27 @@ class MemberRecord(msgspec.Struct, frozen=True):
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The identity of a node.  `stage` is its `BootstrapStage`; `cluster_id` is empty while that is NEW.
+    """The contents of a node's identity file.
 
-    `members` is the initial cluster.  `node_id` is 0 except for a node that joined later.  `dropped` are the
-    groups whose replica was dropped here and not created again: what remains of it must not vote.
-    `is_older_copy`: another node has seen a later start, so the directory lacks votes and entries.
-    `groups_given`: `groups` was chosen, not left at its default.
-    `protected`: the cluster was founded by a release with protected mode.  `founded_with_users`: nobody gets
-    in until the topology has the users of the founders' settings.
-    `founding_semantics`: the newest semantics version that all founders knew; 0 before release 0.3.
-    `incidents` are the log entries during which the node has died, with the requests that it must skip.
-    `role` is the cluster's, if that has ever been a standby.
+    - `stage` is its `BootstrapStage`.  `cluster_id` is empty while the stage is NEW.
+    - `members` are the cluster's founders.  `node_id` is set only for a node that joined later.
+    - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
+      vote.
+    - `is_older_copy` means that a peer has seen a later start, so the directory may lack votes and entries.
+    - `groups_given` means that `groups` was set explicitly.
+    - `protected` means that the cluster was founded by a release with protected mode.
+    - `founded_with_users` means that no client may log in until the founders' users are in the topology.
+    - `founding_semantics` is the newest semantics version that all founders supported (0 before release 0.3).
+    - `incidents` are the log entries during which the node has died, with the requests that it must skip.
+    - `role` is the cluster's role, and is set only if the cluster has ever been a standby.
 
-    The rest matters only until the stage is FORMED (`redraft.node.startup.stages`).  `has_waited`: it was
-    started with other nodes.  `awaited` are the addresses that it was given and has not found to be new.
-    `must_join`: it knows of a cluster.  `withdrawn`: it counts no more promises.  `abandoned` is the id of a
-    cluster that will never be formed.
+    The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
+
+    - `has_waited` means that the node was once configured to wait for other nodes.
+    - `awaited` lists the configured addresses that have not yet proved to be new nodes.
+    - `must_join` means that the node knows of an existing cluster.
+    - `withdrawn` means that the node no longer counts other founders' promises.
+    - `abandoned` is the id of a promised cluster that will never be formed.
     """
 
     format: int
@@ -180,31 +187,31 @@ class Identity(msgspec.Struct, frozen=True):
 
     @property
     def member_id(self) -> int:
-        """The node's numeric id, whether it is a founder or has joined; 0 if it has none yet."""
+        """The node's numeric id, whether it founded or joined the cluster, or 0 if it has none yet."""
         return next((each.node_id for each in self.members if each.hex_id == self.hex_id), self.node_id)
 
 
 def new_identity(incarnation: int = 0) -> Identity:
-    """Return the identity of a node that nobody knows."""
+    """Return an identity with a fresh random id and no cluster."""
     return Identity(FORMAT, secrets.token_hex(20), incarnation)
 
 
 class PeerStart(msgspec.Struct, frozen=True):
-    """A start of another node."""
+    """Identifies one run of another node by its start counter and a random id."""
 
     incarnation: int
     start_id: str
 
 
 class ClockRecord(msgspec.Struct, frozen=True):
-    """The difference of two clocks; `boot_id` tells whether the machine has started since."""
+    """The offset of the wall clock from the monotonic clock, valid only during the boot `boot_id`."""
 
     boot_id: str
     wall_offset_ms: float
 
 
 class DataDirectory:
-    """An open and locked data directory; `identity` is the one on disk, `start_id` is random."""
+    """An open, locked data directory.  `identity` mirrors the file, and `start_id` is random per run."""
 
     def __init__(self, path: Path, lock: int, identity: Identity) -> None:
         self.path = path
@@ -218,9 +225,9 @@ class DataDirectory:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Lock the directory, creating it if needed, and start a new incarnation.
+        """Lock the data directory, creating it if needed, and increment the node's incarnation.
 
-        Raises DirectoryError or CorruptionError.  Close it after the log.
+        Raises DirectoryError or CorruptionError.  The caller must close the log before the directory.
         """
         with explaining_errors(path), contextlib.ExitStack() as on_failure:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -235,65 +242,65 @@ class DataDirectory:
         return directory
 
     def save(self, identity: Identity) -> None:
-        """Replace the identity.  It is durable when this returns."""
+        """Replace the identity file atomically and durably."""
         _replace(self.path, IDENTITY, _encode(identity))
         self.identity = identity
 
     def update(self, **fields: object) -> None:
-        """Save the identity with these fields, unless it has them already."""
+        """Durably change fields of the identity, skipping the write if nothing changes."""
         if (changed := msgspec.structs.replace(self.identity, **fields)) != self.identity:
             self.save(changed)
 
     def mark_duplicate(self) -> None:
-        """Record that this may be a copy of a running node's directory.  Durable when this returns."""
+        """Durably record that this directory may be a copy of a node that is still running."""
         _replace(self.path, DUPLICATE, b"")
 
     @property
     def dropped(self) -> frozenset[int]:
-        """Groups whose replica was dropped here and not created again."""
+        """The groups whose local replica was dropped and has not been recreated."""
         return self.identity.dropped
 
     def mark_dropped(self, group: int) -> None:
-        """Record that a group's replica is about to be dropped.  Durable when this returns."""
+        """Durably record that a group's replica is about to be dropped."""
         self.save(msgspec.structs.replace(self.identity, dropped=self.dropped | {group}))
 
     def clear_dropped(self, group: int) -> None:
-        """Record that a group has a new replica, made from a snapshot.  Durable when this returns."""
+        """Durably record that a dropped group has a replica here again, created from a snapshot."""
         self.update(dropped=self.dropped - {group})
 
     @property
     def topology(self) -> Topology | None:
-        """The newest saved topology; None if there is none, or if it is damaged."""
+        """The newest saved topology, or None if it is missing or corrupt."""
         return self._topology_file.read()
 
     def save_topology(self, topology: Topology) -> None:
-        """Save a topology for the next start.  It is durable when this returns."""
+        """Durably save a topology for the next start."""
         self._topology_file.save(topology, may_append=self.semantics >= semantics.RELEASE_0_3)
 
     @property
     def role(self) -> ClusterRole:
-        """The cluster's role, as last saved."""
+        """The last saved role of the cluster, primary or standby."""
         return self.identity.role or ClusterRole()
 
     def save_role(self, role: ClusterRole) -> None:
-        """Save the cluster's role.  It is durable when this returns."""
+        """Durably save whether the cluster is a primary or a standby."""
         self.update(role=role)
 
     @property
     def peer_starts(self) -> dict[str, PeerStart]:
-        """The last start of each other node that this one has seen, by hex id."""
+        """The latest known incarnation of each other node, keyed by hex id."""
         try:
             return msgspec.json.decode((self.path / PEERS).read_bytes(), type=dict[str, PeerStart])
         except (OSError, msgspec.MsgspecError):
             return {}
 
     def save_peer_starts(self, starts: dict[str, PeerStart]) -> None:
-        """Save the last starts of other nodes.  A full disk or a power cut may lose them."""
+        """Save the latest incarnations of other nodes.  A full disk or a power failure may lose them."""
         self._save_hint(PEERS, starts)
 
     @property
     def wall_offset_ms(self) -> float | None:
-        """The wall clock minus the monotonic one as last saved; None if not since the machine started."""
+        """The saved offset of the wall clock from the monotonic clock, or None if it predates this boot."""
         try:
             record = msgspec.json.decode((self.path / CLOCK).read_bytes(), type=ClockRecord)
             return record.wall_offset_ms if record.boot_id == _boot_id() else None
@@ -301,13 +308,13 @@ class DataDirectory:
             return None
 
     def save_wall_offset(self, offset_ms: float) -> None:
-        """Save the difference of the clocks.  A power cut may lose it, and makes it worthless."""
-        with contextlib.suppress(OSError):  # a machine that does not tell its starts
+        """Save the wall clock's offset from the monotonic clock, unsynced because a reboot voids it."""
+        with contextlib.suppress(OSError):  # The system may not provide a boot id.
             self._save_hint(CLOCK, ClockRecord(_boot_id(), offset_ms))
 
     @property
     def semantics(self) -> int:
-        """The semantics version that the cluster used, as last saved."""
+        """The cluster's last saved semantics version, or the oldest version if none is saved."""
         try:
             return msgspec.json.decode((self.path / SEMANTICS).read_bytes(), type=int)
         except (OSError, msgspec.MsgspecError):
@@ -318,11 +325,11 @@ class DataDirectory:
         self._save_hint(SEMANTICS, version)
 
     def save_flags(self, flags: dict[str, str]) -> None:
-        """Save the flags of this start by their settings' names, and the configuration file as `config`."""
+        """Save this start's flags, keyed by setting name, with the configuration file under `config`."""
         self._save_hint(FLAGS, flags)
 
     def new_local_password(self, given: str = "") -> bytes:
-        """Save the password of the local user, a random one unless given; empty if it can't be saved."""
+        """Save and return the local user's password, random unless given.  Returns b"" if saving fails."""
         password = (given or secrets.token_hex(32)).encode()
         try:
             _replace(self.path, LOCAL_LOGIN, password + b"\n")
@@ -332,7 +339,7 @@ class DataDirectory:
         return password
 
     def _save_hint(self, name: str, value: object) -> None:
-        """Replace a file that only adds safety, so nothing waits for the disk."""
+        """Replace an advisory JSON file without syncing it.  A failure is only logged."""
         fresh = self.path / f"{name}.new"
         try:
             fresh.write_bytes(msgspec.json.encode(value))
@@ -341,10 +348,10 @@ class DataDirectory:
             log.warning("%s can't be written: %s", self.path / name, error.strerror or error)
 
     def set_aside(self) -> Path:
-        """Move all files of the node into a new folder, so that the directory is empty.  Returns its path.
+        """Move all of the node's files into a new `damaged` folder, and return that folder.
 
-        The identity is moved last.  So a crash leaves a node without a log, which does not start, and a
-        second call moves the rest.
+        The identity is moved last.  A crash therefore leaves a node without a log, which refuses to start,
+        and a second call moves the rest.
         """
         count = sum(each.name.startswith(DAMAGED) for each in self.path.iterdir())
         kept = self.path / (DAMAGED if not count else f"{DAMAGED}-{count + 1}")
@@ -353,10 +360,11 @@ class DataDirectory:
         return kept
 
     def retire(self) -> Path:
-        """Set the node aside, and leave a new one that must join.  Returns the folder; raises OSError.
+        """Move the node's files into a folder, and replace it with a new node that must join a cluster.
 
-        The folder is made first and the identity is replaced last.  After a crash in between, `open` finds
-        the folder and goes on.  So the old id never runs without its log, and the new one never bootstraps.
+        Returns the folder, and raises OSError.  The folder is created first and the identity is replaced
+        last, so `open` can finish the job after a crash.  The old id thus never runs without its log, and the
+        new id never bootstraps a cluster.
         """
         kept = _former(self.path, self.identity)
         kept.mkdir(mode=0o700, exist_ok=True)
@@ -374,9 +382,9 @@ class DataDirectory:
         fsync_path(self.path)
 
     def delete_former_nodes(self, topology: Topology) -> None:
-        """Delete the retired nodes that never were members, or that this node's cluster has removed.
+        """Delete the files of retired nodes that never were members, or that this cluster has removed.
 
-        A cluster forgets a node only after all groups have settled without it, so nothing is lost.
+        This loses nothing, because a cluster forgets a node only after all its replicas have moved elsewhere.
         """
         for kept in sorted(self.path.glob(f"{FORMER}*")):
             try:
@@ -396,14 +404,14 @@ class DataDirectory:
         return not former.cluster_id or (is_ours and topology.was_removed(former.member_id))
 
     def close(self) -> None:
-        """Release the lock."""
+        """Release the lock on the data directory."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
 
 
 def may_be_member(path: Path) -> bool:
-    """Whether the node in a directory has promised a cluster or joined one, or is too damaged to tell."""
+    """Return whether a directory's node has agreed to form or has joined a cluster, or is unreadable."""
     try:
         return path.exists() and (own := _read(path)).stage != "new" and not _former(path, own).exists()
     except (OSError, CorruptionError, DirectoryError):
@@ -411,7 +419,7 @@ def may_be_member(path: Path) -> bool:
 
 
 def is_formed(path: Path) -> bool:
-    """Whether the node in a directory has become a member of a cluster, or is too damaged to tell."""
+    """Return whether a directory's node is a member of a formed cluster, or is too damaged to tell."""
     try:
         return may_be_member(path) and _read(path).stage == "formed"
     except (OSError, CorruptionError, DirectoryError):
@@ -419,7 +427,7 @@ def is_formed(path: Path) -> bool:
 
 
 def saved_topology(path: Path) -> Topology | None:
-    """Return the topology that the node in a directory has last saved; None if it can't be read."""
+    """Return the topology last saved in a data directory, or None if it can't be read."""
     try:
         return TopologyFile(path, _replace).read()
     except OSError:
@@ -427,7 +435,7 @@ def saved_topology(path: Path) -> Topology | None:
 
 
 def cluster_of(path: Path) -> str:
-    """Return the id of the cluster of the node in a directory; "" if it has none, or it can't be read."""
+    """Return the cluster id in a data directory, or "" if it is missing or unreadable."""
     try:
         return _read(path).cluster_id if may_be_member(path) else ""
     except (OSError, CorruptionError, DirectoryError):
@@ -435,7 +443,7 @@ def cluster_of(path: Path) -> str:
 
 
 def address_of(path: Path) -> Address | None:
-    """Return the address of the node in a directory; None if it has none, or it can't be read."""
+    """Return the node's address in a data directory, or None if it is missing or unreadable."""
     try:
         address = _read(path).address
     except (OSError, CorruptionError, DirectoryError):
@@ -444,7 +452,7 @@ def address_of(path: Path) -> Address | None:
 
 
 def _boot_id() -> str:
-    """Return what identifies the time since the machine started."""
+    """Return the kernel's random id for the current boot."""
     return BOOT_ID.read_text(encoding="ascii").strip()
 
 
@@ -465,14 +473,14 @@ def _former(path: Path, identity: Identity) -> Path:
 
 
 def _delete_node(path: Path) -> None:
-    """Delete a folder with a node.  Its identity goes last, so that an interrupted call can be repeated."""
+    """Delete a retired node's folder.  The identity goes last, so an interrupted call can be repeated."""
     for each in sorted(path.iterdir(), key=lambda each: each.name == IDENTITY):
         remove_path(each)
     path.rmdir()
 
 
 def remove_path(path: Path) -> None:
-    """Delete a file or a folder.  The target of a link, which may be on another disk, stays."""
+    """Delete a file or a folder, without following a symbolic link, which may lead to another disk."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
     else:
@@ -531,7 +539,10 @@ def _check_empty(path: Path) -> None:
 
 
 def _replace(path: Path, name: str, content: bytes) -> None:
-    """Replace a file atomically and durably; raises OSError.  On a full disk it uses the reserve."""
+    """Replace a file atomically and durably, using the reserved space if the disk is full.
+
+    Raises OSError.
+    """
     fresh = path / (name + ".new")
     try:
         _write(fresh, content)
@@ -546,7 +557,7 @@ def _replace(path: Path, name: str, content: bytes) -> None:
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Write a file durably, for its owner only, or remove what there is of it."""
+    """Write and sync a file that only its owner can read.  A partial file is removed on failure."""
     try:
         path.touch(mode=0o600)
         with path.open("wb") as file:
@@ -559,13 +570,13 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def _reserve(path: Path, size: int) -> None:
-    """Reserve space for the next change, if there is any."""
+    """Preallocate the reserve file if possible, so that metadata can be updated on a full disk."""
     reserve = path / RESERVE
     present = reserve.stat().st_size if reserve.exists() else 0
     if 2 * present > size:
         return
     try:
-        # Where the file system can't allocate, glibc reads and writes the blocks, and refuses O_APPEND.
+        # Don't open with O_APPEND: glibc rejects it when it has to emulate fallocate by writing blocks.
         with reserve.open("r+b" if present else "w+b") as file:
             os.posix_fallocate(file.fileno(), 0, size)
     except OSError:

@@ -1,7 +1,7 @@
 """Contacts the listed nodes repeatedly until this node is a member of a cluster.
 
-`stages` decides what follows from a contact.  The transport makes it.  A node with `auto_join` also asks to
-join whenever a contact turns out to be a member, and takes every refusal as a reason to wait.
+The transport performs the handshakes, and `stages` draws the conclusions.  A node with `auto_join` also asks
+to join whenever a contact turns out to be a member, and keeps retrying unless a rejection is permanent.
 """
 
 from __future__ import annotations
@@ -22,11 +22,14 @@ from redraft.node.transport.handshake import BootstrapStage, RefusalKind, Remote
 from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
 
 WAITING_LOG_MS: Final = 2000
-"""Time after which missing nodes are logged."""
+"""How long a starting node waits before it logs which nodes are missing."""
 LISTEN_S: Final = INTRODUCE_AGAIN_S + 1.0
-"""How long a node with `auto_join` waits before it bootstraps: members call a missing one more often."""
+"""How long a node with `auto_join` listens for an existing cluster before it bootstraps a new one.
+
+This exceeds the interval at which members redial a missing node.
+"""
 MEMBERS_ASKED_MAX: Final = 3
-"""How many members such a node asks in one round."""
+"""The number of members that a node with `auto_join` asks for admission in one round."""
 
 LOST_DATA: Final = (RefusalKind.WIPED, RefusalKind.OLDER_COPY)
 BY_A_MEMBER: Final = (RefusalKind.WIPED, RefusalKind.CLUSTER)
@@ -37,9 +40,9 @@ log = logging.getLogger("redraft.node")
 
 
 async def form_cluster(bootstrap: Bootstrap, peers: Peers) -> InitialCluster:
-    """Wait until the cluster is formed, and return the initial cluster.
+    """Wait until the listed nodes have formed a cluster, and return its founding members and settings.
 
-    Raises PeerRefusedError if the cluster knows that this node lost data.
+    Raises PeerRefusedError if the cluster knows that this node has lost data.
     """
     rounds = _Rounds()
     while not bootstrap.is_formed:
@@ -54,9 +57,10 @@ async def form_cluster(bootstrap: Bootstrap, peers: Peers) -> InitialCluster:
 
 
 async def find_cluster(bootstrap: Bootstrap, peers: Peers, member: Address | None) -> InitialCluster:
-    """Resume, else join, else bootstrap (`auto_join`); `member` is that of the setting `join`.
+    """Implement `auto_join`: keep an existing membership, or else join a cluster, or else bootstrap one.
 
-    Raises RemovedError or PeerRefusedError if this directory was removed, or restored from an older copy.
+    `member` is the address in the `join` setting, if any.  Raises RemovedError if this node was removed, and
+    PeerRefusedError if its directory was restored from an older copy.
     """
     rounds, stages = _Rounds(), bootstrap.stages
     listens_until = trio.current_time() + LISTEN_S
@@ -67,7 +71,8 @@ async def find_cluster(bootstrap: Bootstrap, peers: Peers, member: Address | Non
         introduced = bootstrap.descriptor()
         failures = await _introduce_to_all(bootstrap, peers)
         now = bootstrap.descriptor()
-        if (now.hex_id, now.stage) != (introduced.hex_id, introduced.stage):  # the refusals are outdated
+        # This node's identity or stage has changed, so the rejections are outdated.
+        if (now.hex_id, now.stage) != (introduced.hex_id, introduced.stage):
             continue
         for address, error in failures.items():
             _raise_if_final(error)
@@ -85,7 +90,7 @@ async def find_cluster(bootstrap: Bootstrap, peers: Peers, member: Address | Non
 
 
 class _Rounds:
-    """The pauses between attempts, and the log of what they wait for."""
+    """Backs off between rounds of discovery, and logs what the node is waiting for."""
 
     def __init__(self) -> None:
         self._backoff_ms = DIAL_BACKOFF_FIRST_MS
@@ -103,7 +108,7 @@ class _Rounds:
 
 
 async def _introduce_to_all(bootstrap: Bootstrap, peers: Peers) -> _Failures:
-    """Contact all nodes at the same time.  Returns those that could not be reached, or have refused."""
+    """Contact all nodes concurrently, and return the errors of those that were unreachable or refused."""
     failures: _Failures = {}
 
     async def contact(address: Address) -> None:
@@ -119,7 +124,7 @@ async def _introduce_to_all(bootstrap: Bootstrap, peers: Peers) -> _Failures:
 
 
 async def _join_any(bootstrap: Bootstrap, peers: Peers, members: list[Address]) -> str:
-    """Ask a few members, one after the other.  Returns why this node was not admitted."""
+    """Ask a few random members in turn to admit this node.  Returns a reason for any failure, or ""."""
     reasons: list[str] = []
     for member in random.sample(members, min(len(members), MEMBERS_ASKED_MAX)):
         if bootstrap.stage != BootstrapStage.NEW:

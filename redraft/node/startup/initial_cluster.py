@@ -1,7 +1,7 @@
 """The initial cluster: the members and settings with which a cluster was bootstrapped.
 
-The cluster id is a hash of them, and the node ids are 1 to n in the order of addresses, so all nodes compute
-the same without communication.  Every member keeps them in its identity, also one that joined later.
+The cluster id is a hash of those members and settings, and node ids run from 1 to n in address order, so all
+founders derive the same ids independently.  Every member stores the initial cluster, even if it joined later.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from redraft.topology.state import initial_topology
 
 @dataclass(frozen=True, slots=True)
 class InitialCluster:
-    """The members and settings with which the cluster was formed; `node_id` is this node's."""
+    """The members and settings with which the cluster was formed, and this node's id."""
 
     cluster_id: str
     node_id: int
@@ -47,7 +47,7 @@ class InitialCluster:
 
 
 def with_gathered_slots(topology: Topology) -> Topology:
-    """Give the first group of a new cluster all slots, except for the middle one of each other group."""
+    """Give all slots of a new cluster to its first group, except the middle slot of each other group."""
     middles = [sum(group.slots[0]) // 2 for group in topology.groups[1:]]
     kept = [(slot, slot) for slot in middles]
     owned = [tuple(subtract_ranges(((0, SLOTS - 1),), kept)), *((each,) for each in kept)]
@@ -56,7 +56,7 @@ def with_gathered_slots(topology: Topology) -> Topology:
 
 
 class JoinInfo(msgspec.Struct, frozen=True):
-    """What a new member gets: the cluster's initial configuration and its current topology."""
+    """The cluster's initial configuration and current topology, as sent to a newly admitted node."""
 
     cluster_id: str
     founders: tuple[MemberRecord, ...]
@@ -71,14 +71,14 @@ class JoinInfo(msgspec.Struct, frozen=True):
 
 
 def address_of(member: MemberRecord) -> Address:
-    """The address at which a member of the initial cluster began, with its current peer port."""
+    """Return a founding member's original address, with its current peer port."""
     return Address(member.host, member.client_port, member.peer_port)
 
 
 def cluster_id_of(
     members: Sequence[MemberRecord], groups: int, replication_factor: int, *, gathered: bool = False
 ) -> str:
-    """The id of the cluster that begins with these members and settings."""
+    """Derive a cluster's id by hashing its founding members and settings."""
     lines = [
         f"redraft cluster, {groups} groups, replication factor {replication_factor}",
         *["gathered"] * gathered,
@@ -88,7 +88,7 @@ def cluster_id_of(
 
 
 def initial_cluster_of(identity: Identity) -> InitialCluster:
-    """The initial cluster in an identity, once it is promised."""
+    """Return the founding members and settings in an identity, whose stage must be past NEW."""
     members = tuple(
         Member(
             each.node_id,
@@ -112,7 +112,7 @@ def initial_cluster_of(identity: Identity) -> InitialCluster:
 
 
 def known_members_of(directory: DataDirectory) -> KnownMembers:
-    """The members of the cluster according to a data directory."""
+    """Load the cluster's last known members from a data directory."""
     first = initial_cluster_of(directory.identity)
     members = KnownMembers(first.cluster_id, directory.identity.address, first.topology, first.members)
     known = directory.topology

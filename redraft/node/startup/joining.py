@@ -1,9 +1,9 @@
-"""How a new node joins a cluster: it asks any member in the peer handshake until the cluster has decided.
+"""Joins a new node to a cluster, by asking any member in the peer handshake until it gets a decision.
 
-The member submits a `Join` to the topology group, and replies with the node's id and the `JoinInfo`.  If the
-reply is lost, the node asks again and gets the same one, because it is identified by the id in its data
-directory.  So no node gets two ids.  If the node has `auto_join` and the address of another member, that one
-is removed first (`replacement`).
+The member submits a `Join` to the topology group, and replies with the node's id and the `JoinInfo`.  Joining
+is idempotent, because a node is identified by the hex id in its data directory: if the reply is lost, a retry
+returns the same node id.  If a node with `auto_join` has the address of an existing member, that member is
+removed first (`replacement`).
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ log = logging.getLogger("redraft.node")
 
 
 class JoinHandler:
-    """The member's side: submits requests to join to the topology group, and returns its decision."""
+    """Handles join requests on an existing member, by submitting them to the topology group."""
 
     def __init__(self, submit: Submit, bootstrap: Bootstrap, peers: Peers, wake: Callable[[], None]) -> None:
-        """`submit` takes a request to the topology group, `wake` lets the node's cycle run."""
+        """Set up the handler.  `submit` sends a request to a group, and `wake` triggers a flush cycle."""
         self._put = partial(change_topology, submit, wake)
         self._bootstrap = bootstrap
         self._peers = peers
 
     async def __call__(self, peer: NodeDescriptor) -> Admitted | Refusal:
-        """Request the admission of a node.  Returns once that is decided, or timed out."""
+        """Ask the topology group to admit a node, and wait for its decision or a timeout."""
         if peer.auto_join and (obstacle := await self._make_room(peer)):
             return Refusal(RefusalKind.NOT_READY, obstacle)
         command = Join(
@@ -70,7 +70,10 @@ class JoinHandler:
         return Admitted(node_id, msgspec.msgpack.encode(self._bootstrap.join_info(topology)))
 
     async def _make_room(self, peer: NodeDescriptor) -> str:
-        """Remove the member that has a new node's address, if that is safe.  Returns why the node waits."""
+        """Remove the old member at a new node's address, if that is safe.
+
+        Returns the reason that the new node must wait, or "" if it can join.
+        """
         if isinstance(self._next_step(peer), Remove):
             try:
                 found = await self._peers.identify(peer.host, peer.peer_port)
@@ -81,7 +84,8 @@ class JoinHandler:
                 )
             if found.hex_id != peer.hex_id:
                 return f"Another node answers at {peer.address}: give the new node its own address."
-            if isinstance(removal := self._next_step(peer), Remove):  # links may have changed meanwhile
+            # Check again, because links may have changed during the await.
+            if isinstance(removal := self._next_step(peer), Remove):
                 log.warning("removing node %d: a new node has taken its place", removal.node_id)
                 return reason_of(await self._put(removal)) or being_removed(removal.node_id)
         step = self._next_step(peer)
@@ -102,10 +106,9 @@ async def change_topology(submit: Submit, wake: Callable[[], None], command: Com
 
 
 async def join_cluster(bootstrap: Bootstrap, peers: Peers, member: Address) -> InitialCluster:
-    """Join a cluster, and return its initial cluster once this node is a member.
+    """Retry joining a cluster until admitted, and return the cluster's founding members and settings.
 
-    `member` is the client or peer address of any member.  Raises PeerRefusedError if the cluster refuses this
-    node.
+    `member` is the client or peer address of any member.  Raises PeerRefusedError on a permanent rejection.
     """
     backoff_ms, logged = DIAL_BACKOFF_FIRST_MS, ""
     while bootstrap.is_joining:
@@ -127,7 +130,7 @@ async def join_cluster(bootstrap: Bootstrap, peers: Peers, member: Address) -> I
 
 
 async def ask_to_join(bootstrap: Bootstrap, peers: Peers, member: Address) -> None:
-    """Ask a member once; this node is a member when it returns.  Raises OSError or PeerRefusedError."""
+    """Make one attempt to join through a member.  Raises OSError or PeerRefusedError if not admitted."""
     admitted = await _ask(peers, member)
     try:
         join_info = msgspec.msgpack.decode(admitted.join_info, type=JoinInfo)
@@ -139,12 +142,12 @@ async def ask_to_join(bootstrap: Bootstrap, peers: Peers, member: Address) -> No
 
 
 def describe(error: OSError | PeerRefusedError) -> str:
-    """Return why a contact with another node has failed."""
+    """Return a readable reason for a failed handshake."""
     return str(error) if isinstance(error, PeerRefusedError) else error.strerror or str(error)
 
 
 async def _ask(peers: Peers, member: Address) -> Admitted:
-    """Ask at the default peer port for a client address, then at the address itself."""
+    """Send a join request, treating the address first as a client address and then as a peer address."""
     ports = (member.peer_port,) if member.given_peer_port else (member.peer_port, member.port)
     failure: OSError | LocalRefusalError | None = None
     for port in ports:

@@ -1,12 +1,11 @@
-"""The members of the cluster as this node knows them, and the check whether a peer is one.
+"""Tracks the cluster's members as this node knows them, and checks whether a peer is one of them.
 
-They are those of the newest topology that it has seen, and newer ones that have contacted it.  Peers are
-authenticated before they are checked, so their descriptors are trusted.  That includes a new address: the
-topology can't record it before a majority is linked.
+The members are those in the newest known topology, plus any that joined later and have contacted this node.
+Peers are authenticated before they are checked, so their descriptors are trusted.  That includes a changed
+address, which the topology can't record until a majority is connected.
 
-Invariants: `topology` never returns to an older epoch.  Node ids are assigned in ascending order and never
-reused.  So an unknown node with an id that this topology has not assigned yet joined later, and one with an
-assigned id was removed.
+Invariants: `topology` never returns to an older epoch, and node ids are assigned in ascending order and never
+reused.  An unknown node therefore joined later if its id is not yet assigned, and otherwise was removed.
 """
 
 from __future__ import annotations
@@ -25,24 +24,28 @@ _ADDRESS = attrgetter("host", "client_port")
 
 
 class KnownMembers:
-    """The members of the cluster as known to this node."""
-
     def __init__(self, cluster_id: str, own_name: str, topology: Topology, seen: Iterable[Member]) -> None:
-        """`own_name` is this node's address, for messages; `seen` are members with the last known ports."""
+        """Start from a topology.
+
+        `own_name` is this node's address, for messages, and `seen` supplies the members' last known ports.
+        """
         self.cluster_id = cluster_id
         self.topology = topology
         self.semantics = semantics.OLDEST
-        """The semantics version that the cluster uses: members have to know it."""
+        """The semantics version that the cluster uses.  Peers that don't support it are rejected."""
         self._own_name = own_name
         self._seen_members = {member.hex_id: member for member in seen}
         self._mapped: MappedTopology | None = None
-        self._has_met_others = False  # since the last map was built
-        self._newer: dict[str, Member] = {}  # members that are newer than this topology
-        self._met: dict[str, Member] = {}  # members as they have introduced themselves since this start
-        self._linked: tuple[tuple[Member, ...], list[Member]] | None = None  # `members` of a map's members
+        # Whether a member's address or ports have changed since the last map was built.
+        self._has_met_others = False
+        self._newer: dict[str, Member] = {}  # The members that joined after `topology`.
+        # The members as they described themselves in handshakes since this node started.
+        self._met: dict[str, Member] = {}
+        # The map's members, and the result that `members` has cached for them.
+        self._linked: tuple[tuple[Member, ...], list[Member]] | None = None
 
     def is_newer(self, topology: Topology) -> bool:
-        """Whether `update` would take over a topology."""
+        """Return whether a topology differs from the current one and has at least the same epoch."""
         return (
             topology is not self.topology
             and topology.epoch >= self.topology.epoch
@@ -50,10 +53,10 @@ class KnownMembers:
         )
 
     def update(self, topology: Topology) -> bool:
-        """Take over a topology if it is newer.  Returns whether it was.
+        """Adopt a topology if it is newer, and return whether it was adopted.
 
-        A different one of the same epoch is newer too: a node that joined got the result of its own command,
-        and other commands may have followed in the same entry.
+        A different topology of the same epoch counts as newer.  A joining node receives the result of its own
+        command, and other commands may have followed in the same log entry.
         """
         if not self.is_newer(topology):
             return False
@@ -71,14 +74,14 @@ class KnownMembers:
         known = {(each.hex_id, each.address) for each in self.topology.nodes}
         known |= {(each.hex_id, each.address) for each in self._met.values()}
         self._linked = None
-        self._met = {  # an address that is news here may be newer than the last contact
+        self._met = {  # An address that first appears in this topology may be newer than the last handshake.
             node.hex_id: self._met[node.hex_id]
             for node in topology.nodes
             if node.hex_id in self._met and (node.hex_id, node.address) in known
         }
 
     def map(self) -> ClusterMap:
-        """The current cluster map.  Unchanged parts are the same objects as in the last one."""
+        """Return the current cluster map.  Unchanged parts are shared with the previous map."""
         if self._mapped is None or self._mapped.topology is not self.topology or self._has_met_others:
             cluster_map = build_map(
                 self.topology,
@@ -91,7 +94,7 @@ class KnownMembers:
         return self._mapped.map
 
     def members(self) -> list[Member]:
-        """All nodes that should be linked, including this one; not those whose address another has taken."""
+        """Return the nodes to connect to, plus this one.  Omits members whose address was taken over."""
         mapped, met = self.map().members, self._met
         if self._linked is None or self._linked[0] is not mapped:
             taken = set(map(_ADDRESS, met.values()))
@@ -100,7 +103,7 @@ class KnownMembers:
         return [*self._linked[1], *self._newer.values()]
 
     def peer_seen(self, peer: NodeDescriptor) -> bool:
-        """Record a node's address and ports.  Returns whether that changes whom to link, or where."""
+        """Record a peer's address and ports.  Returns whether the members or their addresses changed."""
         record = self._by_id(peer.hex_id)
         # A founder's handshake may have begun before it had an id.
         member = _member(peer, peer.node_id if record is None else record.node_id)
@@ -124,7 +127,7 @@ class KnownMembers:
         return [(each.node_id, each.host, each.client_port) for each in self.members()]
 
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
-        """Return why a node is refused, or None."""
+        """Return the reason to reject a peer as a member of this cluster, or None to accept it."""
         if peer.cluster_id and peer.cluster_id != self.cluster_id:
             return Refusal(
                 RefusalKind.CLUSTER,
@@ -178,7 +181,7 @@ class KnownMembers:
         return next((node for node in self.topology.nodes if node.hex_id == hex_id), None)
 
     def is_rolled_back(self, peer: NodeDescriptor) -> bool:
-        """Whether a descriptor is older than the node's membership: its directory was restored."""
+        """Return whether a known member claims to be new, which suggests that its directory was restored."""
         return peer.stage == BootstrapStage.NEW and self._by_id(peer.hex_id) is not None
 
 

@@ -2,14 +2,13 @@
 
     DIR/                       the data directory of process 0; locked (flock) by the supervisor
     DIR/processes/K/           the data directory of process K
-    DIR/processes/K.leaving    exists from before process K asks for its removal until its directory is gone
+    DIR/processes/K.leaving    exists from before process K requests its removal until its directory is gone
     DIR/processes/K.removed/   the directory of a removed process, while it is being deleted
 
 Invariants:
-- A process's directory is deleted only after the cluster has removed that process, and in one step: a crash
-  leaves all of it or none.
-- A node does not start alone in the directory while another process there is a member.
-- Processes of different clusters don't start together: they would share a client port.
+- A process's directory is deleted atomically, and only after the cluster has removed that process.
+- A single node can't be started in the directory while another of its processes is still a member.
+- Processes of different clusters don't start together, because they would share a client port.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ REMOVED: Final = ".removed"
 
 
 def process_directories(path: Path) -> dict[int, Path]:
-    """Return the data directories in a machine's directory by their numbers; raises DirectoryError."""
+    """Return the data directories of a machine, keyed by process number.  Raises DirectoryError."""
     with explaining_errors(path):
         names = os.listdir(path / PROCESSES) if os.path.isdir(path / PROCESSES) else []
     numbers = {int(name) for name in names if name.isdecimal() and name == str(int(name))}
@@ -43,7 +42,7 @@ def process_directories(path: Path) -> dict[int, Path]:
 
 
 def check_alone(path: Path) -> None:
-    """Raise DirectoryError if a node that starts alone in a directory would leave other processes out."""
+    """Raise DirectoryError if starting a single node here would leave other member processes offline."""
     others = [number for number, each in process_directories(path).items() if number and may_be_member(each)]
     if others:
         raise DirectoryError(
@@ -64,17 +63,17 @@ def check_one_cluster(path: Path) -> None:
 
 
 def machine_around(path: Path) -> Path | None:
-    """Return the machine's directory if a path is that of one of its processes from 1 on."""
+    """Return DIR if `path` is a machine's DIR/processes/K, and otherwise None."""
     own = Path(os.path.abspath(path))
     is_process = own.name.isdecimal() and own.parent.name == PROCESSES and (own.parents[1] / LOCK).exists()
     return own.parents[1] if is_process else None
 
 
 class MachineDirectory:
-    """An open and locked directory of a machine; all methods raise DirectoryError."""
+    """The locked directory of a machine with several processes.  Failures raise DirectoryError."""
 
     def __init__(self, path: Path) -> None:
-        """Lock the directory, creating it if needed, and finish the deletions that a crash has cut short."""
+        """Lock the directory, creating it if needed, and finish any deletions that a crash interrupted."""
         self.path = path
         with explaining_errors(path):
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -87,22 +86,22 @@ class MachineDirectory:
                 raise
 
     def is_member(self, number: int) -> bool:
-        """Whether a process has been admitted to a cluster, or is too damaged to tell."""
+        """Return whether a process belongs to a cluster, or its directory is too damaged to tell."""
         return may_be_member(process_directory(self.path, number))
 
     def create(self, number: int) -> None:
-        """Make the folder in which a process creates its directory, durably."""
+        """Durably create the parent folder of a process's data directory."""
         with explaining_errors(self.path):
             if number:
                 (self.path / PROCESSES).mkdir(mode=0o700, exist_ok=True)
                 fsync_path(self.path)
 
     def is_leaving(self, number: int) -> bool:
-        """Whether a process may have asked for its removal."""
+        """Return whether a process may have requested its removal from the cluster."""
         return self._beside(number, LEAVING).exists()
 
     def mark_leaving(self, number: int) -> None:
-        """Record that a process is about to ask for its removal.  Durable when this returns."""
+        """Durably record that a process is about to request its removal from the cluster."""
         with explaining_errors(self.path):
             self._beside(number, LEAVING).touch(mode=0o600)
             fsync_path(self.path / PROCESSES)
@@ -118,7 +117,7 @@ class MachineDirectory:
             remove_path(self._beside(number, REMOVED))
 
     def close(self) -> None:
-        """Release the lock."""
+        """Release the lock on the machine's directory."""
         os.close(self._lock)
 
     def _beside(self, number: int, suffix: str) -> Path:

@@ -1,14 +1,14 @@
-"""When a new node with `auto_join` may take the place of the member that had its address.
+"""Decides when a new node with `auto_join` may replace the member that had its address.
 
-The new node never gets the old id: the old member is removed as an operator would remove it, and the new one
-joins once the cluster has forgotten it.  So consistency does not depend on these rules.  They keep the
-cluster from giving up a member that still runs, or whose directory is the only way back to a majority:
+The new node never inherits the old id.  The old member is removed just as an operator would remove it, and
+the new node joins afterward, so consistency doesn't depend on these rules.  They prevent the removal of a
+member that is still running, or whose data is needed to regain a majority:
 
-1. The member that is asked has no link to the old member.
-2. The topology group, and each group of the old member, has a majority of linked voters before and after.
-3. The member that is asked finds the new node when it dials that address (`joining` checks this).
+1. The member that handles the join has no link to the old member.
+2. The topology group, and each group of the old member, has a majority of connected voters before and after.
+3. The member that handles the join reaches the new node when it dials that address (checked in `joining`).
 
-The processes of a machine share a directory.  So a node that names no machine replaces all of them.
+The processes of a machine share a directory, so a new node that names no machine replaces all of them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from redraft.topology.state import Refused, Remove
 def make_room(
     topology: Topology, peer: NodeDescriptor, alive: Collection[int], semantics: int
 ) -> Remove | Refused | None:
-    """Return the removal that has to precede a node's join, or why it has to wait; None if it can join."""
+    """Return the removal that must precede a node's join, a reason to wait, or None if it can join now."""
     holder = next((each for each in topology.nodes if each.address == peer.address), None)
     if holder is None or any(each.hex_id == peer.hex_id for each in topology.nodes):
         return None
@@ -48,7 +48,7 @@ def make_room(
 
 
 def being_removed(node_id: int) -> str:
-    """Return what a new node is told until the cluster has forgotten the old one."""
+    """Return the message for a joining node that must wait until its predecessor has been removed."""
     return (
         f"Node {node_id} is being removed to make room for the new node, but its groups are still being "
         "reconfigured."

@@ -1,38 +1,39 @@
-"""The stages by which new nodes bootstrap a cluster exactly once, or find out that they must join one.
+"""The protocol by which new nodes bootstrap a cluster exactly once, or learn that they must join one.
 
-The initial cluster is the address and hex id of every listed node, so each of them is needed once.  A node
-goes through three stages.  Each one is on disk before other nodes learn of it:
+The initial cluster consists of the address and hex id of every listed node, so all of these *founders* must
+take part.  A node passes through three stages, and saves each before other nodes learn of it:
 
-    NEW       it has not been in contact with all listed nodes
-    PROMISED  it knows all of them, and with them the initial cluster; its hex id never promises another one
-    FORMED    it knows that all have promised the same, or that another node is FORMED; now it may vote
+    NEW       it has not yet been in contact with all listed nodes
+    PROMISED  it knows all founders, and will never agree to a different cluster under this hex id
+    FORMED    it knows that all founders made the same promise, or that one is FORMED; now it may vote
 
-Why two steps: suppose a node could vote as soon as it knew all others.  It could then lose its disk, return
-with a new id, and form a second cluster with nodes that had not been in contact with it before.  Two of three
-nodes with empty logs would outvote what the first cluster has acknowledged.  But no node is FORMED before all
-have promised.  So no cluster is formed while a listed node belongs to another one.
+To see why two steps are needed, suppose that a node could vote as soon as it knew all the others.  It could
+then lose its disk, return with a new id, and form a second cluster with nodes that had not met it before.
+Two of three nodes with empty logs would outvote what the first cluster had acknowledged.  Because no node is
+FORMED before all have promised, no cluster can form while a listed node belongs to another.
 
-The cluster begins with its slots gathered if all founders ask for that.  The choice is part of the cluster
-id, so nodes that have chosen differently never form a cluster.  A node adopts the choice of one that has
-promised.
+The cluster starts with its slots gathered if all founders request that.  The choice is part of the cluster
+id, so nodes that chose differently never form a cluster.  A NEW node adopts the choice of a PROMISED one.
 
-With `auto_join` the list may differ between nodes and between starts, and these rules are added:
+With `auto_join`, the list may differ between nodes and between starts, which requires four more rules:
 
-1. A NEW node that learns of a cluster *must join*.  That is on disk, and it never promises afterwards.  It
-   learns so from a listed member, or from any member whose cluster has a node at its address.
-2. A NEW node promises only when all listed nodes have its list, it has listened for members that call its
-   address, and it has reached every node that it was ever given.  One that has left the list may hold data.
-3. A PROMISED node *withdraws* if its cluster may never be formed: a founder's address has another directory,
-   a founder is NEW with another list, or a founder has withdrawn.  That is on disk.  From then on it counts
-   no promises, and becomes FORMED only if another node is.
-4. It *abandons* the cluster, and is NEW again with another hex id, once no founder can ever be FORMED.  That
-   is so if all others are gone, or have withdrawn and said so after the last one went.  It is also so if one
-   will never promise; a NEW founder sees to that by abandoning a cluster from which another has withdrawn.
+1. A NEW node that learns of an existing cluster durably records that it *must join*, and never promises
+   afterward.  It learns this from a listed member, or from any member whose cluster has a node at its
+   address.
+2. A NEW node promises only when all listed nodes have the same list, it has listened for members dialing its
+   address, and it has reached every node that was ever on its list, since any of those may hold data.
+3. A PROMISED node durably *withdraws* if its cluster might never form: a founder's address has a different
+   directory, a founder is NEW with a different list, or a founder has withdrawn.  It then stops counting
+   promises, and becomes FORMED only if another node is.
+4. A PROMISED node *abandons* its cluster, and becomes NEW with a fresh hex id, once no founder can ever be
+   FORMED.  That is certain if every other founder is gone, or has confirmed its withdrawal since the last one
+   disappeared.  It is also certain if some founder will never promise, which a NEW founder ensures by
+   abandoning any cluster from which another has withdrawn.
 
-Invariants: a directory that has waited for others never forms a cluster alone by mistake.  Only a directory
-that has never voted takes another hex id.
+Invariants: a directory that has waited for other nodes never accidentally forms a cluster alone, and only a
+directory that has never voted changes its hex id.
 
-This module makes the decisions and keeps them in the data directory.  `discovery` does the communication.
+This module makes the decisions and saves them in the data directory.  `discovery` does the communication.
 """
 
 from __future__ import annotations
@@ -68,14 +69,14 @@ from redraft.node.transport.handshake import (
 )
 
 MUST_JOIN: Final = "an existing cluster"
-"""The bootstrap settings in the descriptor of a node that must join."""
+"""The text that a node sends in place of its bootstrap settings once it must join an existing cluster."""
 
 log = logging.getLogger("redraft.node")
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The cluster that the settings of this start ask for; `listed` includes `own`."""
+    """The bootstrap settings with which this node was started.  `listed` includes `own`."""
 
     own: Address
     listed: tuple[Address, ...]
@@ -88,7 +89,7 @@ class Wanted:
 
 
 class Stages:
-    """The way of one data directory to the stage FORMED."""
+    """The state machine that takes a node from NEW through PROMISED to FORMED."""
 
     def __init__(
         self, directory: DataDirectory, wanted: Wanted, descriptor: Callable[[], NodeDescriptor]
@@ -98,16 +99,19 @@ class Stages:
         self._descriptor = descriptor
         self._listed = {each.client: each for each in sorted(wanted.listed, key=lambda each: each[:2])}
         self._has_listened = not wanted.auto_join
-        self._differing: dict[str, str] = {}  # by address: why a listed node does not count
-        self._callers: dict[str, Address] = {}  # members that are not listed, and have called this address
-        # All of these are by address, and hold for the present hex id.
-        self._seen: dict[str, NodeDescriptor] = {}  # while NEW: the nodes that have the same settings
+        self._differing: dict[str, str] = {}  # Maps a listed node's address to how its settings differ.
+        self._callers: dict[str, Address] = {}  # The unlisted members that have dialed this node.
+        # The next four collections are keyed by address, and are reset when the hex id changes.
+        self._seen: dict[str, NodeDescriptor] = {}  # The nodes with matching settings, met while NEW.
         self._promised: set[str] = set()
         self._withdrawn: set[str] = set()
         self._gone: set[str] = set()
 
     def begin(self) -> None:
-        """Take the steps that need no other node.  Raises DirectoryError if the settings don't fit."""
+        """Advance the bootstrap as far as is possible without peers.
+
+        Raises DirectoryError if the settings conflict with the data directory.
+        """
         if self.stage == BootstrapStage.NEW:
             self._remember_others()
         elif self._is_founder:
@@ -122,12 +126,12 @@ class Stages:
 
     @property
     def stage(self) -> BootstrapStage:
-        """The stage that is on disk."""
+        """The node's bootstrap stage, as saved in its identity."""
         return BootstrapStage(self._identity.stage)
 
     @property
     def is_joining(self) -> bool:
-        """Whether this new node is to join an existing cluster."""
+        """Whether this node is new and must join an existing cluster instead of forming one."""
         return self.stage == BootstrapStage.NEW and (self._wanted.joins or self._identity.must_join)
 
     @property
@@ -136,7 +140,7 @@ class Stages:
 
     @property
     def _founders(self) -> dict[str, Address]:
-        """The nodes of the initial cluster by address: those that were promised, or else the listed ones."""
+        """The founding nodes by address, taken from this node's promise or else from its settings."""
         if not self._is_founder:
             return self._listed
         promised = map(address_of, self._identity.members)
@@ -152,7 +156,7 @@ class Stages:
 
     @property
     def contacts(self) -> tuple[Address, ...]:
-        """The nodes to which this one introduces itself until it is FORMED."""
+        """The addresses that this node keeps dialing until its cluster is formed."""
         known = self._founders
         if self.stage == BootstrapStage.NEW and self._wanted.auto_join:
             known = self._callers | self._awaited | known
@@ -160,22 +164,22 @@ class Stages:
 
     @property
     def unlisted(self) -> list[str]:
-        """The addresses that a NEW node waits for, although they are not in its list."""
+        """The addresses from earlier starts that a new node still waits for, though no longer listed."""
         return sorted(self._awaited.keys() - self._listed.keys())
 
     @property
     def disagreement(self) -> str:
-        """How the settings of a listed node differ from those of this NEW one; "" if none do."""
+        """A message about a listed node whose bootstrap settings conflict with this node's, or ""."""
         return min(self._differing.values(), default="") if self.stage == BootstrapStage.NEW else ""
 
     @property
     def withdrawn_from(self) -> tuple[str, ...]:
-        """The hex ids of the founders, if this node has withdrawn."""
+        """The founders' hex ids if this node has withdrawn from forming their cluster, and otherwise ()."""
         return tuple(each.hex_id for each in self._identity.members) if self._identity.withdrawn else ()
 
     @property
     def settings(self) -> str:
-        """What all founders must agree on, as a text for users."""
+        """The bootstrap settings on which all founders must agree, as human-readable text."""
         identity, wanted, founders = self._identity, self._wanted, self._founders
         if identity.must_join:
             return MUST_JOIN
@@ -188,11 +192,11 @@ class Stages:
         return names + rest
 
     def is_given(self, address: str) -> bool:
-        """Whether a NEW node may join the cluster of the member at an address."""
+        """Return whether an address is listed or still awaited, so that this node may join its cluster."""
         return address in self._listed or address in self._awaited
 
     def check_founder(self, peer: NodeDescriptor) -> Refusal | None:
-        """Return why a NEW node can't form a cluster with a peer, or None."""
+        """Return the reason that this new node can't form a cluster with a peer, or None if it can."""
         own = self._wanted.own.client
         if peer.bootstrap_settings != self.settings:
             return Refusal(
@@ -252,19 +256,19 @@ class Stages:
     # ---- inputs ----
 
     def end_listening(self) -> None:
-        """Members of an existing cluster have had the time to call this node's address."""
+        """Allow bootstrapping, now that any existing cluster has had time to dial this node."""
         self._has_listened = True
         self._advance()
 
     def member_seen(self, peer: NodeDescriptor) -> None:
-        """A NEW node with `auto_join` is in a handshake with a member of some cluster (rule 1)."""
+        """Record that this new node has met a member of an existing cluster (rule 1 of `auto_join`)."""
         if self.is_given(peer.address):
             self._directory.update(must_join=True)
-        else:  # it may have called a wrong address, so `refused_by` decides
+        else:  # The member may have dialed a wrong address, so leave the decision to `refused_by`.
             self._callers[peer.address] = Address(peer.host, peer.client_port, peer.peer_port)
 
     def refused_by(self, address: Address, kind: str) -> None:
-        """A node has refused the introduction of this one, which has `auto_join`."""
+        """Update the bootstrap state of a node with `auto_join` after a peer rejected its handshake."""
         if self.stage == BootstrapStage.NEW:
             self._seen.pop(address.client, None)
             if kind == RefusalKind.WIPED:
@@ -277,7 +281,7 @@ class Stages:
         self._advance()
 
     def peer_seen(self, peer: NodeDescriptor) -> None:
-        """Record the descriptor of an accepted node."""
+        """Record an accepted peer's handshake, and advance the bootstrap if possible."""
         if self.stage == BootstrapStage.PROMISED and self._wanted.auto_join:
             self._review_promise(peer)
         if self.stage == BootstrapStage.NEW:
@@ -332,7 +336,8 @@ class Stages:
         cluster_id = id_of(gathered=gathered)
         for peer in self._seen.values():
             if peer.cluster_id not in {"", cluster_id}:
-                if not (wanted.auto_join and peer.auto_join):  # else it is about to abandon that one
+                # With `auto_join` on both, the peer is about to abandon that cluster.
+                if not (wanted.auto_join and peer.auto_join):
                     log.error(
                         "%s has already agreed to form a different cluster: a node lost its disk while the "
                         "cluster was being formed. Empty the data directories of all nodes and start again.",
@@ -367,7 +372,7 @@ class Stages:
             self._promised.add(peer.address)
 
     def _review_promise(self, peer: NodeDescriptor) -> None:
-        """Rules 3 and 4."""
+        """Withdraw from or abandon the promised cluster if a peer shows it may not form (rules 3 and 4)."""
         identity = self._identity
         founder = next((each for each in identity.members if address_of(each).client == peer.address), None)
         if peer.abandoned == identity.cluster_id:
@@ -388,7 +393,8 @@ class Stages:
         if address in self._other_founders - self._gone:
             self._directory.update(withdrawn=True)
             self._gone.add(address)
-            self._withdrawn.clear()  # it may have been FORMED, and have told them since
+            # The lost founder may have been FORMED, and may have told the others after they withdrew.
+            self._withdrawn.clear()
 
     def _abandon(self, cluster_id: str) -> None:
         before = self._identity
@@ -403,7 +409,7 @@ class Stages:
         self._directory.update(stage=BootstrapStage.FORMED.value, withdrawn=False, abandoned="")
 
     def _advance(self) -> None:
-        """Advance to the next stages as far as possible."""
+        """Move through as many bootstrap stages as the known promises allow."""
         if self.stage == BootstrapStage.NEW and self._may_promise():
             self._promise()
         if self.stage != BootstrapStage.PROMISED:

@@ -1,4 +1,4 @@
-"""What a node knows of itself and its cluster when it starts."""
+"""The facts about itself and its cluster with which a node starts."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from redraft.topology.users import UserRecord
 
 
 class NodeMetadata(Protocol):
-    """Metadata that a node keeps on disk.  Changes are durable when a method returns."""
+    """The metadata that a node keeps on disk.  Changes are durable on return, unless noted otherwise."""
 
     @property
     def dropped(self) -> Collection[int]:
-        """Groups whose replica was dropped here and not created again.  Removed groups stay in it."""
+        """The groups whose local replica was dropped and not recreated, including deleted groups."""
         ...
 
     def mark_dropped(self, group: int) -> None:
@@ -35,10 +35,10 @@ class NodeMetadata(Protocol):
 
     @property
     def role(self) -> ClusterRole:
-        """The cluster's role, as last saved."""
+        """The last saved role of the cluster, primary or standby."""
 
     def save_role(self, role: ClusterRole) -> None:
-        """Save the cluster's role for the next start."""
+        """Save whether the cluster is a primary or a standby, for the next start."""
 
     def save_topology(self, topology: Topology) -> None:
         """Save a topology for the next start."""
@@ -46,39 +46,39 @@ class NodeMetadata(Protocol):
 
     @property
     def wall_offset_ms(self) -> float | None:
-        """The wall clock minus the monotonic one, as saved since the machine started; None if it was not."""
+        """The saved offset of the wall clock from the monotonic clock, or None if it predates this boot."""
         ...
 
     def save_wall_offset(self, offset_ms: float) -> None:
-        """Save `wall_offset_ms`, unless that is impossible now."""
+        """Save the wall clock's offset from the monotonic clock, on a best-effort basis."""
         ...
 
     @property
     def semantics(self) -> int:
-        """The semantics version that the cluster used, as last saved; it never goes back."""
+        """The cluster's last saved semantics version, which never decreases."""
         ...
 
     def save_semantics(self, version: int) -> None:
-        """Save `semantics`, unless that is impossible now."""
+        """Save the cluster's semantics version, on a best-effort basis."""
         ...
 
 
 @dataclass(frozen=True)
 class AccessSettings:
-    """What decides who gets in, besides the cluster's users; the flags are those of `Identity`."""
+    """A node's local inputs to client authentication.  `Identity` documents the two flags."""
 
     protected: bool = False
     founded_with_users: bool = False
     users: dict[bytes, UserRecord] | None = field(default=None, repr=False)
-    """Those of `aclfile` and `requirepass`."""
+    """The users configured through `aclfile`, `user` lines or `requirepass`, or None if there are none."""
     local_password: bytes = field(default=b"", repr=False)
     host_addresses: frozenset[str] = frozenset()
-    """In a container, where the clients on its host come from."""
+    """In a container, the source addresses of clients that connect from the container's host."""
 
 
 @dataclass(frozen=True)
 class StartupState:
-    """A node's id, cluster and metadata; `initial_topology` is the first state of the topology group."""
+    """A node's id, cluster and metadata.  `initial_topology` is the topology group's first state."""
 
     node_id: int
     initial_topology: Topology
@@ -89,29 +89,32 @@ class StartupState:
     announced: AnnouncedAddress = NOT_ANNOUNCED
     """The address that is announced to clients."""
     groups_given: bool = False
-    """Whether the initial number of groups was given, not left at its default."""
+    """Whether the initial number of groups was set explicitly."""
     access: AccessSettings = field(default_factory=AccessSettings)
     address: Address | None = None
-    """The address of this node, if the topology may have another one."""
+    """This node's current address, used to correct the topology if the node has moved."""
     founding_semantics: int = NEWEST
-    """As in `Identity`."""
+    """The newest semantics version that all founders of the cluster supported."""
 
     @property
     def groups_chosen(self) -> int:
-        """The initial number of groups if somebody chose it, else 0: any but the default one was chosen."""
+        """The initial number of groups if it was explicit or differs from the default, and otherwise 0."""
         groups = len(self.initial_topology.groups)
         default = SETTING_BY_NAME["groups"].default
         return groups if self.groups_given or groups != default else 0
 
     def initial_configuration(self, group: int) -> Configuration:
-        """The configuration with which a group's log starts here; empty if this node is no initial voter."""
+        """Return the Raft configuration with which a group's empty log starts.
+
+        The configuration is empty if this node is not an initial member, or if the group was split off.
+        """
         if group == TOPOLOGY_GROUP:
             voters, learners = topology_group_placement(self.initial_topology)
         else:
             initial, current = self.initial_topology.group(group), self.known_members.topology.group(group)
             voters, learners = (initial.voters if initial is not None else ()), ()
             if current is not None and current.birth is not None:
-                voters = ()  # its log does not begin with an empty state
+                voters = ()  # A split-off group doesn't start from an empty state.
             elif current is not None and current.initial_voters:
                 voters = current.initial_voters
         configuration = Configuration(voters, (), learners)

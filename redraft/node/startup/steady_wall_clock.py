@@ -1,9 +1,9 @@
-"""The wall clock as it would be if it had not stepped: kept by the monotonic clock, also across restarts.
+"""A wall clock that ignores short-lived steps by following the monotonic clock, even across restarts.
 
-A group's time goes on by its leader's monotonic clock.  When all nodes restart while the wall clocks are
-wrong, the first leader has nothing else to go by, and keys would expire at once.  So the difference of the
-two clocks is on disk.  A step that lasts is taken over, later than the groups have followed it
-(`redraft.replica.group_clock`).  A reboot of the machine ends the monotonic clock, and with it the record.
+A group's time advances with its leader's monotonic clock.  If all nodes restarted while their wall clocks
+were wrong, the first leader would have no other reference, and keys could expire at once.  The offset between
+the two clocks is therefore saved on disk.  A step that persists is eventually adopted, after the groups have
+followed it (`redraft.replica.group_clock`).  A reboot resets the monotonic clock and invalidates the offset.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from redraft.node.startup.startup_state import NodeMetadata
 from redraft.replica.group_clock import STEP_LASTS_MS
 
 DRIFT_MS: Final = 1000.0
-"""A smaller difference is drift, and not saved."""
+"""The largest change in the wall clock's offset that is ignored as drift instead of treated as a step."""
 LASTS_MS: Final = 3 * STEP_LASTS_MS
-"""How long the clocks must differ from the record, while all groups have leaders, until it is replaced."""
+"""How long a wall clock step must persist, while all groups have leaders, before it is adopted."""
 
 
 class SteadyWallClock:
-    """Keeps the difference between the median wall clock and this node's monotonic clock."""
+    """Tracks the offset of the cluster's median wall clock from this node's monotonic clock."""
 
     def __init__(
         self,
@@ -30,22 +30,22 @@ class SteadyWallClock:
         wall_ms: Callable[[], float],
         is_ready: Callable[[], bool],
     ) -> None:
-        """`is_ready` says whether all groups have leaders."""
+        """Load the saved offset.  `is_ready` must return whether all groups have leaders."""
         self._now_ms = now_ms
         self._wall_ms = wall_ms
         self._is_ready = is_ready
         self._metadata = metadata
         self._offset_ms = metadata.wall_offset_ms
-        """The wall clock minus the monotonic clock."""
+        """The adopted offset of the wall clock from the monotonic clock, or None if there is none yet."""
         self._differs_ms: float | None = None
-        """Since when the clocks have differed from that."""
+        """When the wall clock first deviated from the adopted offset, or None if it agrees."""
 
     def read(self, now_ms: float) -> float | None:
-        """Return the time at monotonic `now_ms`; None if the machine has just started."""
+        """Convert a monotonic time to Unix time, or return None if no offset is known since the boot."""
         return None if self._offset_ms is None else self._offset_ms + now_ms
 
     def compare(self) -> None:
-        """Compare the clocks, and save a difference that has lasted."""
+        """Compare the wall clock with the monotonic clock, and save a new offset once it has persisted."""
         now_ms = self._now_ms()
         offset_ms = self._wall_ms() - now_ms
         if self._offset_ms is None:

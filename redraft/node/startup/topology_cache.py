@@ -1,15 +1,14 @@
-"""Saves the topology for the next start.
+"""Saves the topology for the next start, deferring the changes that only affect routing.
 
-A node needs to know members, groups, its own replicas and users before it can reach the topology group.  So
-changes of these are saved before the node uses them.
+A restarting node must know the members, groups, users and its own replicas before it can reach the topology
+group.  Changes to those are therefore saved before the node acts on them.
 
-Owners of slots, migrations, and the placements of groups that stand elsewhere only determine where requests
-are sent first.  An outdated map costs a redirect, because the log of a group determines which slots it serves
-(docs/internals/slot-migration.md).  So these changes are saved later, several together, and nobody waits for
-them.
+Slot owners, migrations and the placements of groups on other nodes only decide where a request is sent first.
+An outdated map merely costs a redirect, because a group's own log determines which slots it serves
+(docs/internals/slot-migration.md).  Such changes are batched and saved later.
 
-Invariant: the saved topology was applied.  It is the newest one except for slots, migrations, and placements
-that neither had nor have this node in them.
+Invariant: the saved topology has been applied, and is current except for slots, migrations, and placement
+changes that don't involve this node.
 """
 
 from __future__ import annotations
@@ -25,35 +24,33 @@ from redraft.topology.records import GroupRecord, Topology
 log = logging.getLogger("redraft.node")
 
 SAVE_MS: Final = 1000.0
-"""How often the changes are saved that the node need not wait for."""
+"""How often deferred topology changes are saved."""
 
 
 class TopologyCache:
-    """The saved topology, and a newer one that is still to be saved."""
-
     def __init__(self, metadata: NodeMetadata, node_id: int, hosted: Container[int]) -> None:
-        """`hosted` are the groups that have a replica here, at any time."""
+        """Set up the cache.  `hosted` must be a live view of the groups that have a local replica."""
         self._metadata = metadata
         self._node_id = node_id
         self._hosted = hosted
         self._unsaved: Topology | None = None
 
     def update(self, before: Topology, change: Change, topology: Topology) -> None:
-        """The node is about to use a topology instead of `before`.  Save it, unless the change can wait."""
+        """Save a topology that the node is about to adopt, or defer saving if only routing changed."""
         if self._can_wait(before, change):
             self._unsaved = topology
         else:
             self._save(topology)
 
     def try_to_save(self) -> None:
-        """Save a delayed topology now.  A full disk delays it further."""
+        """Save any deferred topology.  A failure is logged, and the next call retries."""
         try:
             self.save()
         except OSError as error:
             log.warning("the newest topology could not be saved yet: %s", error)
 
     def save(self) -> None:
-        """Save a delayed topology now.  Raises OSError, and keeps it for a retry."""
+        """Save any deferred topology.  On failure, keep it for a retry and raise OSError."""
         if self._unsaved is not None:
             self._save(self._unsaved)
 
@@ -78,7 +75,7 @@ class TopologyCache:
         )
 
     def _stands_here(self, old: GroupRecord, new: GroupRecord) -> bool:
-        """Whether this node has a replica of a group, or may have one before or after a change."""
+        """Return whether this node hosts a group, or is among its old, new or initial voters."""
         return new.group_id in self._hosted or self._node_id in (
             *old.voters,
             *new.voters,
@@ -87,7 +84,7 @@ class TopologyCache:
 
 
 def _life(group: GroupRecord) -> tuple[object, ...]:
-    """How a group has begun, and whether it ends."""
+    """Return the fields that record how a group was created and whether it is being dropped."""
     return group.initial_slots, group.initial_voters, group.birth, group.dropping
 
 

@@ -1,15 +1,15 @@
-"""The topology in a data directory: a whole one, and the changes since.
+"""Stores the topology in a data directory, as a full copy followed by a log of changes.
 
     DIR/topology          crc, topology (`redraft.topology.records`)
     DIR/topology-changes  { crc, length u32 little-endian, change (`redraft.topology.changes`) }
 
-A crc is a CRC-32 as eight hex digits.  That of a change covers its length too, and continues the one before.
+A crc is a CRC-32 as eight hex digits.  A change's crc also covers its length, and continues the previous crc.
 
 Invariants:
-- A change counts only after exactly the bytes that it was written after.  So a crash leaves a topology that
-  was saved, and none older than the last one whose `save` has returned.
-- After a start or a failure the whole topology is written, so nothing is appended to a torn change.
-- Release 0.2 knows no changes: there are none while the cluster may go back to it.
+- Because the checksums are chained, a change is valid only on top of the exact bytes that preceded it.  A
+  crash therefore leaves a topology that was saved, and at least the last one whose `save` returned.
+- The first save after a start or a failure writes a full copy, so nothing is appended to a torn change.
+- Release 0.2 can't read changes, so none are written while the cluster could still roll back to it.
 """
 
 from __future__ import annotations
@@ -36,21 +36,19 @@ log = logging.getLogger("redraft.node")
 
 
 class TopologyFile:
-    """One directory's."""
-
     __slots__ = ("_allowance", "_crc", "_directory", "_replace", "_saved")
 
     def __init__(self, directory: Path, replace: Callable[[Path, str, bytes], None]) -> None:
-        """`replace` replaces a file of a directory atomically and durably."""
+        """Use the files in `directory`.  `replace` must replace one of them atomically and durably."""
         self._directory = directory
         self._replace = replace
         self._saved: Topology | None = None
-        """What the files have; None unless this process has written it."""
+        """The topology that the files contain, or None unless this process's last save succeeded."""
         self._allowance = ChangeAllowance()
         self._crc = 0
 
     def read(self) -> Topology | None:
-        """Return the newest saved topology; None if there is none, or if it is damaged."""
+        """Return the newest saved topology, or None if it is missing or corrupt."""
         path = self._directory / TOPOLOGY
         try:
             content = path.read_bytes()
@@ -87,7 +85,7 @@ class TopologyFile:
             )
 
     def save(self, topology: Topology, *, may_append: bool) -> None:
-        """Save a topology, if possible as a change.  It is durable when this returns; raises OSError."""
+        """Durably save a topology, by appending only the difference if possible.  Raises OSError."""
         saved, self._saved = self._saved, None
         if not (may_append and saved is not None and self._append(change_of(saved, topology))):
             encoded = encode_topology(topology)
@@ -112,6 +110,6 @@ class TopologyFile:
                 file.write(content)
                 file.flush()
                 os.fdatasync(file.fileno())
-        except OSError:  # on a full disk, the reserve has room for a whole one
+        except OSError:  # Fall back to a full copy, which can use the reserved space on a full disk.
             return False
         return True

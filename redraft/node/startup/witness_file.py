@@ -1,11 +1,14 @@
-"""The witness of a real process (`redraft.replica.witness`), in a memory-mapped file of the data directory.
+"""Records the entry being applied (`redraft.replica.witness`) in a memory-mapped file that survives crashes.
 
-    file = the witness's memory, the machine's boot id, what faulthandler wrote about a fatal signal
+    file = the witness's memory, the machine's boot id, faulthandler's report of a fatal signal
 
-The file is never synced, so it counts only until the machine restarts.  Incidents are part of the identity.
+The file is never synced, so it is valid only until the machine reboots.  Incidents must be durable, and are
+stored in the node's identity instead.
 
-The kernel's OOM killer and a liveness probe end a process in the same way as an operator's `kill -9`.  To
-tell them apart, an entry that keeps being interrupted runs under limits that the process notices first.
+An exception, a fatal signal or `os._exit` counts as a crash caused by the entry.  SIGBUS doesn't, and neither
+does a call of `exit` in C, which the process can't record.  The OOM killer and a liveness probe look just
+like an operator's `kill -9`.  An entry that is repeatedly interrupted therefore runs under memory and CPU
+limits that the process itself notices first.  An operator's retry starts without those limits.
 """
 
 from __future__ import annotations
@@ -30,14 +33,17 @@ from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory,
 from redraft.replica.witness import DIED, KILLS_BEFORE_LIMITS, WITNESS_BYTES, Incident, Witness
 
 ENTRY_CPU_S_MAX: Final = 90.0
-"""An entry under limits counts as an endless loop after this time.  The chart's probe waits for 120 s."""
+"""The CPU time after which a suspect log entry is treated as an endless loop.
+
+This is less than the 120 s after which the Helm chart's liveness probe kills the process.
+"""
 TRACE_BYTES_MAX: Final = 16 * 1024
 
 log = logging.getLogger("redraft.node")
 
 
 class WitnessFile(Witness):
-    """Opens or creates the file; raises DirectoryError."""
+    """The file that tells the next start which entry was being applied.  Opening raises DirectoryError."""
 
     def __init__(self, directory: DataDirectory, *, first_start: bool) -> None:
         self._directory = directory
@@ -51,19 +57,20 @@ class WitnessFile(Witness):
                 self.reset(0 if first_start else time.time() * 1000)
             elif trace := tail.removeprefix(boot_id).decode(errors="replace"):
                 log.error("the last process of this node was ended by a signal:\n%s", trace.rstrip())
-                self.words[DIED] = "Bus error" not in trace  # a failing disk causes that in a mapped file
+                # SIGBUS in a mapped file indicates a failing disk, not a bad entry.
+                self.words[DIED] = "Bus error" not in trace
             os.pwrite(self._file, boot_id, WITNESS_BYTES)
             os.ftruncate(self._file, os.lseek(self._file, WITNESS_BYTES + len(boot_id), os.SEEK_SET))
 
     def save(self, incident: Incident) -> None:
-        """See `Witness.save`; raises DirectoryError."""
+        """Durably store a crash incident in the node's identity.  Raises DirectoryError."""
         super().save(incident)
         with explaining_errors(self._directory.path):
             self._directory.save(replace(self._directory.identity, incidents=tuple(self.incidents.values())))
 
     @contextmanager
     def observing(self, incident: Incident, /) -> Iterator[None]:
-        """Also record fatal signals, and an exit that bypasses exceptions."""
+        """While a suspect entry is applied, record fatal signals and `os._exit` as well as exceptions."""
         exit_now = os._exit
 
         def record_exit(status: int) -> None:
@@ -86,7 +93,8 @@ class WitnessFile(Witness):
             undo.callback(resource.setrlimit, resource.RLIMIT_DATA, (soft, hard))
             resource.setrlimit(resource.RLIMIT_DATA, (reachable, hard))
         undo.callback(faulthandler.unregister, signal.SIGPROF)
-        faulthandler.register(signal.SIGPROF, self._file, chain=True)  # the default action ends the process
+        # Chaining to the signal's default action ends the process.
+        faulthandler.register(signal.SIGPROF, self._file, chain=True)
         undo.callback(signal.setitimer, signal.ITIMER_PROF, 0)
         signal.setitimer(signal.ITIMER_PROF, ENTRY_CPU_S_MAX)
 
