@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
+import re
 from pathlib import Path
 
 from redraft.base.configuration.config import Config
@@ -17,13 +19,19 @@ ROWS = [
 ]
 
 
-def test_controller_page_has_every_threshold_with_its_value() -> None:
-    """And no others; settings that it names exist."""
-    told = {row[0]: row[1:] for row in ROWS if len(row) == 3 and row[0] != "Threshold" and "-" not in row[0]}
-    defaults = {each.name: each.default for each in dataclasses.fields(Thresholds)}
-    del defaults["switched_off"]
-    assert {name: float(value) for name, (value, _setting) in told.items()} == defaults
-    assert all(setting in SETTING_BY_NAME for _value, setting in told.values() if setting)
+def test_every_threshold_is_described() -> None:
+    """The page refers readers to the module, so each field there needs a docstring."""
+    described = re.findall(r'^    (\w+): .*\n    """', inspect.getsource(Thresholds), re.MULTILINE)
+    assert described == [each.name for each in dataclasses.fields(Thresholds)]
+
+
+def test_controller_page_names_existing_settings_and_thresholds() -> None:
+    """The table of configurable thresholds has no stale names."""
+    rows = [row for row in ROWS if row[0].startswith("controller_")]
+    assert rows
+    for setting, thresholds in rows:
+        assert setting in SETTING_BY_NAME
+        assert all(hasattr(Thresholds, name) for name in thresholds.split("`, `"))
 
 
 def test_controller_page_has_every_kind() -> None:
