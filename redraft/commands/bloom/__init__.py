@@ -1,1 +1,4 @@
-"""Bloom filters, with the hashes, the sizes and the formats of RedisBloom."""
+"""Bloom filters, with the same hash functions, sizes and formats as RedisBloom.
+
+Start with `layout`, which sizes a filter, and then `bloom_filter`, which stores its bits.
+"""

@@ -23,10 +23,10 @@ _FULL: Final = b"ERR non scaling filter is full"
 _AT_LIMIT: Final = b"ERR problem inserting into filter: it is full, and as large as a filter can be"
 _YES: Final = (b"", b"", ONE, b"#t\r\n")
 _NO: Final = (b"", b"", ZERO, b"#f\r\n")
-"""By protocol."""
+"""The boolean replies, indexed by RESP version."""
 _DEFAULTS: Final = Creation()
 _FILTER_BYTES, _LAYER_BYTES = 32, 64
-"""What RedisBloom counts in a filter's size besides its bits."""
+"""The overhead per filter and per layer that RedisBloom includes in the size in BF.INFO."""
 
 
 def _existing(ctx: Context, key: bytes) -> BloomFilter:
@@ -46,7 +46,7 @@ def reserve(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _add(ctx: Context, key: bytes, items: list[bytes], creation: Creation) -> list[bytes]:
-    """Return a reply for each item; the first that finds no room has the last one, an error."""
+    """Add items and return a reply for each.  The replies end with an error if the filter becomes full."""
     bloom = BloomFilter.find(ctx, key)
     if bloom is None:
         if not creation.may_create:
@@ -77,7 +77,7 @@ def insert(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _check(ctx: Context, key: bytes, items: list[bytes]) -> list[bytes]:
-    """A key of another type has no items, as in RedisBloom."""
+    """Return a membership reply for each item.  A key of another type counts as empty, as in RedisBloom."""
     yes, no = _YES[ctx.proto], _NO[ctx.proto]
     record = ctx.keyspace.find(ctx.slot_of(key), key)
     if record is None or type_of(record) != BLOOM:

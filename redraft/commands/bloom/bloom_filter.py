@@ -1,8 +1,9 @@
-"""A key's Bloom filter: a collection whose members are the pieces of its layers.
+"""Stores a Bloom filter as a collection whose members are fixed-size pieces of its bit arrays.
 
-The record ends with the header (`redraft.commands.bloom.layout`).  The pieces of all layers are numbered
-through, and named by their numbers (`redraft.accel.bloom`).  A piece without a set bit is not stored.  So a
-new filter of any size is only a record, and an item reads and writes one piece for each of its hashes.
+The key's record ends with the filter's header (`redraft.commands.bloom.layout`).  Pieces are numbered
+consecutively across all layers, and each is named by its number (`redraft.accel.bloom`).  A piece that is all
+zeros is not stored, so a new filter of any capacity is just a record of about 100 bytes.  Adding an item
+reads and writes one piece per hash function: 8 at an error rate of 1%, and 11 at 0.1%.
 """
 
 from __future__ import annotations
@@ -21,9 +22,12 @@ from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
 BLOOM: Final = ord("f")
 
 PIECES_MAX: Final = 128 * 1024
-"""That one command reads or writes: 16,000 items in a filter far above 128 MB, at an error rate of 1%."""
+"""The maximum number of pieces of a filter that one command may read or write.
+
+This allows 16,000 items at an error rate of 1%, and only matters for filters larger than 128 MB.
+"""
 PROBES_MAX: Final = 20_000_000
-"""The items of one command times the hashes of all layers: about 0.3 s."""
+"""The maximum number of bits that one command may test, which takes about 0.3 s."""
 
 _PIECE_STEPS: Final = 32
 _DEFAULT_HASHES: Final = 8
@@ -32,13 +36,12 @@ _ZEROS: Final = bytes(PIECE_BYTES)
 
 
 def layout_of(record: bytes) -> Layout:
-    """Return the layout in a filter's record."""
     return Layout.of(body_of(record)[HEADER_BYTES:])
 
 
 def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float:
-    """Return the memory that a command on items handles: a piece for each hash of each item."""
-    if size == inf:  # the key may have another filter by then
+    """Estimate the memory needed to add or look up items, at one stored piece per hash of each item."""
+    if size == inf:  # The key may contain a different filter by the time the command runs.
         return size
     layers = layout_of(record).layers if record is not None and type_of(record) == BLOOM else ()
     hashes = max(_DEFAULT_HASHES, sum(layer.hashes for layer in layers))
@@ -46,7 +49,7 @@ def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float
 
 
 def check_chunk(words: Sequence[memoryview]) -> None:
-    """Refuse a BF.LOADCHUNK with more than one command may write."""
+    """Reject a BF.LOADCHUNK whose chunk is larger than one command may write."""
     if len(words[3]) > PIECES_MAX * PIECE_BYTES:
         raise CommandError(_TOO_MUCH)
 
@@ -56,7 +59,7 @@ def _pieces_in(layer: Layer) -> int:
 
 
 class BloomFilter:
-    """One command's view of a filter; after a change, call `save`."""
+    """A Bloom filter that is open for one command.  Call `save` after changing it."""
 
     __slots__ = ("_budget", "_pieces", "_pieces_left", "layout")
 
@@ -74,7 +77,7 @@ class BloomFilter:
 
     @classmethod
     def new(cls, ctx: Context, key: bytes, layout: Layout, pieces: dict[bytes, bytes] | None = None) -> Self:
-        """Store a filter in place of a key's value; `pieces` are by name."""
+        """Replace a key's value with a new filter.  `pieces` maps member names to the initial bits."""
         made = cls(ctx, Collection.new(ctx, key, BLOOM), layout)
         if pieces:
             made._pieces.fill(list(pieces), list(pieces.values()))
@@ -82,17 +85,16 @@ class BloomFilter:
         return made
 
     def save(self) -> None:
-        """Write the record."""
         self._pieces.extra = self.layout.header
         self._pieces.save(even_if_empty=True)
 
     # ---- items ----
 
     def look_up(self, items: list[bytes], *, adds: bool) -> bytes:
-        """Return ABSENT, PRESENT or ADDED for each item; with `adds`, only those without room stay ABSENT.
+        """Return ABSENT, PRESENT or ADDED for each item.  With `adds`, ABSENT means that the filter is full.
 
-        It takes all items through one layer after the other.  That has the result of taking one item after
-        the other, as a layer does not change once there is a newer one.
+        All items are processed together, one layer at a time.  This is equivalent to processing one item at a
+        time, because only the newest layer ever changes.
         """
         layout, layers = self.layout, self.layout.layers
         hashes, states = hash_items(items), bytes([ABSENT]) * len(items)
@@ -128,21 +130,21 @@ class BloomFilter:
         else:
             self._pieces.put_known(name, new, old)
 
-    # ---- bytes: the layers follow each other ----
+    # ---- raw bytes, addressed as if the layers were concatenated ----
 
     def rest_of_layer(self, at: int) -> int:
-        """Return the bytes from an offset to the end of its layer; 0 if it is outside the filter."""
+        """Return the number of bytes from an offset to the end of its layer, or 0 outside the filter."""
         layer, _, offset = self._locate(at)
         return layer.size - offset if layer is not None else 0
 
     def read(self, at: int, size: int) -> bytes:
-        """Return bytes of one layer."""
+        """Read `size` bytes of the filter at an offset.  The range must lie within one layer."""
         names, sizes, skipped = self._pieces_with(at, size)
         found = zip(self._pieces.members.get_many(names), sizes, strict=True)
         return b"".join([piece or _ZEROS[:length] for piece, length in found])[skipped : skipped + size]
 
     def stored_parts(self, at: int) -> list[tuple[int, bytes]]:
-        """Return the stored pieces of the layer with an offset, each with its own offset in that layer."""
+        """Return (offset in the layer, bytes) for each stored piece of the layer that contains `at`."""
         layer, first, _ = self._locate(at)
         assert layer is not None
         names, pieces = self._pieces.members.columns(piece_name(first), piece_name(first + _pieces_in(layer)))
@@ -151,11 +153,11 @@ class BloomFilter:
 
     @property
     def is_sparse(self) -> bool:
-        """Whether less than a quarter of its pieces are stored."""
+        """Whether less than a quarter of the filter's bit array is allocated."""
         return 4 * self._pieces.size < sum(map(_pieces_in, self.layout.layers))
 
     def write(self, at: int, data: bytes) -> None:
-        """Replace bytes of one layer."""
+        """Overwrite the filter's bytes at an offset.  The range must lie within one layer."""
         names, sizes, skipped = self._pieces_with(at, len(data))
         for nth, (name, size, old) in enumerate(zip(names, sizes, self._load(names), strict=True)):
             before, begin = old or _ZEROS[:size], nth * PIECE_BYTES - skipped
@@ -168,7 +170,7 @@ class BloomFilter:
                 self._store(name, new, old)
 
     def _locate(self, at: int) -> tuple[Layer | None, int, int]:
-        """Return the layer with an offset, the number of its first piece, and the offset in it."""
+        """Return the layer that contains byte `at`, its first piece's number, and the offset in the layer."""
         first = 0
         for layer in self.layout.layers:
             if 0 <= at < layer.size:
@@ -177,7 +179,7 @@ class BloomFilter:
         return None, first, at
 
     def _pieces_with(self, at: int, size: int) -> tuple[list[bytes], list[int], int]:
-        """Return the names and sizes of the pieces with some bytes of a layer, and where these begin."""
+        """Return the names and sizes of the pieces that cover a byte range, and its offset in the first."""
         layer, first, offset = self._locate(at)
         assert layer is not None
         assert offset + size <= layer.size

@@ -1,12 +1,12 @@
-"""Bloom filters in DUMP payloads and RDB files, as RedisBloom writes them, and the chunks of BF.SCANDUMP.
+"""Serializes Bloom filters in RedisBloom's formats for DUMP, RDB files and BF.SCANDUMP.
 
-    value = items layers options expansion layer*        fields of a module; only version 4 has expansion
+    value = items layers options expansion layer*        module fields; only version 4 has expansion
     layer = capacity error_rate hashes bits_per_item bits power string(bits) items
 
-Versions 0 and 1 have no options, and always use hashes of 32 bits, which redraft lacks.
+Versions 0 and 1 have no options and always use 32-bit hashes, which redraft does not support.
 
-The first chunk is the header, with the iterator 1.  Each other one has bytes of one layer; its iterator is 1
-plus the offset of its end, counted through all layers.
+The first chunk of BF.SCANDUMP is the header, and its iterator is 1.  Every later chunk contains bytes of a
+single layer, and its iterator is 1 plus the offset of its end, counted across all layers.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CHUNK_BYTES: Final = 1 * MIB
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and the value of a key."""
+    """Serialize a key's filter as an RDB type byte and value."""
     bloom = BloomFilter.find(ctx, key)
     assert bloom is not None
     layout = bloom.layout
@@ -45,14 +45,18 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def _bits(bloom: BloomFilter, at: int, size: int) -> bytes | SparseString:
-    """A large filter that is nearly empty takes little memory here, and so must its payload."""
+    """Return a layer's bit array for serialization.
+
+    The array is assembled in memory unless the filter is large and mostly unallocated.  Such a filter is
+    written directly in compressed form, so that exporting it needs as little memory as storing it.
+    """
     if size > CHUNK_BYTES and bloom.is_sparse:
         return SparseString(size, bloom.stored_parts(at))
     return bloom.read(at, size)
 
 
 def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[SparseString]]:
-    """Return the layout, and the pieces of each layer that have a set bit."""
+    """Parse a serialized filter into its layout and the nonzero pieces of each layer."""
     fields, version = ModuleReader(reader), version_of(type_)
     items, count = fields.unsigned(), fields.unsigned()
     if version < (3 if reader.is_before_0_4 else 2) or not (options := fields.unsigned()) & LONG_HASHES:
@@ -73,7 +77,7 @@ def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[SparseString]
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a value; raises FormatError."""
+    """Parse a serialized filter and return a function that stores it.  Raises FormatError."""
     layout, contents = _read(type_, reader)
     pieces: dict[bytes, bytes] = {}
     first = 0
@@ -88,7 +92,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[Words]:
-    """Yield the commands that load a value, with a chunk for each run of pieces; raises FormatError."""
+    """Yield the BF.LOADCHUNK commands that load a serialized filter, skipping zeros.  Raises FormatError."""
     layout, contents = _read(type_, reader)
     yield [b"BF.LOADCHUNK", key, b"%d" % HEADER_ITERATOR, layout.header]
     start = HEADER_ITERATOR

@@ -1,4 +1,4 @@
-"""The options with which BF.RESERVE and BF.INSERT create a filter.  The errors are RedisBloom's."""
+"""Parses the options of BF.RESERVE and BF.INSERT, with RedisBloom's error messages."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from redraft.commands.sorted_sets.scores import parse_score
 CAPACITY_MAX: Final = 1 << 30
 EXPANSION_MAX: Final = 32768
 ERROR_RATE_MAX: Final = 0.25
-"""A higher one counts as this."""
+"""A higher requested error rate is silently lowered to this value."""
 
 _SEED_BYTES: Final = 32
 
 
 class Creation(Struct):
-    """What a command says about a new filter, and the items that it adds."""
+    """A command's options for creating a filter, and the items that the command adds."""
 
     capacity: int = 100
     error_rate: float = 0.01
@@ -31,16 +31,16 @@ class Creation(Struct):
     is_nonscaling: bool = False
     may_create: bool = True
     scales_to: int = 0
-    """A capacity that it must be able to reach."""
+    """The capacity that the filter must be able to grow to (VALIDATESCALETO), or 0."""
     items: list[bytes] = field(default_factory=list)
 
     @property
     def scales(self) -> bool:
-        """Whether the filter may get more layers."""
+        """Whether the filter adds a layer when it is full."""
         return self.expansion > 0 and not self.is_nonscaling
 
     def layout(self) -> Layout:
-        """Return that of the new filter; raises CommandError."""
+        """Return the layout of the new filter.  Raises CommandError if it would be too large."""
         layout = Layout.new(self.capacity, self.error_rate, self.expansion, scales=self.scales)
         if layout is None:
             raise CommandError(b"ERR could not create filter: it would be too large")
@@ -108,9 +108,9 @@ def parse_insert(args: Words) -> Creation:
 
 
 def added_items(done: Executed) -> Words:
-    """Return the BF.MADD that sets the same bits in a replica's copy of an existing filter.
+    """Return a BF.MADD that sets the same bits in a Redis replica's copy of an existing filter.
 
-    Chunks would not do, because BF.LOADCHUNK can't change a filter's counters or add a layer.
+    BF.LOADCHUNK cannot be used, because it can neither change a filter's counters nor add a layer.
     """
     items = parse_insert(done.words).items if done.words[0].lower() == b"bf.insert" else done.words[2:]
     replies = done.reply if isinstance(done.reply, list) else [done.reply]

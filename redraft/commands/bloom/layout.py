@@ -3,11 +3,11 @@
     header = items(8) layers(4) options(4) expansion(4) layer*
     layer  = bytes(8) bits(8) items(8) error_rate(double) bits_per_item(double) hashes(4) capacity(8) power(1)
 
-Numbers are little endian.  The header is RedisBloom's, so it is also the first chunk of BF.SCANDUMP.
+Numbers are little-endian.  The header is RedisBloom's, so it is also the first chunk of BF.SCANDUMP.
 
-A layer is a plain Bloom filter.  When the last one is full, a scalable filter adds one with half its error
-rate, so that all rates together stay below the one that was asked for.  Sizes come from IEEE arithmetic and
-the correctly rounded logarithm of `decimal`: they are the same on every machine.  Nothing here knows bits.
+A layer is a plain Bloom filter.  When its last layer is full, a scalable filter adds a layer with half the
+error rate, so that the sum of the rates stays below the requested rate.  Sizes are the same on every machine,
+because they are computed with IEEE arithmetic and the correctly rounded logarithm of `decimal`.
 """
 
 from __future__ import annotations
@@ -22,31 +22,31 @@ from redraft.base.limits import GIB
 from redraft.commands.rdb.payload import FormatError
 
 FILTER_BYTES_MAX: Final = 4 * GIB
-"""The bits of all layers: two billion items at an error rate of 0.1%."""
+"""The maximum size of a filter's bit arrays, enough for two billion items at an error rate of 0.1%."""
 LAYERS_MAX: Final = 256
-"""Each item is looked for in all of them."""
+"""The number of layers is limited because a lookup has to search every layer."""
 HASHES_MAX: Final = 1100
-"""The smallest double, as an error rate, needs 1075."""
+"""The maximum number of hash functions per layer.  The smallest representable error rate needs 1075."""
 COUNT_MAX: Final = 1 << 48
-"""For the capacity and the items of a layer, so that their sums fit in a reply."""
+"""The maximum capacity and item count of a layer, chosen so that the totals fit in an integer reply."""
 
 TIGHTENING: Final = 0.5
-"""A layer's error rate over that of the one before."""
+"""The ratio of a layer's error rate to the previous layer's."""
 
 _EXACT_SIZES, LONG_HASHES, _NONSCALING = 1, 4, 8
-"""The options.  Filters of RedisBloom 1 lack the second, and have another hash function."""
+"""The option bits of the header.  RedisBloom 1 did not set LONG_HASHES, and used another hash function."""
 _LN2, _LN2_SQUARED = 0.693147180559945, 0.480453013918201
-"""With RedisBloom's digits, so that the sizes are its own."""
+"""These constants are rounded exactly as in RedisBloom, so that filter sizes match."""
 _DIGITS: Final = decimal.Context(prec=40, rounding=decimal.ROUND_HALF_EVEN, Emin=-999, Emax=999, traps=[])
 _HEAD: Final = struct.Struct("<QIII")
 _LAYER: Final = struct.Struct("<QQQddIQB")
 
 
 class Layer(NamedTuple):
-    """One plain filter, as the header has it."""
+    """The header fields of one layer of a scalable Bloom filter."""
 
     size: int
-    """In bytes."""
+    """The size of the layer's bit array, in bytes."""
     bits: int
     items: int
     error_rate: float
@@ -54,17 +54,17 @@ class Layer(NamedTuple):
     hashes: int
     capacity: int
     power: int = 0
-    """Unless it is 0, only 2 ** `power` of the bits are used."""
+    """If `power` is nonzero, the layer uses only its first 2 ** `power` bits."""
 
     @classmethod
     def empty(cls, capacity: int, error_rate: float) -> Layer:
-        """Return a layer of the optimal size, in whole words of 64 bits."""
+        """Return an empty layer of the optimal size, rounded up to 64-bit words."""
         bits_per_item = _bits_per_item(error_rate)
         size = 8 * -(-max(1, int(capacity * bits_per_item)) // 64)
         return cls(size, 8 * size, 0, error_rate, bits_per_item, math.ceil(_LN2 * bits_per_item), capacity)
 
     def is_valid(self) -> bool:
-        """Whether the fields agree with each other, and are within the limits."""
+        """Return whether the layer's fields are consistent and within the limits."""
         return (
             self.bits == 8 * self.size
             and self.power < self.bits.bit_length()
@@ -82,28 +82,28 @@ def _bits_per_item(error_rate: float) -> float:
 
 
 class Layout(NamedTuple):
-    """All that is known of a filter besides its bits; `layers` is changed in place."""
+    """The metadata of a Bloom filter.  `layers` is modified in place."""
 
     options: int
     expansion: int
-    """A layer's capacity over that of the one before."""
+    """The ratio of a layer's capacity to the previous layer's."""
     layers: list[Layer]
 
     @classmethod
     def new(cls, capacity: int, error_rate: float, expansion: int, *, scales: bool) -> Layout | None:
-        """Return that of an empty filter; None if it would pass a limit."""
+        """Return the layout of an empty filter, or None if it would exceed a limit."""
         layout = cls(_EXACT_SIZES | LONG_HASHES | (0 if scales else _NONSCALING), expansion, [])
         return layout if layout._add(capacity, error_rate * TIGHTENING if scales else error_rate) else None
 
     @classmethod
     def of(cls, header: bytes) -> Layout:
-        """Return that of a header which is known to be valid."""
+        """Decode a header that is known to be valid."""
         _, _, options, expansion = _HEAD.unpack_from(header)
         return cls(options, expansion, list(map(Layer._make, _LAYER.iter_unpack(header[_HEAD.size :]))))
 
     @classmethod
     def parse(cls, header: bytes) -> Layout:
-        """Return that of a client's header; raises FormatError."""
+        """Decode and validate a header sent by a client.  Raises FormatError."""
         if len(header) < _HEAD.size:
             raise FormatError
         items, count, _, _ = _HEAD.unpack_from(header)
@@ -112,7 +112,10 @@ class Layout(NamedTuple):
         return cls.of(header).checked(items)
 
     def checked(self, items: int) -> Layout:
-        """Return a layout that came from outside with its number of items; raises FormatError."""
+        """Validate an untrusted layout against its declared item count, and return it.
+
+        Raises FormatError.
+        """
         if not (
             self.options & ~(_EXACT_SIZES | _NONSCALING) == LONG_HASHES
             and self.expansion < 1 << 32
@@ -126,42 +129,39 @@ class Layout(NamedTuple):
 
     @property
     def header(self) -> bytes:
-        """Its bytes."""
         head = _HEAD.pack(self.items, len(self.layers), self.options, self.expansion)
         return b"".join([head, *[_LAYER.pack(*layer) for layer in self.layers]])
 
     @property
     def scales(self) -> bool:
-        """Whether it may get more layers."""
+        """Whether the filter adds a layer when it is full."""
         return not self.options & _NONSCALING
 
     @property
     def size(self) -> int:
-        """The bytes of all layers."""
+        """The total size of the layers' bit arrays, in bytes."""
         return sum([layer.size for layer in self.layers])
 
     @property
     def items(self) -> int:
-        """How many were added."""
         return sum([layer.items for layer in self.layers])
 
     @property
     def capacity(self) -> int:
-        """That of all layers."""
         return sum([layer.capacity for layer in self.layers])
 
     @property
     def error_rate(self) -> float:
-        """The one that was asked for."""
+        """The error rate that was requested when the filter was created."""
         return self.layers[0].error_rate / (TIGHTENING if self.scales else 1)
 
     def grow(self) -> bool:
-        """Add a layer; False if it does not scale, or would pass a limit."""
+        """Add a layer, or return False if the filter does not scale or would exceed a limit."""
         last = self.layers[-1]
         return self.scales and self._add(last.capacity * self.expansion, last.error_rate * TIGHTENING)
 
     def largest_capacity(self) -> int:
-        """Return the capacity to which it can grow."""
+        """Return the total capacity that the filter can reach by adding layers."""
         grown = self._replace(layers=self.layers.copy())
         while grown.grow():
             pass

@@ -1,4 +1,4 @@
-"""The data type Bloom filter and its rows of the command table; `since` is RedisBloom's version."""
+"""The Bloom filter data type and its rows of the command table.  `since` is a RedisBloom version."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""JSON documents."""
+"""JSON documents, with the commands of RedisJSON.
+
+Start with `pieces`, which defines how a document is stored, and then `document`, which the handlers use.
+"""

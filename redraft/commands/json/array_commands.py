@@ -16,7 +16,10 @@ from redraft.commands.reply import NIL, bulk, integer
 
 
 def _last_changed(locations: list[Location]) -> int:
-    """Return which array Redis changes last where elements move: a legacy path gets its result."""
+    """Return the index of the matched array that RedisJSON changes last when elements shift.
+
+    A command with a legacy path replies with the result for that array.
+    """
     orders = [
         [*((0, step) if isinstance(step, str) else (0, -step) for step in location), (1, 0)]
         for location in locations
@@ -27,7 +30,7 @@ def _last_changed(locations: list[Location]) -> int:
 def _inserter(
     matches: Matches, words: list[bytes], index: int | None
 ) -> Callable[[Value], tuple[Value, bytes]]:
-    """Return the change that inserts values before an index, or at the end."""
+    """Return a function that inserts values into an array before `index`, or at the end for None."""
     new = [Argument(word, matches.document.work) for word in words]
     for each in new:
         each.check_places(matches.locations, matches.document.work, below=1)
@@ -59,7 +62,7 @@ def arrinsert(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 
 def nearest_index(index: int, size: int) -> int:
-    """Return the existing index that is nearest to one that a client has given; 0 in an empty array."""
+    """Clamp a possibly negative index to the bounds of an array.  Returns 0 for an empty array."""
     return max(0, index + size if index < 0 else min(index, size - 1))
 
 

@@ -1,15 +1,15 @@
-"""Reads the two encodings of documents that are not text.
+"""Decodes RedisJSON's two binary RDB encodings of a document.
 
-Encoding 0, of ReJSON 1, is a tree in the fields of a module's value (`redraft.commands.rdb.module_value`):
+Encoding 0, from ReJSON 1, is a tree of module fields (`redraft.commands.rdb.module_value`):
 
     node = 1 | 2 string | 4 double | 8 integer | 16 string("1" or "0")       null and the other scalars
          | 32 count (128 string(name) node)* | 64 count node*                an object, an array
 
-Encoding 4, of RedisJSON 8.8, is CBOR (RFC 8949) with definite lengths.  An array of numbers of one type is a
-tag and a byte string (RFC 8746).  Its floats of 16 or 32 bits become the decimals that JSON.GET shows for
-that array in RedisJSON, so 0.1 stays 0.1.
+Encoding 4, from RedisJSON 8.8, is CBOR (RFC 8949) with definite lengths.  An array of numbers of one type is
+a tag and a byte string (RFC 8746).  Its 16-bit and 32-bit floats are converted to the decimals that
+RedisJSON's JSON.GET shows, so 0.1 stays 0.1.
 
-Both readers raise FormatError.  They count the children of a container before they build it.
+Both decoders raise FormatError.  They check a container's size against the limits before building it.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _FORMAT_OF_TAG: Final = {
 
 
 class Decoder:
-    """Reads one document."""
+    """A decoder for one binary JSON document, which enforces the size and depth limits."""
 
     def __init__(self, payload: PayloadReader) -> None:
         self._hold = payload.hold
@@ -53,7 +53,8 @@ class Decoder:
         self._shown_half = cache(_shown_half)
 
     def _children(self, count: int, depth: int) -> range:
-        self._values_left -= max(1, count)  # The text that DUMP will make is counted in this way too.
+        # Count an empty container as one value, as the limit on DUMP's text does.
+        self._values_left -= max(1, count)
         if self._values_left < 0:
             raise LimitError(BEYOND_VALUES)
         if depth >= JSON_DEPTH_MAX:
@@ -71,7 +72,7 @@ class Decoder:
             raise FormatError from None
 
     def tree(self, fields: ModuleReader, depth: int = 0) -> Value:
-        """Return the next value in encoding 0."""
+        """Decode the next value in ReJSON 1's tree encoding."""
         kind = fields.unsigned()
         if kind not in {_ARRAY, _OBJECT}:
             return self._text(fields.string()) if kind == _STRING else _tree_scalar(kind, fields)
@@ -81,7 +82,7 @@ class Decoder:
         return {self._text(_tree_name(fields)): self.tree(fields, depth + 1) for _ in children}
 
     def cbor(self, reader: PayloadReader, depth: int = 0) -> Value:
-        """Return the next value in encoding 4."""
+        """Decode the next value in RedisJSON's CBOR encoding."""
         first = reader.byte()
         if first >> 5 == _TEXT:
             return self._text(reader.take(_argument(first, reader)))
@@ -124,7 +125,7 @@ def _tree_scalar(kind: int, fields: ModuleReader) -> Value:
 
 
 def _argument(first: int, reader: PayloadReader) -> int:
-    """Return the number or length of the CBOR item that begins with a byte."""
+    """Read the argument (a number or length) of the CBOR item whose initial byte is `first`."""
     short = first & 0x1F
     if short in _ARGUMENT_BYTES:
         return int.from_bytes(reader.take(_ARGUMENT_BYTES[short]))
@@ -153,12 +154,12 @@ def _cbor_scalar(first: int, reader: PayloadReader) -> Value:
 
 
 def _finite(number: float) -> float | None:
-    """RedisJSON shows infinity and NaN as null."""
+    """Convert infinity and NaN to null, as RedisJSON does."""
     return number if math.isfinite(number) else None
 
 
 def _shown_single(number: float) -> float:
-    """Return the shortest decimal that rounds to a float of 32 bits.  Up to 6 digits survive rounding."""
+    """Return the shortest decimal that rounds to a 32-bit float.  Six digits always survive a round trip."""
     seven = float(f"{number:.7g}")
     if _single(seven) == number:
         return six if _single(six := float(f"{number:.6g}")) == number else seven
@@ -170,7 +171,7 @@ def _single(number: float) -> float:
 
 
 def _shown_half(tag: int, bits: int) -> float:
-    """Return the shortest decimal that rounds to a float of 16 bits.  A whole number keeps all its digits."""
+    """Return the shortest decimal that rounds to a 16-bit float.  An integer keeps all its digits."""
     number = _half(tag, bits)
     if not math.isfinite(number) or number.is_integer():
         return number
@@ -181,5 +182,5 @@ def _shown_half(tag: int, bits: int) -> float:
 
 
 def _half(tag: int, bits: int) -> float:
-    """A bfloat16 is the upper half of a float of 32 bits."""
+    """Decode a float16, or a bfloat16, which is the upper half of a 32-bit float."""
     return float(struct.unpack_from(">e" if tag == _FLOAT16 else ">f", (bits << 16).to_bytes(4))[0])

@@ -1,8 +1,9 @@
-"""A key's JSON document, as one command reads and changes it.
+"""A key's JSON document, opened for one command to read and change.
 
-A small document is the text in its record, a large one is a collection of pieces (`pieces`).  Commands see
-neither: they get values, and change them by location.  All writes go through the keyspace's journal,
-so a command that fails, also at a limit, changes nothing.  The key keeps its deadline.
+A small document is stored as text in the key's record, and a large one as a collection of pieces (see
+`pieces`).  Handlers see no difference: they read values, and change them by location.  All writes go through
+the keyspace's journal, so a command that fails or exceeds a limit changes nothing.  Writes preserve the key's
+expiry time.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ JSON: Final = ord("j")
 PACKED_JSON: Final = ord("J")
 _PACKED: Final = packed_header(PACKED_JSON, 1)
 _COUNTS: Final = Struct(">QQ")
-"""What a large document's record has before its item."""
+"""The counters in a large document's record: the last piece number used, and the number of values."""
 
 TOO_LARGE: Final = b"ERR A JSON document is limited to %d bytes and %d values" % (
     JSON_BYTES_MAX,
@@ -53,14 +54,14 @@ TOO_DEEP: Final = b"ERR recursion limit exceeded"
 _CHANGE_STEPS: Final = 6
 
 DELETED: Final = object()
-"""In place of a new value."""
+"""The sentinel that a change function returns to delete a value."""
 T = TypeVar("T")
 Change = Callable[[Value], tuple[Value, T]]
-"""Takes a value, which it may change in place; returns the new value, and a result."""
+"""A function that receives a JSON value, may mutate it, and returns the new value and a result."""
 
 
 class Argument:
-    """JSON that a client has sent, to be put into a document."""
+    """A parsed JSON argument of a command."""
 
     __slots__ = ("_text", "value")
 
@@ -73,7 +74,10 @@ class Argument:
         self.value = text.parse(word)
 
     def check_places(self, locations: Sequence[Location], work: Work, *, below: int = 0) -> None:
-        """Raise CommandError unless it fits at these locations, or so many levels below them."""
+        """Raise CommandError if copying the value to these locations would exceed the depth or work limit.
+
+        `below` is the number of extra nesting levels under each location.
+        """
         if len(locations) > 1:
             work.spend((len(locations) - 1) * (values_in(self._text) + 4 * len(self._text) // BYTES_PER_STEP))
             work.hold((len(locations) - 1) * parsed_bytes(self._text))
@@ -83,22 +87,23 @@ class Argument:
 
 
 def check_lengths(words: Sequence[memoryview]) -> None:
-    """Refuse a write with a text that no document can take."""
+    """Reject a JSON command with an argument that exceeds the maximum document size."""
     if any(len(word) > JSON_BYTES_MAX for word in words[2:]):
         raise CommandError(TOO_LARGE)
 
 
 def outermost(locations: Iterable[Location]) -> list[Location]:
-    """Return each location once, without those that are inside another."""
+    """Return the distinct locations that are not nested inside another of the locations."""
     found: list[Location] = []
-    for location in sorted(locations):  # steps in the same place are both names, or both indexes
+    # Locations are comparable, because siblings are either all names or all indexes.
+    for location in sorted(locations):
         if not found or location[: len(found[-1])] != found[-1]:
             found.append(location)
     return found
 
 
 class Document:
-    """Use `find` or `new`."""
+    """A key's JSON document.  Create instances with `find` or `new`."""
 
     __slots__ = (
         "_ctx",
@@ -122,9 +127,9 @@ class Document:
         self._is_limited = True
         self.work = work
         self.collection: Collection | None = None
-        """Has the pieces that are stored."""
+        """The collection that stores a large document's pieces, or None for a small document."""
         self.item = b""
-        """That of the root."""
+        """The stored form of the root value: its text, or a reference to its pieces."""
         body = b"" if record is None else body_of(record)
         if not body or body[0] == PACKED_JSON:
             self.item, self.pieces = body[len(_PACKED) :], Pieces(work)
@@ -147,58 +152,58 @@ class Document:
 
     @classmethod
     def new(cls, ctx: Context, key: bytes, work: Work) -> Self:
-        """Return a document without a value; `replace` gives it one, in place of whatever the key has."""
+        """Return a document with no value yet.  Calling `replace` overwrites the key."""
         return cls(ctx, key, None, work)
 
     # ---- reading ----
 
     @property
     def root(self) -> Value:
-        """The value."""
+        """The document's root value, which is parsed on first use."""
         if self._root is DELETED:
             self._root = value_of(self.pieces, self.item)
         return self._root
 
     def outline(self, value: Value) -> bytes:
-        """Return the text of one of its values, in which a reference stands for a large one."""
+        """Return a value's JSON text, or a placeholder reference if it is a large container."""
         return outline(self.pieces, value)
 
     def outline_all(self, values: list[Value]) -> bytes:
-        """Do that for an array of its values."""
+        """Return the text of a JSON array of values, with placeholder references for large containers."""
         return outline_all(self.pieces, values)
 
     def expand(self, outlined: bytes) -> bytes:
-        """Return a text with the values that its references stand for."""
+        """Replace the references in JSON text with the text of the large values that they stand for."""
         return b"".join(expanded(self.pieces, outlined)) if REFERENCE in outlined else outlined
 
     def memory_bytes(self, value: Value) -> int:
-        """Return about how much memory one of its values takes."""
+        """Estimate the memory used by a value in the document."""
         if value is self._root and self._record is not None:
             count, size = collection_size(self._record)
             return size + (count * MEMBER_BYTES if self.collection is not None else 0)
         return sum(map(len, expanded(self.pieces, self.outline(value))))
 
-    # ---- writing: a command calls one of these, once ----
+    # ---- writing: a command makes at most one of these calls ----
 
     def delete(self) -> None:
-        """Delete the key."""
+        """Delete the document's key."""
         self._ctx.keyspace.remove(self._ctx.slot_of(self._key), self._key)
 
     def replace(self, value: Value) -> None:
-        """Store a plain value as the whole document."""
+        """Replace the whole document with a value that contains no lazy containers."""
         self.collection, self.pieces = None, Pieces(self.work)
         self._save(item_of(self.pieces, value))
 
     def load(self, value: Value, large: Container[int]) -> None:
-        """Store a payload's value in a new document; `redraft.commands.json.payload` has checked its size."""
+        """Store a restored value as a new document, trusting `payload` to have checked its size."""
         self._is_limited = False
         self._save(item_of(self.pieces, value, large))
 
     def change(self, locations: Sequence[Location], change: Change[T]) -> list[T]:
-        """Change the values at some locations, and save the document; return the result for each.
+        """Apply `change` at each location, save the document, and return the results.
 
-        Values inside another are changed before it, and later elements of an array before earlier ones.  So
-        every location still means what it meant before.
+        Nested values are changed before their parents, and later array elements before earlier ones, so that
+        no change invalidates a pending location.
         """
         if not locations:
             return []
@@ -219,7 +224,8 @@ class Document:
             keyspace.put(slot, key, _PACKED + item if old is None else with_body_of(old, _PACKED + item))
         elif self.collection is not None:
             self._save_collection(self.collection, item, self._values + self._write_changes(self.collection))
-            keyspace.note_members(slot, key, cast("bytes", old))  # it is written even if nothing differs
+            # The key counts as written even if nothing changed.
+            keyspace.note_members(slot, key, cast("bytes", old))
         else:
             changes = {name: piece for name, piece in self.pieces.changes().items() if piece is not None}
             values = values_in_pieces(changes.values())
@@ -232,7 +238,7 @@ class Document:
                 keyspace.put(slot, key, with_body_of(old, cast("bytes", keyspace.engine.get(slot, key))))
 
     def _write_changes(self, collection: Collection) -> int:
-        """Write the pieces that differ; return how many values they have more."""
+        """Write the document's changed pieces, and return the change in its number of JSON values."""
         changes, stored = self.pieces.changes(), self.pieces.stored
         self.work.spend(2 * len(changes))
         self.pieces.load(changes)
@@ -261,7 +267,7 @@ class Document:
 def _changed(
     value: Value, places: list[tuple[int, Location]], depth: int, change: Change[T], results: dict[int, T]
 ) -> Value:
-    """Return a value after the changes at and below it; each place has the number of its result."""
+    """Apply `change` recursively and return the new value.  `places` lists (result index, location)."""
     own: list[int] = []
     below: dict[str | int, list[tuple[int, Location]]] = {}
     for place in places:

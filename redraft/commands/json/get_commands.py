@@ -1,7 +1,7 @@
-"""JSON.GET and JSON.MGET, which reply with text.
+"""JSON.GET and JSON.MGET, which reply with JSON text.
 
-The paths are evaluated at once.  Large values among their matches are not parsed: the text of their pieces is
-joined.  If that takes long, JSON.GET does it in slices, from a copy of the pieces as they were at its start.
+Paths are evaluated immediately.  Large matching values are not parsed; the text of their stored pieces is
+concatenated.  If that would take long, JSON.GET works in slices on a point-in-time copy of the pieces.
 """
 
 from __future__ import annotations
@@ -30,12 +30,15 @@ from redraft.storage.engine.store_reader import NotCachedError
 
 _LAYOUT: Final = (b"indent", b"newline", b"space")
 _LONG_READ_STEPS: Final = 2 * LONG_READ_MEMBERS + LONG_READ_BYTES // BYTES_PER_STEP
-"""A text that takes more work is joined in slices."""
+"""The amount of work, equal to a few MB of text, above which JSON.GET builds its reply in slices."""
 _FETCHES_MAX: Final = 6
-"""Likewise one that has to wait for a disk after so many reads, as each wait repeats the command."""
+"""After this many engine reads, a cache miss makes JSON.GET switch to slices.
+
+Otherwise every miss would execute the whole command again.
+"""
 _SLICE_STEPS: Final = 4096
 _INDENT_STEPS: Final = 6
-"""For each object or array."""
+"""The number of work steps charged for indenting one object or array."""
 
 
 def get(ctx: Context, args: list[bytes], work: Work) -> bytes:
@@ -66,18 +69,18 @@ def get(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 
 def _options(ctx: Context, args: list[bytes]) -> tuple[list[bytes], bytes, list[bytes]]:
-    """Return the three strings of the layout, the expansion, and the paths."""
+    """Parse JSON.GET's arguments into [INDENT, NEWLINE, SPACE], the FORMAT option and the paths."""
     layout, expansion, paths = [b""] * len(_LAYOUT), b"", []
     rest = iter(args[2:])
     for word in rest:
         option = word.lower()
         if option != FORMAT and option not in _LAYOUT:
-            if option != b"noescape":  # of RedisJSON 1, which clients still send
+            if option != b"noescape":  # Clients still send this option of RedisJSON 1.
                 paths.append(word)
         elif (argument := next(rest, None)) is None:
             raise CommandError(SYNTAX)
         elif option == FORMAT:
-            if ctx.proto == 3 or not paths:  # in RESP2, Redis ignores it after a path
+            if ctx.proto == 3 or not paths:  # In RESP2, Redis ignores FORMAT after a path.
                 expansion = expansion_of(ctx, argument, b"STRING")
         else:
             layout[_LAYOUT.index(option)] = argument
@@ -103,7 +106,10 @@ def mget(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 
 def _outline_of_paths(document: Document, paths: list[Path]) -> bytes | None:
-    """Return the text for one path, or an object with that for each; None if a legacy path has no match."""
+    """Return JSON.GET's unexpanded text, which is an object keyed by path if there are several paths.
+
+    Returns None if a legacy path has no match.
+    """
     as_array = not all(path.is_legacy for path in paths)
     if len(paths) == 1:
         return _outline(document, paths[0], as_array=as_array)
@@ -116,7 +122,7 @@ def _outline_of_paths(document: Document, paths: list[Path]) -> bytes | None:
 
 
 def _outline(document: Document, path: Path, *, as_array: bool) -> bytes | None:
-    """Return the text of an array of all matches, or of the first match; None if there is no first."""
+    """Return the unexpanded text of all a path's matches as an array, or of its first match, if any."""
     if path.is_root:
         return b"[%b]" % document.item if as_array else document.item
     values = path.values(document.root, document.work)
@@ -146,11 +152,11 @@ def _expanded_if_short(pieces: Pieces, outlined: bytes) -> bytes | None:
 
 
 class _Copy:
-    """Implements `redraft.commands.json.pieces.Members`."""
+    """An in-memory copy of a document's stored pieces, which implements `pieces.Members`."""
 
     def __init__(self) -> None:
         self.names: list[bytes] = []
-        """In their order."""
+        """The names of the pieces, in sorted order."""
         self.pieces: list[bytes] = []
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:

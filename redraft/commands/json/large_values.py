@@ -1,10 +1,12 @@
-"""Values as items (`pieces`): cuts large ones into pieces, joins their text, and frees them.
+"""Splits large JSON values into stored pieces, reassembles their text, and frees them.
 
-A large object or array is never parsed as a whole.  `LargeObject` and `LargeArray` stand for them: they read
-only the pieces that are asked for, and can be changed like a dict and a list.  Their small children are plain
-values, parsed anew for each access, so a changed child has to be assigned again.
+An *item* is the stored form of a value: its text, or a reference to its pieces (see `pieces`).
 
-Invariant: exactly one reference leads to each large value.  Whoever drops a reference frees its pieces.
+A large object or array is never parsed as a whole.  `LargeObject` and `LargeArray` read only the pieces that
+are accessed, and can be modified like a dict and a list.  Their small children are plain Python values that
+are parsed on every access, so a modified child must be assigned back.
+
+Each large value has exactly one reference.  Code that drops a reference must free its pieces.
 """
 
 from __future__ import annotations
@@ -36,16 +38,16 @@ TOO_MANY_PIECES: Final = (
 _OBJECT, _ARRAY, _STRING = b"o", b"a", b"s"
 _POSITION: Final = b"%010x"
 _ITEM_AT: Final = len(_POSITION % 0)
-"""In the piece of an entry."""
+"""The offset of the value in a stored object entry, after the entry's position."""
 _CALL_STEPS: Final = 6
-"""To parse or write a text, however short."""
+"""The fixed number of work steps charged for each call to the JSON parser or serializer."""
 _DOUBLE_STEPS: Final = 3
-"""To find the shortest digits of one."""
+"""The number of work steps charged for formatting one double."""
 _BATCH: Final = 256
-"""So many values are parsed or written together."""
+"""The number of JSON values that are parsed or serialized in one call."""
 _TOGETHER_MIN: Final = 8
 _MEASURED_MAX: Final = 64
-"""So few children are measured first, lest each level above a large value writes all its text in vain."""
+"""Measure containers of up to this many children first, to avoid serializing them at every level."""
 _SEPARATOR: Final = 1 << 64
 
 
@@ -54,7 +56,7 @@ def _reference(kind: bytes, number: int) -> bytes:
 
 
 def _target(reference: bytes) -> tuple[bytes, int]:
-    """Return the kind and the number of a reference, with or without its NULs."""
+    """Parse a reference to a large value into its kind and number.  The NUL delimiters are optional."""
     bare = reference.strip(REFERENCE)
     return bare[:1], int(bare[1:], 16)
 
@@ -63,7 +65,7 @@ def _target(reference: bytes) -> tuple[bytes, int]:
 
 
 def value_of(pieces: Pieces, item: bytes) -> Value:
-    """Return the value of an item."""
+    """Decode a stored value.  A large object or array is returned as a lazy container."""
     if not item.startswith(REFERENCE):
         pieces.work.spend(_CALL_STEPS + values_in(item) // 2 + len(item) // BYTES_PER_STEP)
         return text.read(item)
@@ -74,7 +76,7 @@ def value_of(pieces: Pieces, item: bytes) -> Value:
 
 
 def _values_of(pieces: Pieces, rows: bytes) -> list[Value]:
-    """Return the values of items that are separated by LF."""
+    """Decode a newline-separated list of stored values."""
     if REFERENCE in rows:
         return [value_of(pieces, item) for item in rows.split(b"\n")]
     values: list[Value] = value_of(pieces, b"[%b]" % rows.replace(b"\n", b","))
@@ -82,8 +84,9 @@ def _values_of(pieces: Pieces, rows: bytes) -> list[Value]:
 
 
 def part_of_item(value: Value) -> bytes:
-    """Return what the item of every equal value has in it, if that is known."""
-    written = b"" if type(value) in {dict, list} else text.write(value).removeprefix(b"-")  # 0.0 is -0.0
+    """Return bytes that the stored form of any equal value must contain, or b"" if none are known."""
+    # The sign is dropped because 0.0 equals -0.0.
+    written = b"" if type(value) in {dict, list} else text.write(value).removeprefix(b"-")
     return written if len(written) <= PIECE_BYTES else b""
 
 
@@ -99,7 +102,7 @@ def outline(pieces: Pieces, value: Value) -> bytes:
 
 
 def outline_all(pieces: Pieces, values: list[Value]) -> bytes:
-    """Do that for an array of values, which may be many."""
+    """Return the text of a JSON array of values, with references in place of large containers."""
     parts = []
     for start in range(0, len(values), _BATCH):
         batch = values[start : start + _BATCH]
@@ -111,7 +114,7 @@ def outline_all(pieces: Pieces, values: list[Value]) -> bytes:
 
 
 def expanded(pieces: Pieces, outlined: bytes) -> Iterator[bytes]:
-    """Yield the parts of a text in which references stand for large values; none takes long."""
+    """Yield JSON text in small fragments, replacing each reference with the large value's text."""
     for at, part in enumerate(outlined.split(REFERENCE)):
         if not at % 2:
             yield part
@@ -139,7 +142,7 @@ def _runs(pieces: Pieces, kind: bytes, number: int) -> Iterator[bytes]:
 
 
 def _ordered_entries(pieces: Pieces, number: int, count: int) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-    """Yield the pieces and names of an object's entries in their order, `count` at a time."""
+    """Yield a large object's entries as (piece, name) in insertion order, in batches of `count`."""
     names, found = pieces.entries(number)
     order = sorted(range(len(found)), key=found.__getitem__)
     for start in range(0, len(order), count):
@@ -151,9 +154,9 @@ def _ordered_entries(pieces: Pieces, number: int, count: int) -> Iterator[Iterat
 
 
 def measure(value: Value, large: dict[int, int]) -> int:
-    """Return the length of a plain value's text.
+    """Return the length of a value's JSON text.
 
-    The `id` of each container that has to be cut is added to `large`, with the fewest pieces that it needs.
+    For each container that must be split, `large` maps its `id` to the minimum number of pieces it needs.
     """
     if type(value) is not dict and type(value) is not list:
         return len(repr(value) if value is None or isinstance(value, int) else text.write(value))
@@ -168,9 +171,9 @@ def measure(value: Value, large: dict[int, int]) -> int:
 
 
 def item_of(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
-    """Return the item of a plain value; a large one is stored in pieces.
+    """Return the stored form of a value: its text, or a reference after splitting it into pieces.
 
-    With `large` from `measure` no text is written in vain, so the work is linear at any depth.
+    Passing the `large` set from `measure` avoids trial serialization, so the work is linear at any depth.
     """
     if id(value) in large or (type(value) in {dict, list} and 2 * len(value) > PIECE_BYTES):
         return _cut(pieces, value, large)
@@ -178,17 +181,18 @@ def item_of(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
 
 
 def _fitting(pieces: Pieces, value: Value, written: bytes) -> bytes:
-    """Return the item of a value, given its text; nothing for an object or array that has to be cut."""
+    """Return a value's stored form given its text, or b"" for a container that must be split."""
     if len(written) <= PIECE_BYTES or type(value) not in {dict, list, str}:
         return written
     if type(value) is str:
         return _reference(_STRING, PageTree.new(pieces, STRING_LEAF, _parts(written[1:-1])).number)
-    pieces.work.spend(values_in(written) // 8 + len(written) // (2 * BYTES_PER_STEP))  # written in vain
+    # Charge for the discarded text.
+    pieces.work.spend(values_in(written) // 8 + len(written) // (2 * BYTES_PER_STEP))
     return b""
 
 
 def _cut(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
-    """Store a large object or array, and return its reference.  `large` is as for `item_of`."""
+    """Split a large object or array into pieces, and return the reference to them."""
     if type(value) is list:
         return _reference(_ARRAY, PageTree.new(pieces, ARRAY_LEAF, _items_of(pieces, value, large)).number)
     pieces.entries_left -= len(value)
@@ -204,7 +208,7 @@ def _cut(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
 
 
 def _must_be_cut(pieces: Pieces, value: Value) -> bool:
-    """Whether a value is an object or array that is certainly too long; this reads only a part of it."""
+    """Return whether a partial scan proves that a container is too large for one piece."""
     if type(value) not in {dict, list}:
         return False
     size, seen, waiting = 0, 0, [value]
@@ -240,11 +244,15 @@ def _items_of(pieces: Pieces, values: Sequence[Value], large: Container[int] = (
 
 
 def _write_each(values: Sequence[Value]) -> list[bytes]:
-    """Return the text of each value.  One text, with a number between them that is no value, is faster."""
+    """Return the JSON text of each value.
+
+    It is faster to serialize one array with an out-of-range integer between the values, and split that.
+    """
     separated = [_SEPARATOR] * (2 * len(values) - 1)
     separated[::2] = values
     texts = text.write(separated)[1:-1].split(b",%d," % _SEPARATOR)
-    return texts if len(texts) == len(values) else list(map(text.write, values))  # a string has it
+    # Fall back if a string contains the separator.
+    return texts if len(texts) == len(values) else list(map(text.write, values))
 
 
 def _parts(characters: bytes) -> list[bytes]:
@@ -253,7 +261,7 @@ def _parts(characters: bytes) -> list[bytes]:
 
 
 def appended(pieces: Pieces, item: bytes, value: Value) -> bool:
-    """If a value only continues the long string of an item, store what is new, and return True."""
+    """If `value` extends the large string that `item` refers to, store only the suffix and return True."""
     if type(value) is not str or not item.startswith(REFERENCE + _STRING):
         return False
     old, new = b"".join(expanded(pieces, item))[:-1], text.write(value)
@@ -266,7 +274,7 @@ def appended(pieces: Pieces, item: bytes, value: Value) -> bool:
 
 
 def _replaced(pieces: Pieces, item: bytes, value: Value) -> bytes:
-    """Return the item of a plain value that takes the place of another."""
+    """Return the stored form of a value that replaces `item`, freeing the old value's pieces."""
     if item.startswith(REFERENCE):
         if appended(pieces, item, value):
             return item
@@ -276,7 +284,7 @@ def _replaced(pieces: Pieces, item: bytes, value: Value) -> bytes:
 
 
 def _free(pieces: Pieces, items: bytes) -> None:
-    """Delete the pieces of the large values among some items."""
+    """Recursively delete the pieces of all large values that are referenced in `items`."""
     for kind, number in map(_target, items.split(REFERENCE)[1::2]):
         if kind == _OBJECT:
             names, found = pieces.entries(number)
@@ -289,7 +297,10 @@ def _free(pieces: Pieces, items: bytes) -> None:
 
 
 class LargeObject(LazyObject):
-    """An object with a piece for each entry.  To assign a large value means that it was changed in place."""
+    """A JSON object that stores each entry as a separate piece.
+
+    Assigning a lazy container to an entry does nothing, because the container was modified in place.
+    """
 
     __slots__ = ("_number", "_pieces")
 
@@ -299,18 +310,18 @@ class LargeObject(LazyObject):
 
     @property
     def reference(self) -> bytes:
-        """Its item."""
+        """The reference that represents this object in its parent."""
         return _reference(_OBJECT, self._number)
 
     def _counts(self) -> tuple[int, int]:
-        """Return the size, and the position of the next entry."""
+        """Return the object's number of entries and the position that the next new entry will get."""
         piece = self._pieces.get(self._number)
         assert piece is not None, "an object is missing"
         size, position = piece.split()
         return int(size, 16), int(position, 16)
 
     def _entry(self, name: str) -> tuple[bytes, bytes | None]:
-        """Return what an entry is called in `Pieces`, and its piece."""
+        """Return an entry's name in `Pieces`, and its stored bytes or None."""
         entry = text.write(name) + b":"
         return entry, self._pieces.get(self._number, entry)
 
@@ -321,7 +332,6 @@ class LargeObject(LazyObject):
         return self._entry(name)[1] is not None
 
     def get(self, name: str, default: Value = None) -> Value:
-        """Return the value of a name."""
         _, piece = self._entry(name)
         return default if piece is None else value_of(self._pieces, piece[_ITEM_AT:])
 
@@ -336,7 +346,7 @@ class LargeObject(LazyObject):
             yield from self._names([name for _, name in batch])
 
     def items(self) -> Iterator[tuple[str, Value]]:
-        """Yield the names and values in their order."""
+        """Yield the object's names and values in insertion order."""
         for batch in _ordered_entries(self._pieces, self._number, _BATCH):
             found, names = zip(*batch, strict=True)
             values = _values_of(self._pieces, b"\n".join([piece[_ITEM_AT:] for piece in found]))
@@ -366,7 +376,7 @@ class LargeObject(LazyObject):
 
 
 class LargeArray(LazyArray):
-    """An array in a `PageTree`; `settle` must follow its changes.  Indexes and slices must be within it."""
+    """A JSON array stored in a `PageTree`.  Indexes must be in range, and `settle` must follow changes."""
 
     __slots__ = ("_pieces", "_tree")
 
@@ -376,7 +386,7 @@ class LargeArray(LazyArray):
 
     @property
     def reference(self) -> bytes:
-        """Its item."""
+        """The reference that represents this array in its parent."""
         return _reference(_ARRAY, self._tree.number)
 
     def __len__(self) -> int:
@@ -390,7 +400,7 @@ class LargeArray(LazyArray):
             yield from _values_of(self._pieces, rows)
 
     def candidates(self, start: int, part: bytes) -> Iterator[tuple[int, Value]]:
-        """Yield elements with their indexes, among them all from `start` on whose item has a part."""
+        """Yield (index, element) from the pages that reach index `start` and whose text contains `part`."""
         end = 0
         for rows in leaves(self._pieces, self._tree.number):
             first, end = end, end + rows.count(b"\n") + 1
@@ -408,7 +418,7 @@ class LargeArray(LazyArray):
         self[where if isinstance(where, slice) else slice(where, where + 1)] = ()
 
     def settle(self) -> None:
-        """Write its changes to the pieces."""
+        """Write the array's buffered changes to the document's pieces."""
         self._tree.settle()
 
 

@@ -1,7 +1,8 @@
-"""What the JSON commands share: the limit on work, the values of a path, and the two shapes of replies.
+"""Code shared by the JSON commands: the work limit, path matching and the two reply formats.
 
-With a JSONPath the reply is an array with an item for each match, null for one of the wrong type.  With a
-legacy path it is about one match, and an error if there is none.  Errors are RedisJSON's.
+With a JSONPath, the reply is an array with one element per match, which is null for a match of the wrong
+type.  With a legacy path, the reply describes a single match, and is an error if there is none.  The error
+messages are RedisJSON's.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from redraft.commands.reply import NIL, array
 from redraft.commands.semantics import RELEASE_0_4
 
 ROOT: Final = b"."
-"""The default path."""
+"""The path that a JSON command uses if the client gives none."""
 NO_KEY: Final = b"ERR could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = b"ERR Path does not exist"
 EXPECTED: Final = b"WRONGTYPE wrong type of path value - expected %b"
@@ -34,11 +35,11 @@ MeteredHandler = Callable[[Context, list[bytes], Work], bytes]
 
 
 class Kind(NamedTuple):
-    """The values that a command is for."""
+    """The type of JSON value that a command operates on."""
 
     includes: Callable[[Value], bool]
     missing: bytes
-    """The error if a legacy path has none of them."""
+    """The error for a legacy path that matches no value of this type."""
 
 
 ARRAY: Final = Kind(lambda value: isinstance(value, ARRAYS), NO_PATH + b" or not an array")
@@ -49,7 +50,10 @@ BOOLEAN: Final = Kind(lambda value: type(value) is bool, NO_PATH + b" or not a b
 
 
 def _estimate(path_words: slice, words: Sequence[bytes], size: float, _record: bytes | None) -> float:
-    """A path with one match leads through a document once.  Any other may visit or copy values repeatedly."""
+    """Estimate the memory that a JSON command handles.
+
+    A path with a single match traverses the document once.  Other paths may visit or copy values repeatedly.
+    """
     paths = words[path_words]
     return inf if any(map(_MAY_MATCH_SEVERAL.search, paths)) else 16 * size * max(1, len(paths))
 
@@ -57,18 +61,18 @@ def _estimate(path_words: slice, words: Sequence[bytes], size: float, _record: b
 _MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
 COST: Final = Cost(partial(_estimate, slice(2, None)), member_steps=16)
 WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3)))
-"""The cost of the commands that take values, which must not be mistaken for paths."""
+"""The cost of JSON commands that have value arguments, which must not be mistaken for paths."""
 
 
 def metered(handler: MeteredHandler) -> Handler:
-    """Return a handler with a limit on its work, which also counts for that of the whole request."""
+    """Wrap a JSON handler to limit its work, and to charge that work to the request's budget."""
 
     def execute(ctx: Context, args: list[bytes]) -> bytes:
         budget = ctx.keyspace.budget
         steps = JSON_STEPS_MAX
         if ctx.semantics < RELEASE_0_4:
             steps = min(steps, budget.steps_left)
-        budget.spend(1)  # a request that has spent its budget begins no further command
+        budget.spend(1)  # Fail before starting if the request has already used up its budget.
         work = Work(steps, budget)
         try:
             return handler(ctx, args, work)
@@ -80,7 +84,7 @@ def metered(handler: MeteredHandler) -> Handler:
 
 
 def path_at(args: Sequence[bytes], at: int, work: Work) -> Path:
-    """Return the path at a position, the root if the request ends before it."""
+    """Parse the optional path argument at position `at`, which defaults to the root."""
     return parse_path(args[at] if at < len(args) else ROOT, work)
 
 
@@ -93,12 +97,12 @@ def existing(ctx: Context, key: bytes, work: Work) -> Document:
 
 
 def reply_for_each(ctx: Context, values: list[Value], kind: Kind, reply: Callable[[Value], bytes]) -> bytes:
-    """Return the reply to a read with a JSONPath."""
+    """Build a JSONPath reply with one element per match, using null for matches of the wrong type."""
     return array([reply(value) if kind.includes(value) else NIL[ctx.proto] for value in values])
 
 
 class Matches:
-    """The matches of a write's path in an existing document."""
+    """The values that a JSON write command's path matches in an existing document."""
 
     __slots__ = ("_fitting", "_kind", "document", "locations", "path", "values")
 
@@ -110,25 +114,25 @@ class Matches:
         self._fitting = [kind.includes(value) for _, value in found]
         fitting = [match for match, fits in zip(found, self._fitting, strict=True) if fits]
         self.locations: list[Location] = [location for location, _ in fitting]
-        """Of the matches of that kind."""
+        """The locations of the matches that have the type the command expects."""
         self.values: list[Value] = [value for _, value in fitting]
 
     def require_one(self) -> None:
-        """Raise CommandError unless there is a match of the kind."""
+        """Raise CommandError unless at least one match has the expected type."""
         if not self.locations:
             raise CommandError(self._kind.missing)
 
     def spread(self, results: list[T], other: T) -> list[T]:
-        """Return an item for each match: its result, or `other` if it is of another kind."""
+        """Return one result per match, filling in `other` for matches of the wrong type."""
         following = iter(results)
         return [next(following) if fits else other for fits in self._fitting]
 
     def change(self, ctx: Context, change: Change[bytes], *, legacy_at: int = -1) -> bytes:
-        """Change those of the kind, and return the reply; with a legacy path that of one of `locations`."""
+        """Apply `change` to every match of the expected type, and return the command's reply."""
         return self.reply(ctx, self.document.change(self.locations, change), legacy_at)
 
     def reply(self, ctx: Context, results: list[bytes], legacy_at: int = -1) -> bytes:
-        """Return the reply, given that for each of `locations`."""
+        """Combine the per-match results into a reply.  A legacy path returns only `results[legacy_at]`."""
         if not self.path.is_legacy:
             return array(self.spread(results, NIL[ctx.proto]))
         self.require_one()

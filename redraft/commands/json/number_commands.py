@@ -1,7 +1,7 @@
-"""The JSON commands that calculate.
+"""The JSON commands that do arithmetic.
 
-Two integers give an exact one or an error; anything else is calculated in doubles.  No result comes from the
-machine's math library: powers are calculated by `decimal`, whose `ln` and `exp` are correctly rounded.
+Two integers give an exact integer or an overflow error, and other operands are treated as doubles.  No result
+may depend on the machine's math library, so powers use `decimal`, whose `ln` and `exp` are correctly rounded.
 """
 
 from __future__ import annotations

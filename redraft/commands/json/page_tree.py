@@ -1,10 +1,10 @@
-"""A long sequence of rows in pages: the items of an array, or the parts of a string.
+"""A counted B-tree that stores the elements of a large JSON array or the chunks of a large string.
 
-It is a B-tree whose upper pages count the rows below each child.  So a row is found, inserted or deleted by
-reading and writing one page on each level, wherever it is.  For the format see `pieces`.
+Interior pages record the number of rows under each child, so finding, inserting or deleting a row at any
+index touches one page per level.  The page format is defined in `pieces`.
 
-Invariants, after `settle`: the root keeps its number; no page is empty, except the root; an upper page has
-from two to CHILDREN_MAX children.  Pages are split evenly and never merged.
+After `settle`, the root has its original number, only the root can be empty, and every interior page has
+between two and CHILDREN_MAX children.  Pages are split evenly and never merged.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from msgspec import Struct, field
 from redraft.commands.json.pieces import PIECE_BYTES, UPPER_PAGE, Pieces, name_of
 
 CHILDREN_MAX: Final = 64
-"""Part of the semantics."""
+"""The maximum fan-out of an interior page.  Changing it requires a new semantics version."""
 _SEEK_STEPS: Final = 8
-"""For each level."""
+"""The number of work steps charged for descending one level of the tree."""
 
 Child = tuple[int, int]
-"""The number of a page, and how many rows it has below it."""
+"""A child page's number and the count of rows in its subtree."""
 
 
 class _Page(Struct):
-    """A leaf has rows, any other page has children."""
+    """A decoded B-tree page.  A leaf has `rows`, and an interior page has `children` and `counts`."""
 
     number: int
     rows: list[bytes] = field(default_factory=list)
@@ -50,7 +50,10 @@ def _children(piece: bytes) -> tuple[list[int], list[int]]:
 
 
 def leaves(pieces: Pieces, number: int, *, deletes: bool = False) -> Iterator[bytes]:
-    """Yield the rows of each leaf of a settled tree, separated by LF; `deletes` also deletes the pages."""
+    """Yield each leaf's newline-separated rows, deleting the pages if `deletes` is set.
+
+    The tree must have no buffered changes.
+    """
     piece = _read(pieces, number)
     if deletes:
         pieces.put(number, None)
@@ -64,22 +67,22 @@ def leaves(pieces: Pieces, number: int, *, deletes: bool = False) -> Iterator[by
 
 
 class PageTree:
-    """Changes stay in its pages until `settle` writes them to the pieces."""
+    """A B-tree of rows addressed by index.  Changes are buffered until `settle` is called."""
 
     __slots__ = ("_kind", "_leaf", "_pages", "_pieces", "_start", "_trail", "number")
 
     def __init__(self, pieces: Pieces, kind: bytes, number: int) -> None:
-        """`kind` is the first byte of its leaves, `number` that of its root."""
+        """`kind` is the tag byte of the tree's leaves, and `number` is the root's page number."""
         self.number = number
         self._pieces = pieces
         self._kind = kind
         self._pages: dict[int, _Page] = {}
         self._leaf: _Page | None = None
-        """The one that was found last."""
+        """The leaf that the last seek found."""
         self._start = 0
-        """The index of its first row."""
+        """The index of the first row in the current leaf."""
         self._trail: list[tuple[_Page, int]] = []
-        """The pages above it, each with the child that leads to it."""
+        """The path from the root to the current leaf, as (page, child index) pairs."""
 
     @classmethod
     def new(cls, pieces: Pieces, kind: bytes, rows: list[bytes]) -> Self:
@@ -129,7 +132,7 @@ class PageTree:
         return page
 
     def _seek(self, index: int) -> _Page:
-        """Return the leaf that has a row; the last one for the index after all rows."""
+        """Return the leaf that contains a row, or the last leaf if `index` is just past the end."""
         if self._leaf is not None and 0 <= index - self._start < len(self._leaf.rows):
             return self._leaf
         page, self._trail, self._start = self._page(self.number), [], 0
@@ -174,7 +177,7 @@ class PageTree:
         cuts = {0, len(rows)}
         if size > PIECE_BYTES:
             ends, count = list(accumulate(map((1).__add__, map(len, rows)))), size // PIECE_BYTES + 1
-            # Before the row that has the cut, or after it if it is the first.
+            # Split before the row that straddles each boundary, or after it if it is the first row.
             cuts.update(bisect_left(ends, size * each // count) or 1 for each in range(1, count))
         return [
             (
@@ -196,7 +199,7 @@ class PageTree:
         return stored
 
     def _put(self, piece: bytes, number: int | None) -> int:
-        """Write a page under its old number, or a new one."""
+        """Write a page and return its number, allocating a new number if `number` is None."""
         number = number or self._pieces.new_number()
         self._pieces.put(number, piece)
         return number

@@ -1,14 +1,14 @@
-"""Documents in payloads, as RedisJSON writes them (`redraft.commands.rdb.module_value`).
+"""Serializes JSON documents in RedisJSON's RDB formats (`redraft.commands.rdb.module_value`).
 
     version 4    string                                CBOR: see `binary_encodings`
-    version 3    string                                the text
-    version 2    string unsigned [string string]       then the names of an index, if the number is not 0
+    version 3    string                                the JSON text
+    version 2    string unsigned [string string]       the text, then an index's names if `unsigned` is not 0
     version 0    node                                  see `binary_encodings`
 
-Version 3 is written, because both RedisJSON and valkey-json load it.
+redraft writes version 3, because both RedisJSON and valkey-json can load it.
 
-Commands limit a document as it is stored, which depends on the order in which it was built.  A payload is
-measured by its value alone.  That is never more than any stored form of it, so every document can be loaded.
+Commands limit a document's stored size, which depends on the order in which it was built.  RESTORE limits
+only the size of the value itself, which never exceeds the stored size, so every dump can be restored.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ _TREE, _WITH_INDEX, _PLAIN, _CBOR = TYPES
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
-    document = existing(ctx, key, Work(INT64_MAX))  # whatever is stored can be dumped
+    """Serialize a key's document as an RDB type byte and value."""
+    # Any stored document must be dumpable, so the work is unlimited.
+    document = existing(ctx, key, Work(INT64_MAX))
     return module_value(_PLAIN, document.expand(document.item))
 
 
@@ -78,12 +79,12 @@ def _parse(data: bytes) -> Value:
 
 
 def comparable(type_: int, reader: PayloadReader) -> object:
-    """Return the text with sorted names: Redis changes their order when it deletes one."""
+    """Return a document's text with sorted object keys, because Redis reorders keys on deletion."""
     return json.dumps(_read_value(type_, reader), sort_keys=True)
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a document; raises FormatError."""
+    """Parse a serialized document and return a function that stores it.  Raises FormatError."""
     if reader.is_before_0_4:
         return _read_as_argument(type_, reader)
     value, large = _read_value(type_, reader), dict[int, int]()
@@ -95,7 +96,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def _read_as_argument(type_: int, reader: PayloadReader) -> StoreValue:
-    """Entries of release 0.3 take only text, and load it under the limits of JSON.SET."""
+    """Parse a document for a log entry of release 0.3: as text only, under the limits of JSON.SET."""
     if type_ in {_TREE, _CBOR}:
         raise FormatError
     data, work = _read_string(type_, reader), Work()

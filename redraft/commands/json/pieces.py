@@ -1,23 +1,24 @@
-r"""The stored form of documents, and the members of a large one as one command reads and writes them.
+r"""The storage format of JSON documents, and a command's access to the pieces of a large document.
 
     body      = "J" 0x0001 text                      a small document
               | "j" header numbers values item       a large one: see `redraft.storage.engine.value_record`
     item      = text | reference                     a value; text is compact JSON of at most PIECE_BYTES
     reference = NUL kind number NUL                  kind: "o" an object, "a" an array, "s" a string
 
-The members, which are the *pieces* of a large document:
+A large document is a collection whose members are called *pieces*:
 
     number ":"              -> count next            an object: its size, and the next free position
-    number ":" name ":"     -> position item         one of its entries; the name is a JSON string
+    number ":" name ":"     -> position item         an object's entry; the name is a JSON string
     number ":"              -> "A" item (LF item)*   a leaf of an array (`page_tree`); no item if it is empty
                              | "S" part (LF part)*   a leaf of a string: parts of its text, without quotes
-                             | "P" (number count)*   a page above leaves; both have 8 bytes, big-endian
+                             | "P" (number count)*   an interior page; both fields are 8 bytes, big-endian
 
-Other numbers are hexadecimal, and a position has ten digits.  `numbers` is the last number that was used, and
-`values` what `values_in_pieces` counts; both have 8 bytes.  Text has no control characters, so NUL
-and LF need no escapes.  A text never contains a reference: whatever contains a large value is large itself.
+Other numbers are hexadecimal, and a position has ten digits.  `numbers` (8 bytes) is the last number
+allocated, and `values` (8 bytes) is the count from `values_in_pieces`.  JSON text contains no control
+characters, so NUL and LF need no escaping.  Text never contains a reference, because the container of a large
+value is itself large.
 
-Nothing is cached between commands, so what is stored depends on the commands alone.
+Nothing is cached between commands, so the stored form depends only on the sequence of commands.
 """
 
 from __future__ import annotations
@@ -32,76 +33,76 @@ if TYPE_CHECKING:
     from redraft.commands.json.paths.values import Work
 
 PIECE_BYTES: Final = 2048
-"""A longer value is cut into pieces, and a longer leaf is split.  Part of the semantics."""
+"""The size above which a JSON value or a leaf page is split.  Changing it needs a new semantics version."""
 REFERENCE: Final = b"\0"
 ARRAY_LEAF, STRING_LEAF, UPPER_PAGE = b"A", b"S", b"P"
 
 BYTES_PER_STEP: Final = 128
-"""Of text that is only copied (see `Work`)."""
+"""The number of bytes of JSON text that can be copied for one work step."""
 _READ_STEPS, _RANGE_STEPS = 4, 16
 
 Changes = dict[bytes, bytes | None]
-"""Pieces by name; None: deleted."""
+"""Maps the names of a document's pieces to their contents, or to None if they are absent."""
 
 
 class Members(Protocol):
-    """What is needed of `redraft.storage.engine.interface.MemberMap`."""
+    """The subset of `redraft.storage.engine.interface.MemberMap` that reading a document requires."""
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
-        """Return the values of several names."""
+        """Return the value of each named member, or None if it is missing."""
 
     def columns(self, low: bytes, high: bytes) -> tuple[list[bytes], list[bytes]]:
         """Return the names in [low, high), and their values."""
 
 
 def name_of(number: int) -> bytes:
-    """Return the name of a page or an object, with which those of the object's entries begin."""
+    """Return the member name of a page or object, which is also the prefix of the object's entries."""
     return b"%x:" % number
 
 
 def values_in(text: bytes) -> int:
-    """Return about how many values a text has, without parsing it; never too few."""
+    """Return an upper bound on the number of values in JSON text, without parsing it."""
     return 1 if text.startswith(b'"') else 1 + len(text) - len(text.translate(None, b",\n[{"))
 
 
 def values_in_pieces(pieces: Collection[bytes]) -> int:
-    """Return the same for stored pieces."""
+    """Estimate the number of JSON values in a document's stored pieces, without parsing them."""
     texts = [piece for piece in pieces if not piece.startswith((STRING_LEAF, UPPER_PAGE))]
     return len(pieces) + values_in(b"".join(texts)) - 1
 
 
 class Pieces:
-    """The members of one document, with a command's writes on top; `Document.save` stores those."""
+    """A document's stored pieces, overlaid with one command's writes until `Document` saves them."""
 
     __slots__ = ("_members", "_written", "entries_left", "fetched", "last_number", "stored", "work")
 
     def __init__(self, work: Work, members: Members | None = None, last_number: int = 0) -> None:
-        """Without `members` none are stored."""
+        """`members` is None if the document has no stored pieces yet."""
         self.work = work
         self.last_number = last_number
         self.entries_left = JSON_PIECES_MAX
-        """How many more the command may cut objects into."""
+        """The number of pieces that the command may still create by splitting objects."""
         self.fetched = 0
-        """How often the members were asked."""
+        """The number of reads from the storage engine so far."""
         self.stored: Changes = {}
-        """What was read of them by name."""
+        """A cache of the pieces that have been read from the engine by name."""
         self._members = members
         self._written: dict[int, Changes] = {}
 
     def new_number(self) -> int:
-        """Return a number that the document has never used."""
+        """Allocate a page or object number that the document has never used."""
         self.last_number += 1
         return self.last_number
 
     def load(self, names: Iterable[bytes]) -> None:
-        """Add members to `stored` with one read."""
+        """Fetch pieces into the `stored` cache with a single engine read."""
         missing = [name for name in names if name not in self.stored]
         if missing and self._members is not None:
             self.fetched += 1
             self.stored.update(zip(missing, self._members.get_many(missing), strict=True))
 
     def get(self, number: int, entry: bytes = b"") -> bytes | None:
-        """Return a page, an object, or one of its entries."""
+        """Return the piece for a page, an object's header or an object's entry, or None if it is missing."""
         name, written = name_of(number) + entry, self._written.get(number, ())
         if name in written:
             piece = self._written[number][name]
@@ -113,7 +114,7 @@ class Pieces:
         return piece
 
     def entries(self, number: int) -> tuple[list[bytes], list[bytes]]:
-        """Return the whole names of an object's entries, and their pieces, in any order."""
+        """Return the full member names and the contents of a large object's entries, in any order."""
         names: list[bytes] = []
         pieces: list[bytes] = []
         own = name_of(number)
@@ -130,15 +131,15 @@ class Pieces:
         return names, pieces
 
     def put(self, number: int, piece: bytes | None, entry: bytes = b"") -> None:
-        """Write what `get` returns; None deletes it."""
+        """Buffer a write of a page, an object's header or an object's entry.  None deletes the piece."""
         self._written.setdefault(number, {})[name_of(number) + entry] = piece
 
     def put_entries(self, number: int, entries: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Write many entries of an object, given their whole names."""
+        """Buffer writes of several entries of an object, given their full member names."""
         self._written.setdefault(number, {}).update(entries)
 
     def changes(self) -> Changes:
-        """Return all that was written."""
+        """Return all the command's buffered writes, by piece name."""
         found: Changes = {}
         for each in self._written.values():
             found |= each

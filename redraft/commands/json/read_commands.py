@@ -1,4 +1,4 @@
-"""The JSON commands that tell something about values: their types, sizes, names and indexes."""
+"""The JSON commands that report the types, sizes, keys and indexes of values."""
 
 from __future__ import annotations
 
@@ -47,9 +47,10 @@ def _describe(
     no_match: bytes | None = None,
     other_kind: bytes = b"",
 ) -> bytes:
-    """Execute `name key [path]`.
+    """Execute a read of the form `command key [path]`, calling `reply` for each match.
 
-    The last three are errors, None for a null: `no_key` with a JSONPath, the others with a legacy path.
+    `no_key` is the error for a missing key with a JSONPath.  `no_match` and `other_kind` are the errors for a
+    legacy path with no match or a match of the wrong type.  None means a null reply instead of an error.
     """
     if len(args) > 3:
         raise CommandError(wrong_arity(args[0].lower()))
@@ -75,7 +76,7 @@ def type_(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 
 def string_length(string: str, work: Work) -> bytes:
-    """Return the reply with the length of a string in bytes."""
+    """Return a string's length in UTF-8 bytes as an integer reply."""
     work.spend(len(string) // BYTES_PER_STEP)
     return integer(len(string) if string.isascii() else len(string.encode()))
 

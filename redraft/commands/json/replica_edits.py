@@ -1,7 +1,8 @@
-"""Tells a Redis replica the new value of the part of a large document that a command has changed.
+"""Replicates a change to a large JSON document to Redis replicas without resending all of it.
 
-RedisJSON and valkey-json agree only on the simplest writes.  So a replica gets JSON.SET, JSON.ARRAPPEND or
-JSON.DEL, with canonical values and a path of plain names and indexes, or else the whole document.
+RedisJSON and valkey-json agree only on the simplest writes.  A replica therefore receives JSON.SET,
+JSON.ARRAPPEND or JSON.DEL, with canonical values and a path of plain names and indexes.  If those cannot
+express the change, it receives the whole document.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _PLAIN_STEP: Final = re.compile(rb'\d+|"[\w :@/.-]+"')
 
 
 def changed_part(done: Executed) -> Words | None:
-    """Return the command for a replica, or None if it has to get the whole document."""
+    """Return the command that repeats a JSON write on a Redis replica, or None to resend the document."""
     words, work = done.words, Work(INT64_MAX)
     name = words[0].lower().replace(b"json.forget", b"json.del")
     has_path = len(words) > (3 if name == b"json.strappend" else 2) and words[2].lower() != FORMAT

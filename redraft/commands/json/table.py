@@ -1,4 +1,4 @@
-"""The data type JSON and its rows of the command table."""
+"""The JSON data type and its rows of the command table."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""JSON text (RFC 8259): strict parsing, and writing in one canonical form.
+"""Parses JSON text strictly (RFC 8259), and serializes values in one canonical form.
 
-Integers from -2^63 to 2^64-1 are exact; other numbers, and -0, are the nearest double.  Of members with the
-same name, the last value stands in the place of the first.  Text is written without white space, with the
-fewest digits that identify a double, and with escapes only for quotes, backslashes and control characters.
+Integers from -2^63 to 2^64-1 are exact.  Other numbers, and -0, become the nearest double.  A duplicate name
+in an object keeps its first position and its last value.  The canonical form has no white space, uses the
+shortest digits that round-trip a double, and escapes only quotes, backslashes and control characters.
 
-The `json` module does the bulk of the work.  All in which its releases differ, or in which it is more lenient
-than the RFC, is decided here: depth, long numbers, NaN, surrogates, exponents, and the texts of errors.
+Python's `json` module does most of the work.  This module handles everything that varies between its releases
+or that it accepts too leniently: depth, long numbers, NaN, surrogates, exponents and error messages.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ _encode: Final = json.JSONEncoder(
 
 
 def parse(data: bytes, depth_max: int = JSON_DEPTH_MAX, *, counts_root: bool = True) -> Value:
-    """Return the value of a client's text, with at most `depth_max` levels of containers.
+    """Parse untrusted JSON text, nested at most `depth_max` levels deep.  Raises CommandError.
 
-    Raises CommandError.  A stored document does not always count its root among its values.
+    `counts_root` says whether the root counts toward the limit on values.  In a stored document, it may not.
     """
     try:
         if len(data) > depth_max:
@@ -79,7 +79,10 @@ def parse(data: bytes, depth_max: int = JSON_DEPTH_MAX, *, counts_root: bool = T
 
 
 def _check_size(data: bytes, depth_max: int, *, counts_root: bool) -> None:
-    """Of an invalid text, this measures at least the part that the decoder would read."""
+    """Check the depth and value count of JSON text before decoding it.
+
+    For invalid text, the check covers at least the part that the decoder would read.
+    """
     if len(data) <= JSON_VALUES_MAX and data.count(b"[") + data.count(b"{") <= depth_max:
         return
     if (marks := _marks(data)).count(b'"') > 4 * JSON_VALUES_MAX:
@@ -92,18 +95,18 @@ def _check_size(data: bytes, depth_max: int, *, counts_root: bool) -> None:
 
 
 def _may_have_odd_numbers(data: bytes) -> bool:
-    """Whether there may be -0, an integer that is not exact, or a number that is out of range."""
+    """Return whether JSON text may contain -0, an integer beyond 64 bits, or an overflowing number."""
     shapes = data.translate(_NUMBER_SHAPES, b"+")
     return b"-0" in data or b"0" * 19 in shapes or b"0e000" in shapes
 
 
 def _mask_escapes(text: bytes) -> bytes:
-    """Replace escaped backslashes and quotes with bytes that no valid text has."""
+    """Replace escaped backslashes and quotes with bytes that cannot occur in valid JSON."""
     return text.replace(b"\\\\", b"\0").replace(b'\\"', b"\1") if b"\\" in text else text
 
 
 def _marks(text: bytes) -> bytes:
-    """Return the brackets and commas, and the quotes that say which of them are in strings."""
+    """Reduce JSON text to its brackets and commas, and the quotes that show which are inside strings."""
     return _mask_escapes(text).translate(None, _NOT_STRUCTURE).replace(b'""', b"")
 
 
@@ -116,12 +119,12 @@ def _depth(structure: bytes) -> int:
 
 
 def depth_of(text: bytes) -> int:
-    """Return the levels of containers in a valid text: 0 for a scalar."""
+    """Return the nesting depth of valid JSON text, which is 0 for a scalar."""
     return _depth(_unquoted(_marks(text)))
 
 
 def read(text: bytes) -> Value:
-    """Return the value of a text that `write` has made."""
+    """Parse trusted JSON text that `write` produced, without validating it."""
     return _decode(text.decode())[0]
 
 
@@ -137,7 +140,7 @@ def write(value: Value) -> bytes:
 
 
 def _short_exponents(text: bytes) -> bytes:
-    """Python writes 1e+16, 1e-05 and 1e-06 where RedisJSON writes 1e16, 0.00001 and 1e-6."""
+    """Convert Python's 1e+16, 1e-05 and 1e-06 to RedisJSON's 1e16, 0.00001 and 1e-6."""
     if b"e-05" in text:
         text = _FIFTH_DECIMAL.sub(rb"0.0000\1\2", text)
     return text.replace(b"e+", b"e").replace(b"e-0", b"e-")
@@ -146,7 +149,7 @@ def _short_exponents(text: bytes) -> bytes:
 def indented(
     text: bytes, indent: bytes, newline: bytes, space: bytes, bytes_left: int = JSON_INDENTED_BYTES_MAX
 ) -> bytes:
-    """Return a canonical text laid out as JSON.GET's options say; raise CommandError if it gets too long."""
+    """Pretty-print canonical JSON with JSON.GET's options.  Raises CommandError if it grows too long."""
     if not (indent or newline or space):
         return text
     indent, newline, space = (each.replace(b"%", b"%%") for each in (indent, newline, space))
@@ -173,7 +176,7 @@ def indented(
 
 
 def _outside_strings(text: bytes, change: Callable[[bytes], bytes]) -> bytes:
-    """Change what is not in strings.  `change` gets and returns a format, with `%b` for their contents."""
+    """Transform JSON text outside its strings.  `change` sees `%b` in place of each string's contents."""
     parts = _mask_escapes(text).split(b'"')
     strings = parts[1::2]
     if b"\\" in text:

@@ -1,7 +1,7 @@
-"""Says what is wrong with a JSON text, in the words that RedisJSON's clients see.
+"""Describes syntax errors in JSON text with the same messages as RedisJSON.
 
-The messages of the `json` module change with Python's releases, and replies to entries must not.  So a text
-that was refused is read once more here, token by token.  That is slow, so only its beginning is.
+The `json` module's messages vary between Python releases, but replies to log entries must not.  Rejected text
+is therefore parsed again here, token by token.  This is slow, so only the start of the text is examined.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class _InvalidTextError(Exception):
 
 
 def describe_error(data: bytes, depth_max: int) -> bytes:
-    """Return the error for a text that is invalid, or too deep."""
+    """Return the error message for JSON text that is invalid or nested too deeply."""
     try:
         data.decode()
     except UnicodeDecodeError:
@@ -49,7 +49,7 @@ def describe_error(data: bytes, depth_max: int) -> bytes:
 
 
 class _Checker:
-    """Reads until it has taken the byte that is wrong."""
+    """A JSON validator that stops just after the first invalid byte."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data

@@ -1,4 +1,4 @@
-"""JSON values as replies that are not text: those of JSON.RESP, and of the option FORMAT in RESP3."""
+"""Converts JSON values to structured replies, for JSON.RESP and for the FORMAT option in RESP3."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from redraft.commands.reply import NIL, array, bulk, integer, mapping, simple
 FORMAT: Final = b"format"
 EXPAND, EXPAND_1 = b"EXPAND", b"EXPAND1"
 _REPLY_STEPS: Final = 2
-"""For each item of a reply."""
+"""The number of work steps charged for each element of a structured reply."""
 
 
 def expansion_of(ctx: Context, word: bytes, plain: bytes) -> bytes:
-    """Return the argument of FORMAT; nothing for `plain`, which is the command's word for text."""
+    """Validate the argument of FORMAT.  Returns b"" for `plain`, the command's name for its text format."""
     if word not in {plain, EXPAND, EXPAND_1}:
         raise CommandError(b"ERR wrong reply format")
     if ctx.proto == 2:
@@ -29,7 +29,7 @@ def expansion_of(ctx: Context, word: bytes, plain: bytes) -> bytes:
 
 
 def number_reply(ctx: Context, number: float) -> bytes:
-    """Return a number as an integer if it is a signed one of 64 bits, else as a double."""
+    """Encode a number as an integer reply if it is a signed 64-bit integer, and otherwise as a double."""
     return integer(number) if isinstance(number, int) and number <= INT64_MAX else ctx.double(float(number))
 
 

@@ -17,7 +17,7 @@ from redraft.commands.reply import NIL, OK, ONE, ZERO, bulk, integer
 _NOT_AT_ROOT: Final = b"ERR new objects must be created at the root"
 _FLOAT_TYPES: Final = frozenset((b"bf16", b"fp16", b"fp32", b"fp64"))
 _MERGE_STEPS: Final = 3
-"""For each name of a patch."""
+"""The number of work steps charged for each member of a merge patch."""
 
 # ---- JSON.SET, JSON.MSET and JSON.MERGE ----
 
@@ -29,7 +29,8 @@ def set_(ctx: Context, args: list[bytes], work: Work) -> bytes:
     for option in rest:
         if option in {b"nx", b"xx"} and not condition:
             condition = option
-        elif option == b"fpha":  # lets Redis round the numbers of arrays to save memory
+        # This option lets Redis round arrays of floats to save memory.  We only validate it.
+        elif option == b"fpha":
             if next(rest, None) not in _FLOAT_TYPES:
                 raise CommandError(b"ERR invalid FPHA type")
         elif option != b"format" or next(rest, None) not in {b"json", b"string"}:
@@ -47,7 +48,7 @@ def mset(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 
 def _set(ctx: Context, words: list[bytes], work: Work, condition: bytes = b"") -> bool:
-    """Execute (key, path, value); return whether anything was written."""
+    """Execute one (key, path, value) of JSON.SET or JSON.MSET, and return whether it wrote anything."""
     document = Document.find(ctx, words[0], work)
     new, path = Argument(words[2], work), parse_path(words[1], work)
     if document is None:
@@ -75,7 +76,7 @@ def _create(ctx: Context, key: bytes, path: Path, new: Argument, work: Work) -> 
 
 
 def _add(document: Document, path: Path, new: Argument) -> bool:
-    """Add the name that a path ends in to its object; False if it exists, or the object does not."""
+    """Add a new object member at a path.  Return False if the member exists or its parent does not."""
     if path.steps is None:
         raise CommandError(b"ERR wrong static path")
     split = path.split_name()
@@ -132,7 +133,7 @@ def _merged(target: Value, patch: Value, work: Work) -> Value:
 
 
 def delete(ctx: Context, args: list[bytes], work: Work) -> bytes:
-    """JSON.DEL key [path].  As in Redis, the key is deleted with the last child of its root."""
+    """JSON.DEL key [path].  As in Redis, deleting the root's last child deletes the key."""
     if len(args) > 3:
         raise CommandError(wrong_arity(args[0].lower()))
     document = Document.find(ctx, args[1], work)

@@ -1,5 +1,7 @@
-"""JSONPath and the legacy paths, as RedisJSON speaks them (docs/reference/json-paths.md).
+"""JSONPath and legacy paths, in RedisJSON's dialect (docs/reference/json-paths.md).
 
-Paths are evaluated when entries are applied.  So what a path selects, and the steps that it takes, are part
-of the semantics: they depend on the path and the document only, never on a cache, a library or a clock.
+Every replica evaluates paths when it applies a log entry.  Both what a path selects and how many work steps
+it uses must therefore depend only on the path and the document, never on a cache, a library or a clock.
+
+Start with `path`, then read `parser` and `selectors`.
 """

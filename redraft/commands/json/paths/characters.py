@@ -1,7 +1,7 @@
-"""Sets of characters for regular expressions, the same with any version of Python.
+"""Character classes for regular expressions that behave the same in every version of Python.
 
-Categories are those of Unicode 3.2, of which every Python has a frozen table.  Case is ignored only between
-characters of that version, for which Unicode's case pair stability policy rules out changes.
+Categories come from Unicode 3.2, for which every Python release has a frozen table.  Case folding is limited
+to the characters of that version, which Unicode's case pair stability policy protects from change.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ CATEGORIES: Final = frozenset(
 
 
 class Characters(NamedTuple):
-    """The union of some ranges, categories and other sets, or its complement."""
+    """A character class: the union of ranges, Unicode categories and other classes, or its complement."""
 
     ranges: str = ""
-    """The first and the last character of each."""
+    """The class's ranges, as consecutive pairs of a first and a last character."""
     categories: tuple[str, ...] = ()
     subsets: tuple[Characters, ...] = ()
     is_negated: bool = False
 
     def has_any(self, variants: str) -> bool:
-        """Whether it has a character, given the variants that count as the same."""
+        """Return whether the class matches a character, given as a string of its case variants."""
         ranges = self.ranges
         found = any(subset.has_any(variants) for subset in self.subsets)
         for character in variants:
@@ -40,11 +40,10 @@ class Characters(NamedTuple):
         return found != self.is_negated
 
     def steps(self) -> int:
-        """Return the steps that `has_any` takes for one variant."""
+        """Return the cost of testing one character against this class, in work steps."""
         return 4 + len(self.ranges) // 4 + sum(subset.steps() for subset in self.subsets)
 
     def negated(self) -> Characters:
-        """Return the complement."""
         return self._replace(is_negated=not self.is_negated)
 
 
@@ -64,7 +63,7 @@ POSIX: Final = {
 
 
 def case_variants(character: str) -> str:
-    """Return a character, followed by what it is in other cases."""
+    """Return a character followed by its upper-case and lower-case variants."""
     variants = character
     if ucd_3_2_0.category(character) != "Cn":
         for other in (character.upper(), character.lower(), character.upper().lower()):

@@ -1,7 +1,7 @@
-"""The expressions of filters.
+"""Evaluates the expressions in JSONPath filters.
 
-An operand stands for any number of values.  As in RedisJSON, a comparison holds if it does for any pair of
-them, so never if one is missing; `!=` is the negation of `==`.
+An operand evaluates to any number of values.  As in RedisJSON, a comparison is true if it is true for any
+pair of values, so it is false if an operand has none.  `!=` is the negation of `==`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ Relation = Callable[[Value, Value, Work], bool]
 
 
 class Operand(Protocol):
-    """A side of a comparison, or an argument of a function."""
+    """An operand in a JSONPath filter: one side of a comparison, or a function's argument."""
 
     def values(self, current: Value, root: Value, work: Work) -> Sequence[Value]:
-        """Return its values, given those of `@` and `$`."""
+        """Evaluate the operand, with `current` as `@` and `root` as `$`."""
 
 
 class Literal(NamedTuple):
-    """A number, a string, `true`, `false` or `null`."""
+    """A literal in a JSONPath filter: a number, a string, `true`, `false` or `null`."""
 
     value: Value
 
@@ -48,7 +48,7 @@ class Subquery(NamedTuple):
 
 
 class Call(NamedTuple):
-    """One of `FUNCTIONS` with its argument."""
+    """A call of `length`, `count` or `value` in a filter."""
 
     function: Callable[[Sequence[Value]], Sequence[Value]]
     argument: Operand
@@ -59,7 +59,7 @@ class Call(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """Two operands and one of `RELATIONS` or `MATCHERS`."""
+    """A filter condition that compares two operands or matches one against a regular expression."""
 
     left: Operand
     relation: Relation
@@ -76,7 +76,7 @@ class Comparison(NamedTuple):
 
 
 class Not(NamedTuple):
-    """`!condition`."""
+    """The negation of a filter condition, written `!condition`."""
 
     condition: Condition
 
@@ -86,11 +86,11 @@ class Not(NamedTuple):
 
 
 class Junction(NamedTuple):
-    """Conditions with `&&` or `||` between them, evaluated until one of them decides."""
+    """Filter conditions joined by `&&` or `||`, with short-circuit evaluation."""
 
     conditions: tuple[Condition, ...]
     deciding: bool
-    """True for `||`."""
+    """The result that short-circuits the evaluation: True for `||`, and False for `&&`."""
 
     def holds(self, current: Value, root: Value, work: Work) -> bool:
         work.spend(1)
@@ -101,7 +101,10 @@ class Junction(NamedTuple):
 
 
 def _ordered(compare: Callable[[Value, Value], bool], left: Value, right: Value, work: Work) -> bool:
-    """Only scalars of one type have an order; that of strings is by code point."""
+    """Evaluate an inequality, which is false except for scalars of one type.
+
+    Strings compare by code point.
+    """
     kind = type(left)
     if kind in NUMBERS:
         return type(right) in NUMBERS and compare(left, right)
@@ -129,10 +132,10 @@ RELATIONS: Final[dict[str, Relation]] = {
     "=~": _matches,
 }
 MATCHERS: Final[dict[str, Relation]] = {"search": _matches, "match": partial(_matches, whole=True)}
-"""The functions that are conditions (RFC 9535 §2.4)."""
+"""The filter functions that return a truth value (RFC 9535 §2.4)."""
 FUNCTIONS: Final[dict[str, Callable[[Sequence[Value]], Sequence[Value]]]] = {
     "length": _length,
     "count": lambda values: [len(values)],
     "value": lambda values: values if len(values) == 1 else (),
 }
-"""Those that are operands."""
+"""The filter functions whose results can be used as operands."""

@@ -42,7 +42,7 @@ _INTEGER_DIGITS_MAX: Final = 20
 
 
 def parse_query(text: str) -> Query:
-    """Return the query of a path that begins with `$`; raise CommandError."""
+    """Parse a JSONPath that begins with `$`.  Raises CommandError for invalid syntax."""
     parser = _Parser(text)
     parser.expect("$")
     query = parser.segments()
@@ -52,7 +52,7 @@ def parse_query(text: str) -> Query:
 
 
 class _Parser:
-    """Has a method for each rule of the grammar."""
+    """A recursive-descent parser for JSONPath, with one method per grammar rule."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -66,7 +66,7 @@ class _Parser:
         )
 
     def read(self, pattern: re.Pattern[str]) -> str:
-        """Take what a pattern matches here, which may be nothing."""
+        """Consume and return the text that a pattern matches at the current position, or ""."""
         if (match := pattern.match(self.text, self.at)) is None:
             return ""
         self.at = match.end()
@@ -139,7 +139,7 @@ class _Parser:
         return selectors.Slice(start, end, step or 1)
 
     def integer(self) -> int | None:
-        """One with too many digits is beyond any array, whatever the others are."""
+        """Parse an optional index.  Excess digits are dropped, because the index is out of range anyway."""
         self.peek()
         if not (text := self.read(_INTEGER)):
             return None

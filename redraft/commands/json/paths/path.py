@@ -1,7 +1,7 @@
-"""A path as commands use it.
+"""Parses and caches the path arguments of JSON commands.
 
-A path is JSONPath if it is `$` or begins with `$.` or `$[`.  Any other is a legacy path: the same language
-without the `$`, for which commands reply with one value instead of a list.
+A path is JSONPath if it is `$` or begins with `$.` or `$[`.  Anything else is a legacy path, which uses the
+same language without the `$`, and for which commands reply with one value instead of a list.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ _STEPS_PER_BYTE: Final = 4
 
 
 class Path:
-    """A parsed path.  Commands share it, so it never changes."""
+    """A parsed JSON path.  It is cached and shared between commands, so it must not be modified."""
 
     __slots__ = ("_query", "is_legacy", "is_root", "original", "steps", "text")
 
     def __init__(self, original: bytes, text: bytes, query: Query) -> None:
         self.original = original
-        """As the client has sent it."""
+        """The path exactly as the client sent it."""
         self.text = text
-        """As JSONPath."""
+        """The path in JSONPath syntax, beginning with `$`."""
         self.is_legacy = original != text
         self.is_root = not query.selectors
         self.steps = query.keys
-        """Its names and indexes, which may be negative; None if it has anything else."""
+        """The path's names and possibly negative indexes, or None if it uses any other kind of selector."""
         self._query = query
 
     def values(self, root: Value, work: Work) -> list[Value]:
-        """Return the values that it selects in a document."""
+        """Return the values that the path selects in a document."""
         return self._query.values(root, root, work)
 
     def matches(self, root: Value, work: Work) -> list[tuple[Location, Value]]:
-        """Return these values with their locations.  One may be inside another, or be there twice."""
+        """Return (location, value) for each match of the path.  Matches may be nested or repeated."""
         found = []
         for node in self._query.nodes(root, root, work):
             location = location_of(node)
@@ -49,7 +49,7 @@ class Path:
         return found
 
     def split_name(self) -> tuple[Path, str] | None:
-        """Return the path of the parents and the name that follows, if it ends in one name."""
+        """Split the path into its parent path and final name, or return None if it does not end in a name."""
         if self.is_root:
             return None
         *parents, last = self._query.selectors
@@ -59,7 +59,10 @@ class Path:
 
 
 def parse_path(word: bytes, work: Work) -> Path:
-    """Return the path that an argument is; raise CommandError.  The cache saves time, but no steps."""
+    """Parse a path argument, or raise CommandError.
+
+    The work charged is the same whether or not it is cached.
+    """
     if len(word) > JSON_PATH_BYTES_MAX:
         raise CommandError(TOO_LONG)
     work.spend(_STEPS_PER_BYTE * len(word))

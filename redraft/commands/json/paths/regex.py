@@ -1,8 +1,8 @@
-"""Matches regular expressions in linear time, and in counted steps.
+"""Matches regular expressions in linear time, while counting the work done.
 
-A pattern is compiled to a nondeterministic automaton (Thompson 1968).  The sets of its instructions that a
-text reaches become the states of a deterministic one, so that most characters cost one look into a dict.
-Python's `re` is no alternative: it can take exponential time, and its classes change with each release.
+A pattern is compiled to an NFA (Thompson 1968), from which a DFA is built lazily, so most characters cost one
+dict lookup.  Python's `re` is unsuitable because it can take exponential time, and because its character
+classes change between releases.
 """
 
 from __future__ import annotations
@@ -25,24 +25,27 @@ _STEPS_PER_PATTERN_CHARACTER: Final = 8
 _STEPS_PER_TRANSITION: Final = 16
 _CHARACTERS_PER_STEP: Final = 8
 _CHUNK_CHARACTERS: Final = 1024
-"""Paid for at once; a match ends the search."""
+"""The number of characters whose matching is charged at once, so that an early match costs less."""
 
-# What is on one side of a position, as far as anchors care.
+# Anchors distinguish these kinds of character on either side of a position.
 _EDGE, _NEWLINE, _WORD, _OTHER = range(4)
 _ACCEPT: Final = 0
-"""The number of the last instruction, and of the state in which a match has been found."""
+"""The number of both the NFA's accepting instruction and the DFA's accepting state."""
 _START: Final = 1
 
 
 class _Instruction(NamedTuple):
     test: OneOf | Anchor | None
     targets: list[int]
-    """Where to go on, all at once, if the test passes."""
+    """The NFA instructions that all become active if this instruction's test passes."""
     steps: int = 1
 
 
 def matches(pattern: str, text: str, work: Work, *, whole: bool = False) -> bool:
-    """Whether a pattern matches a part of a text, or all of it.  As in RedisJSON, an invalid one does not."""
+    """Return whether a pattern matches within `text`, or matches all of it if `whole` is set.
+
+    As in RedisJSON, an invalid pattern matches nothing.
+    """
     work.spend_on_string(pattern)
     if (pattern, whole) not in work.regexes:
         work.spend(_STEPS_PER_PATTERN_CHARACTER * (1 + len(pattern)))
@@ -62,7 +65,7 @@ class _Automaton:
         self._program = [_Instruction(None, [])]
         self._entry = self._compile(expression, _ACCEPT, work)
         self._states: list[tuple[tuple[int, ...], int]] = [((_ACCEPT,), _OTHER), ((), _EDGE)]
-        """The instructions that a state has reached, and the kind of the character before it."""
+        """The DFA states, each as its active NFA instructions and the kind of the preceding character."""
         self._numbers = {state: number for number, state in enumerate(self._states)}
         self._transitions: list[dict[str, int]] = [{}, {}]
 
@@ -83,7 +86,7 @@ class _Automaton:
         return len(self._program) - 1
 
     def _compile(self, expression: Expression, then: int, work: Work) -> int:
-        """Add the instructions that match an expression and go on at `then`; return the first."""
+        """Compile an expression to instructions that continue at `then`, and return their entry point."""
         work.spend(8)
         if isinstance(expression, Alternatives):
             work.spend(len(expression.sequences))
@@ -110,7 +113,7 @@ class _Automaton:
         return entry
 
     def _follow(self, state: int, character: str, work: Work) -> int:
-        """Return the state after a character, or after the end of the text (""), and remember it."""
+        """Compute and cache the DFA transition for a character, or for "" at the end of the text."""
         if character not in self._transitions[state]:
             work.spend(_STEPS_PER_TRANSITION)
             following = self._advance(*self._states[state], character, work)

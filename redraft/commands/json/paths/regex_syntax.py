@@ -1,6 +1,6 @@
-"""The syntax of regular expressions: that of Rust's regex crate, which RedisJSON uses.
+"""Parses regular expressions in the syntax of Rust's regex crate, which RedisJSON uses.
 
-Only whether a text matches is of interest, so groups capture nothing, and lazy repetition is like any other.
+Filters only ask whether a string matches, so groups capture nothing, and lazy repetition equals greedy.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from redraft.commands.json.paths.characters import Characters
 
 
 class InvalidPatternError(Exception):
-    """A pattern that is no regular expression."""
+    """A pattern is not a valid regular expression."""
 
 
 class OneOf(NamedTuple):
-    """Matches one character."""
+    """A regex node that matches one character from a class."""
 
     characters: Characters
     ignores_case: bool
 
 
 class Anchor(NamedTuple):
-    """Matches between characters: `A` and `z` at the ends of the text, `^` and `$` of a line; `b` and `B`."""
+    """A zero-width assertion: `A` and `z` for the text's ends, `^` and `$` for a line's, or `b` and `B`."""
 
     letter: str
 
 
 class Repetition(NamedTuple):
-    """Matches its part from `least` to `most` times; None: any number."""
+    """A regex node that matches `part` between `least` and `most` times.  None means no upper limit."""
 
     part: Expression
     least: int
@@ -40,7 +40,7 @@ class Repetition(NamedTuple):
 
 
 class Alternatives(NamedTuple):
-    """Matches if all parts of one of its sequences do, one after the other."""
+    """A regex node that matches any one of several sequences of nodes."""
 
     sequences: list[list[Expression]]
 
@@ -61,7 +61,10 @@ _REPETITIONS: Final = {"*": (0, None), "+": (1, None), "?": (0, 1)}
 
 
 def parse_pattern(pattern: str) -> Expression:
-    """Raise InvalidPatternError, or CommandError for what RedisJSON would accept and this parser does not."""
+    """Parse a regular expression.
+
+    Raises InvalidPatternError for invalid syntax, and CommandError for valid syntax that is not supported.
+    """
     parser = _Parser(pattern)
     expression = parser.alternatives(set(), 0)
     if parser.at < len(pattern):
@@ -192,7 +195,7 @@ class _Parser:
         return _CONTROLS.get(letter, letter)
 
     def bracketed(self, depth: int) -> Characters:
-        """Parse what follows `[`.  A `]` at the beginning stands for itself, as does a `-` at either end."""
+        """Parse a character class after its `[`.  A leading `]`, or a `-` at either end, is literal."""
         _check_depth(depth)
         is_negated = self.take("^")
         ranges: list[str] = []

@@ -1,6 +1,6 @@
-"""The parts of a path, and how each of them selects from what the one before has selected (RFC 9535 §2).
+"""The selectors of a JSONPath, each of which is applied to the previous one's results (RFC 9535 §2).
 
-Steps are spent before they are taken, so a container that is too large is not even loaded.
+Work is charged before it is done, so a container that is too large is never loaded.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from redraft.commands.json.paths.values import (
 )
 
 Node: TypeAlias = "tuple[Value, Key, Node | None]"
-"""A value, its key, and the node of its parent.  The root has no parent, and its key means nothing."""
+"""A match of a JSONPath, as (value, name or index, parent node).  The root's parent is None."""
 
 
 class Selector(Protocol):
-    """A part of a path."""
+    """One step of a JSONPath, such as a name, a slice or a filter."""
 
     def select(self, node: Node, root: Value, work: Work) -> Iterable[Node]:
-        """Return what it selects, starting at a node."""
+        """Return the nodes that the selector matches under `node`."""
 
 
 class Condition(Protocol):
-    """The expression of a filter."""
+    """The boolean expression of a JSONPath filter."""
 
     def holds(self, current: Value, root: Value, work: Work) -> bool:
-        """Whether it is true, given the values of `@` and `$`."""
+        """Evaluate the condition, with `current` as `@` and `root` as `$`."""
 
 
 class Child(NamedTuple):
-    """`.name`, `['name']` or `[index]`."""
+    """The JSONPath selector `.name`, `['name']` or `[index]`."""
 
     key: Key
 
@@ -54,14 +54,14 @@ class Child(NamedTuple):
 
 
 class Wildcard:
-    """`.*` or `[*]`."""
+    """The JSONPath selector `.*` or `[*]`."""
 
     def select(self, node: Node, _root: Value, work: Work) -> Iterable[Node]:
         return [(child, key, node) for key, child in _children(node[0], work)]
 
 
 class Slice(NamedTuple):
-    """`[start:end:step]`."""
+    """The JSONPath selector `[start:end:step]`."""
 
     start: int | None
     end: int | None
@@ -76,7 +76,7 @@ class Slice(NamedTuple):
 
 
 class Filter(NamedTuple):
-    """`[?condition]`."""
+    """The JSONPath selector `[?condition]`."""
 
     condition: Condition
 
@@ -86,7 +86,7 @@ class Filter(NamedTuple):
 
 
 class Union(NamedTuple):
-    """`[one, other]`."""
+    """A comma-separated list of JSONPath selectors, as in `[0, 'name']`."""
 
     selectors: tuple[Selector, ...]
 
@@ -96,7 +96,7 @@ class Union(NamedTuple):
 
 
 class Descent:
-    """`..`: a container and all containers in it, each before its children, for the next selector."""
+    """The JSONPath selector `..`, which selects a node and all containers below it in preorder."""
 
     def select(self, node: Node, _root: Value, work: Work) -> Iterable[Node]:
         found, waiting = [], [node]
@@ -118,7 +118,7 @@ def _children(value: Value, work: Work) -> Iterable[tuple[Key, Value]]:
 
 
 class Query:
-    """Selectors in a row.  `keys` is set if each is a `Child`, so that at most one value is selected."""
+    """A sequence of selectors.  `keys` is set if all are names or indexes, which match at most one value."""
 
     __slots__ = ("_key_steps", "keys", "selectors")
 
@@ -129,7 +129,7 @@ class Query:
         self._key_steps = 1 + len(keys) + sum(len(str(key)) for key in keys) // COMPARED_PER_STEP
 
     def nodes(self, start: Value, root: Value, work: Work) -> list[Node]:
-        """Return what it selects in `start`."""
+        """Return the nodes that the query selects, beginning at the value `start`."""
         nodes: list[Node] = [(start, 0, None)]
         for selector in self.selectors:
             work.spend(2 + 2 * len(nodes))
@@ -137,7 +137,7 @@ class Query:
         return nodes
 
     def values(self, start: Value, root: Value, work: Work) -> list[Value]:
-        """Return the values of `nodes`."""
+        """Return the values that the query selects, without their locations."""
         if self.keys is None:
             return [node[0] for node in self.nodes(start, root, work)]
         work.spend(self._key_steps)
@@ -147,7 +147,7 @@ class Query:
 
 
 def location_of(node: Node) -> Location:
-    """Return the keys that lead to a node."""
+    """Return the names and indexes that lead from the document's root to a node."""
     keys = []
     _, key, parent = node
     while parent is not None:

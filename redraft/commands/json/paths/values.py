@@ -1,7 +1,7 @@
-"""JSON values as paths see them, and the limit on a command's work.
+"""The in-memory representation of JSON values, and the limit on a JSON command's work.
 
-A value is None, a bool, an int, a float, a str, or a container.  Containers are lists and dicts, or lazy ones
-that load their children on demand.  Paths use no other operations than those of the lazy ones.
+A value is None, a bool, an int, a float, a str or a container.  A container is a list or dict, or a lazy
+equivalent that loads its children on demand.  Paths use only operations that the lazy containers support.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from redraft.storage.keyspace.budget import Budget
 
 Value: TypeAlias = Any
 Key: TypeAlias = str | int
-"""The name of a member, or the index of an element."""
+"""The name of an object's member, or the index of an array's element."""
 Location: TypeAlias = tuple[Key, ...]
-"""The keys that lead from the root to a value; no index is negative."""
+"""The names and non-negative indexes that lead from a document's root to a value."""
 
 MISSING: Final = object()
-"""In place of a value that does not exist."""
+"""The sentinel for a value that does not exist, as opposed to JSON's null."""
 
 NOT_UTF_8: Final = b"ERR Couldn't parse as UTF-8 string"
 TOO_MUCH_WORK: Final = b"ERR The command would take too many steps; use a path that visits fewer values"
 COMPARED_PER_STEP: Final = 256
-"""Characters of two strings."""
+"""The number of characters of a string comparison that count as one work step."""
 
 
 class LazyObject:
@@ -39,11 +39,11 @@ class LazyObject:
 
     @abstractmethod
     def get(self, name: str, default: Value = None, /) -> Value:
-        """Return the value of a member."""
+        """Return the value of the object's member `name`, or `default` if it is missing."""
 
     @abstractmethod
     def items(self) -> Iterator[tuple[str, Value]]:
-        """Return the members in their order."""
+        """Iterate over the object's (name, value) pairs in insertion order."""
 
 
 class LazyArray:
@@ -65,7 +65,7 @@ OBJECTS: Final = (dict, LazyObject)
 ARRAYS: Final = (list, LazyArray)
 CONTAINERS: Final = (*OBJECTS, *ARRAYS)
 NUMBERS: Final = (int, float)
-"""For `type(value) in NUMBERS`: a bool is an instance of int."""
+"""The numeric types.  Test with `type(value) in NUMBERS`, because `isinstance` would accept a bool."""
 
 _SCALAR_NAMES: Final = {
     type(None): b"null",
@@ -77,7 +77,7 @@ _SCALAR_NAMES: Final = {
 
 
 class Work:
-    """What one command may still do.  A step is about as much as looking at one value."""
+    """The remaining work allowance of one JSON command.  A step is roughly the cost of visiting one value."""
 
     __slots__ = ("_budget", "_held_bytes", "regexes", "steps_left")
 
@@ -86,37 +86,40 @@ class Work:
         self._held_bytes = 0
         self.steps_left = steps
         self.regexes: dict[tuple[str, bool], Any] = {}
-        """Those that the command has paid for.  They end with it, so that steps depend on no earlier one."""
+        """The regexes that this command has compiled.
+
+        Commands do not share them, so that the work charged never depends on earlier commands.
+        """
 
     def spend(self, steps: int) -> None:
-        """Count steps that are about to be taken; raise CommandError if they are too many."""
+        """Charge for work that is about to be done.  Raises CommandError if the limit is exceeded."""
         self.steps_left -= steps
         if self.steps_left < 0:
             raise CommandError(TOO_MUCH_WORK)
 
     def hold(self, size: int) -> None:
-        """Ask the request's budget for `size` more bytes, which the command keeps until it ends."""
+        """Charge the request's memory budget for `size` more bytes, until the command ends."""
         self._held_bytes += size
         self._budget.need(self._held_bytes)
 
     def spend_on_string(self, string: str) -> None:
-        """Count the steps of comparing a string."""
+        """Charge for the work of comparing a string."""
         self.spend(len(string) // COMPARED_PER_STEP)
 
 
 def parsed_bytes(text: bytes) -> int:
-    """Return about how much memory the value of a text takes, with the pieces in which it is stored."""
+    """Estimate the memory needed to parse JSON text and split it into stored pieces."""
     containers = text.count(b"[") + 2 * text.count(b"{") + text.count(b'":')
     return 3 * len(text) + 32 * min(text.count(b","), JSON_VALUES_MAX) + 80 * min(containers, JSON_VALUES_MAX)
 
 
 def type_name(value: Value) -> bytes:
-    """Return the reply of JSON.TYPE."""
+    """Return the name that JSON.TYPE reports for a value."""
     return _SCALAR_NAMES.get(type(value)) or (b"object" if isinstance(value, OBJECTS) else b"array")
 
 
 def equal(one: Value, other: Value, work: Work, *, exact: bool = False) -> bool:
-    """Whether two values are equal, in whatever order their members are; if `exact`, 1 is not 1.0."""
+    """Return whether two JSON values are equal, ignoring member order.  With `exact`, 1 differs from 1.0."""
     if not isinstance(one, CONTAINERS):
         if type(one) is str:
             work.spend_on_string(one)
@@ -136,7 +139,7 @@ def equal(one: Value, other: Value, work: Work, *, exact: bool = False) -> bool:
 
 
 def child_of(value: Value, key: Key) -> Value:
-    """Return a member or an element, or MISSING; a negative index counts from the end."""
+    """Return a JSON container's child by name or index, or MISSING.  A negative index counts from the end."""
     if isinstance(key, str):
         return value.get(key, MISSING) if isinstance(value, OBJECTS) else MISSING
     if isinstance(value, ARRAYS) and -(length := len(value)) <= key < length:
