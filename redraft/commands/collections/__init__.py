@@ -1,1 +1,1 @@
-"""Shared by hashes, lists, sets, sorted sets and streams."""
+"""Code shared by hashes, lists, sets, sorted sets and streams.  Start with `collection`."""

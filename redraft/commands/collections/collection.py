@@ -1,15 +1,16 @@
-"""A key's collection: its members by name, and the record that counts them.
+"""The base class of collections, which map member names to values under one key.
 
-A command opens a collection, reads and writes members, and saves it once.  A collection without members is
-deleted with its key.  After a change the command must save the collection or fail.  All writes are
-in the keyspace's journal, so they can be undone.
+A command opens a collection, reads and writes members, and saves it once.  After a change, the command must
+either save or fail.  Saving an empty collection deletes its key.  Every write is recorded in the keyspace's
+journal, so that it can be undone.
 
-A small hash, list, set or sorted set is packed: `packed` is the body of its record, which has all members,
-and the methods that take names do not apply.  Its type edits the body with `splice` and `pack`, and calls
-`unpack` when it outgrows a limit.  A collection never becomes packed again.
+A small hash, list, set or sorted set is *packed*: all its members are in the body of the key's record, and
+the methods that access members by name do not apply.  The subclass edits the body with `splice` and `pack`,
+and calls `unpack` when it outgrows a limit.  From then on, the engine stores each member separately and the
+record only counts them.  A collection never becomes packed again.
 
-Each type chooses the names of its members.  Hashed names (`hashed_name`) are sorted by the hash of the
-member, which is the order of SSCAN, HSCAN and ZSCAN.  Nothing here knows types, replies or options.
+Each data type chooses how to name its members.  A *hashed name* begins with the member's hash, which defines
+the order of SSCAN, HSCAN and ZSCAN.
 """
 
 from __future__ import annotations
@@ -48,14 +49,14 @@ from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 NAME_HASH_BYTES: Final = 4
-"""Length of the hash with which a hashed name begins."""
+"""The length of the hash that is prefixed to a member's stored name."""
 
 
 TOGETHER_MIN: Final = 32
-"""A command with at least this many members handles them together, which is faster."""
+"""The number of members from which a command uses bulk operations instead of a loop."""
 
 DECODED_PER_SEARCH: Final = 4
-"""A search in a packed body costs about as much as decoding this many members."""
+"""One search of a packed collection costs about as much as decoding this many members."""
 
 _pack_hash: Final = struct.Struct(">I").pack
 
@@ -66,12 +67,12 @@ def hashed_name(name: bytes) -> bytes:
 
 
 def deleted_members(members: ChangedMembers, name_at: int = NAME_HASH_BYTES) -> list[bytes]:
-    """Return the members that were deleted, given their hashed names."""
+    """Return the deleted members among the changed ones, without the hash prefix of their stored names."""
     return [name[name_at:] for name, value in members.items() if value is None]
 
 
 class Collection:
-    """The members of one key; use `find`, `open_` or `new`."""
+    """The members of one key.  Create instances with `find`, `open_` or `new`."""
 
     __slots__ = (
         "_bytes",
@@ -90,16 +91,16 @@ class Collection:
     )  # fmt: skip
 
     prefix: ClassVar[bytes] = b""
-    """Prefix of the hashed names, for types that have other names too."""
+    """The prefix that separates hashed member names from other entries, such as an index."""
     end: ClassVar[bytes | None] = None
-    """Upper bound of the hashed names, for types that have other names too."""
+    """The exclusive upper bound of the hashed member names, or None if no other entries follow them."""
     name_at: ClassVar[int] = NAME_HASH_BYTES
-    """Where the member's own name begins in a hashed name."""
+    """The offset of the member itself in its stored name, after the prefix and the hash."""
     variants: ClassVar[Mapping[int, type[Collection]]] = {}
-    """The subclasses for other forms of the type, by their letters."""
+    """Maps the type letters of a data type's alternative record formats to their subclasses."""
 
     members: MemberMap
-    """For reading, unless the collection is packed.  Writes go through the collection's methods."""
+    """Read access to the members of an unpacked collection.  Writes must use the collection's methods."""
 
     def __init__(
         self,
@@ -117,9 +118,9 @@ class Collection:
         self._letter = value_type
         self._record = record
         self.extra = b""
-        """Data of the type, stored at the end of the record."""
+        """Type-specific data that is stored at the end of the key's record."""
         self.flags = 0
-        """Flags of the type, stored in the record."""
+        """Type-specific flags that are stored in the key's record."""
         self.packed = packed
         """The body of the record if the collection is packed, else empty."""
         if packed:
@@ -136,7 +137,7 @@ class Collection:
 
     @property
     def member_count(self) -> int:
-        """The number of members, as clients count them."""
+        """The number of members that clients see, which excludes index entries."""
         return self.size
 
     @classmethod
@@ -158,7 +159,10 @@ class Collection:
 
     @classmethod
     def open_(cls, ctx: Context, key: bytes, value_type: int) -> Self:
-        """Return a key's collection, a new one without the key; raises CommandError for another type."""
+        """Return a key's collection, or a new one if the key is missing.
+
+        Raises CommandError for the wrong type.
+        """
         found = cls.find(ctx, key, value_type)
         return found if found is not None else cls.new(ctx, key, value_type)
 
@@ -170,30 +174,32 @@ class Collection:
         return cls(ctx.keyspace, ctx.slot_of(key), key, value_type, None)
 
     def visit(self, members: int | None = None, *, at_once: bool = True) -> None:
-        """Ask the budget for visiting members, by default all; `at_once` if they are in memory together."""
+        """Charge the request's budget for reading `members` members, by default all.
+
+        `at_once` means that they are all in memory at the same time.
+        """
         members = self.size if members is None else members
         if at_once and members > 1 and not self.packed:
             self.hold(members)
         self._keyspace.budget.visit(members, 0 if self.packed else self.member_bytes)
 
     def hold(self, members: int, besides: int = 0) -> None:
-        """Ask the budget for the memory of `members` members of average size, and `besides` more bytes."""
+        """Check that the request's memory budget covers `members` average members plus `besides` bytes."""
         self.budget.need(members * self.loaded_bytes + besides)
 
     def affordable(self, limit: int | None) -> int | None:
-        """Lower the limit of a read to the first number of members that `visit` will refuse."""
+        """Cap a read's limit just above the memory budget, so that an oversized read fails early."""
         refused = max(2, self.budget.bytes_left // self.loaded_bytes + 1)
         is_within = refused > (self.size if limit is None else min(limit, self.size))
         return limit if is_within or self.budget.is_waived else refused
 
     @property
     def budget(self) -> Budget:
-        """The budget of the current request."""
         return self._keyspace.budget
 
     @property
     def loaded_bytes(self) -> int:
-        """The memory of an average member that a command has read."""
+        """The estimated memory that an average member occupies once a command has read it."""
         return LOADED_MEMBER_BYTES + 2 * self.member_bytes
 
     @property
@@ -203,7 +209,7 @@ class Collection:
         return size // (count or 1)
 
     def is_long(self, count: int | None = None) -> bool:
-        """Whether `count` members, by default all, would take long to read: by number, or by average size."""
+        """Return whether `count` members, by default all, are too many or too large to read in one turn."""
         if self.packed:
             return False
         size = self.size
@@ -214,31 +220,30 @@ class Collection:
     # ---- packed ----
 
     def packed_columns(self, index: int, count: int) -> tuple[list[bytes], list[bytes]]:
-        """Return `count` packed members from an index on, and the values their hashed names would have."""
+        """Decode `count` packed members from `index`, with their values in the unpacked format."""
         raise NotImplementedError
 
     def has_packed(self, member: bytes) -> bool:
-        """Whether the packed body has a member."""
         return find_entry(self.packed, member) != 0
 
     def has_many_packed(self, members: list[bytes]) -> list[bool]:
-        """Whether the packed body has each of several members."""
+        """Return, for each of the members, whether the packed collection contains it."""
         if not self.decodes_for(len(members)):
             return list(map(self.has_packed, members))
         return list(map(frozenset(self.packed_columns(0, self.size)[0]).__contains__, members))
 
     def decodes_for(self, searches: int) -> bool:
-        """Whether to decode the whole packed body is cheaper than this number of searches."""
+        """Return whether decoding the whole packed collection is cheaper than `searches` searches."""
         return searches >= TOGETHER_MIN and searches * DECODED_PER_SEARCH > self.size
 
     def candidates(self, members: list[bytes]) -> list[bytes]:
-        """Return the members that are worth a search in the packed body: of many, each existing one once."""
+        """Return the members to search the packed body for, dropping absent and repeated ones if many."""
         if not self.decodes_for(len(members)):
             return members
         return list(dict.fromkeys(compress(members, self.has_many_packed(members))))
 
     def splice(self, begin: int, end: int, entries: bytes, added: int) -> None:
-        """Replace the packed body's bytes between two offsets; `added` is the change in members."""
+        """Replace a byte range of the packed body.  `added` is the change in the number of members."""
         body = self.packed
         self.size += added
         self.packed = b"".join(
@@ -246,12 +251,12 @@ class Collection:
         )
 
     def pack(self, letter: int, count: int, entries: bytes) -> None:
-        """Replace the whole packed body."""
+        """Replace all members of a packed collection with `count` already encoded entries."""
         self.size = count
         self.packed = packed_header(letter, count) + entries
 
     def unpack(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Move the members out of the record, given the names and values that the engine is to store."""
+        """Convert a packed collection so that the engine stores each member separately."""
         keyspace, record = self._keyspace, self._record
         self.packed = b""
         self.size = self._bytes = 0
@@ -259,7 +264,7 @@ class Collection:
         self.members = keyspace.engine.members(self._slot, self._id)
         if record is None and not names:
             return
-        # The key refers to the members at once, so that they are dropped if the command is undone.
+        # Link the key to its members now, so that they are dropped if the command is undone.
         body = pack_header(self._letter, self.flags, self._id, 0, 0)
         self._record = with_body_of(record, body) if record is not None else body
         keyspace.put(self._slot, self._key, self._record)
@@ -308,7 +313,7 @@ class Collection:
         return old
 
     def fill(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Store all members of a new collection, with distinct names; the next step must be to save it."""
+        """Fill a new collection with members that have distinct names.  The caller must save it next."""
         assert self._record is None
         assert not self.size
         self.size = len(names)
@@ -318,7 +323,7 @@ class Collection:
         self._keyspace.filled(self.members, self.size)
 
     def fill_from(self, other: Collection) -> None:
-        """Store copies of another collection's members in a new one; the next step must be to save it."""
+        """Fill a new collection with a copy of another's members.  The caller must save it next."""
         assert self._record is None
         assert not self.size
         if other._record is not None and isinstance(self._keyspace.engine, OverlayEngine):
@@ -328,7 +333,7 @@ class Collection:
         self._keyspace.filled(self.members, self.size)
 
     def put_new_many(self, names: list[bytes], values: list[bytes]) -> None:
-        """Store distinct members that do not exist yet."""
+        """Store several members that are distinct and do not exist yet."""
         if not names:
             return
         self.members.store_many(names, values)
@@ -345,7 +350,7 @@ class Collection:
         self._bytes += sum(map(len, values)) - sum(map(len, old))
 
     def delete_many(self, names: list[bytes], values: list[bytes]) -> None:
-        """Delete members, given with their values."""
+        """Delete existing members whose current values are known."""
         if not names:
             return
         self.members.delete_many(names)
@@ -354,7 +359,7 @@ class Collection:
         self._bytes -= sum(map(len, names)) + sum(map(len, values))
 
     def put_many(self, values: dict[bytes, bytes]) -> None:
-        """Store members, given by name, and take the existing ones out of `values`."""
+        """Store several members, and remove from `values` the members that already existed."""
         known, old = self.find_many(list(values))
         self.put_known_many(known, list(map(values.pop, known)), old)
         self.put_new_many(list(values), list(values.values()))
@@ -368,7 +373,7 @@ class Collection:
         return len(found)
 
     def find_many(self, names: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Return those of some names that exist, without repetitions, and their values."""
+        """Look up several names, and return the distinct names that exist and their values."""
         distinct = list(dict.fromkeys(names))
         values = self.members.get_many(distinct)
         existing = list(map(partial(is_not, None), values))
@@ -377,15 +382,14 @@ class Collection:
     # ---- the key ----
 
     def notify(self, event: bytes) -> None:
-        """Add an event for the key."""
+        """Emit a keyspace notification for the collection's key."""
         self._keyspace.notify(event, self._key)
 
     def delete_key(self) -> None:
-        """Delete the key with all its members."""
         self._keyspace.remove(self._slot, self._key)
 
     def save(self, *, even_if_empty: bool = False) -> None:
-        """Write the record and keep the key's deadline; delete the key if there are no members."""
+        """Write the key's record, keeping its expiry time, or delete the key if the collection is empty."""
         if not self.size and not even_if_empty:
             self.delete_key()
             return

@@ -1,8 +1,8 @@
-"""Reads the records of many keys in slices, as they were at one moment, while commands change them.
+"""Reads a point-in-time view of many keys in slices, while other commands write to them.
 
-On disk, commands such as MGET are long reads if they have many keys and would have to wait for some.  The
-reader sees every write, and keeps the old records of its keys.  When slots are emptied or change their owner,
-it has to start again (`MembersGoneError`).
+With a disk engine, a command such as MGET becomes a long read (see `long_read`) if it has many keys and some
+are not cached.  The reader observes every write and saves the old records of its keys.  If slots are flushed
+or change owner, it raises `MembersGoneError` and the command restarts.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.storage.keyspace.observers import Journal
 
 Row = tuple[int, bytes, bytes | None]
-"""A slot, a key, and its record."""
+"""A tuple of (slot, key, record), where the record is None for a missing key."""
 
 
 def has_many_keys(words: Sequence[bytes]) -> bool:
-    """Whether a read whose arguments are all keys loads them by itself, with `read_many_keys`."""
+    """Return whether a multi-key read has enough keys to load them in slices with `read_many_keys`."""
     return len(words) > LONG_READ_KEYS + 1
 
 
 def read_many_keys(
     ctx: Context, keys: list[bytes], make: Callable[[Context, KeyReader], Slices]
 ) -> bytes | None:
-    """Return the long read that `make` is; None if the keys are at hand.
+    """Start reading keys in slices with the generator `make`, or return None if all keys are cached.
 
-    Its first slice must read nothing: it is made within the batch, where a wait would repeat the command.
+    The generator must yield before it reads anything.  Its first step runs within the request batch, where a
+    cache miss would cause the command to be executed again.
     """
     try:
         ctx.keyspace.engine.expect_keys(keys)
@@ -49,8 +50,6 @@ def read_many_keys(
 
 
 class KeyReader(SlicedReader):
-    """Reads the records of a command's keys."""
-
     def __init__(self, keyspace: Keyspace, keys: list[bytes]) -> None:
         self.keys, self._slots = keys, slots_of_keys(keys)
         super().__init__(keyspace, set(self._slots))
@@ -58,24 +57,22 @@ class KeyReader(SlicedReader):
         self._wanted = set(keys)
         self._at = 0
         self._old: dict[bytes, bytes | None] = {}
-        """The first records of the keys that were written since the start, read or not."""
+        """The original record of each key that has been written since the read began."""
         self._missing: list[bytes] = []
         self._expired: dict[bytes, int] = {}
-        """The deadlines that had passed at the start."""
+        """Maps the keys that had already expired when the read began to their expiry times."""
 
     def on_write(self, journal: Journal) -> None:
-        """Keep the old records of the keys."""
         for slot, key, old in journal:
             if type(slot) is int and key in self._wanted:
                 self._old.setdefault(key, old)
 
     @property
     def finished(self) -> bool:
-        """Whether all keys are read."""
         return self._at == len(self.keys)
 
     def read(self) -> list[Row]:
-        """Return the next keys; perhaps none although there are more.  Raises MembersGoneError."""
+        """Return the next slice of keys, which may be empty before the end.  Raises MembersGoneError."""
         keyspace = self._keyspace
         self._check_slots()
         rows = keyspace.engine.read_slice(self._load) or []
@@ -98,19 +95,20 @@ class KeyReader(SlicedReader):
         ]
 
     def require_unwritten(self, key: bytes) -> None:
-        """Raise MembersGoneError unless a key is as it was at the start, with its members."""
+        """Raise MembersGoneError if a key or its members have been written since the read began."""
         if key in self._old:
             raise MembersGoneError
 
     def finish(self) -> None:
-        """Count the hits and misses; raises ExpiredKeyError and MembersGoneError.
+        """Count the read's hits and misses.  Raises ExpiredKeyError or MembersGoneError if keys had expired.
 
-        Expired keys are reported only now: to have them removed, the node looks at all keys at once.
+        Expired keys are reported only at the end, because the node examines all the command's keys at once to
+        have them removed.
         """
         for key, deadline_ms in self._expired.items():
             if key not in self._old:
                 raise ExpiredKeyError(deadline_ms)
-        if self._expired:  # no further entry is needed
+        if self._expired:  # All expired keys have been written since, so retry without a new log entry.
             raise MembersGoneError
         keyspace = self._keyspace
         keyspace.hits += len(self.keys) - len(self._missing)

@@ -1,10 +1,10 @@
-"""Reads of large collections, made in slices.
+"""Reads large collections in slices, so that one command does not stall the event loop.
 
-A handler that finds that its reply would take long returns a `LongRead` instead.  The node makes the reply in
-several turns of its event loop (`redraft.node.requests.read_executor`); commands behind it on the same
-connection wait.  All slices show the state in which the handler was called.
+A handler whose reply would be slow to build returns a `LongRead` instead.  The node then builds the reply
+over several turns (`redraft.node.requests.read_executor`), while later commands on the connection wait.
+Every slice sees the state as of the call to the handler.
 
-Only reads of clients are made so (`Context.allows_long_reads`), not those in entries and transactions.
+Only plain client reads are sliced (`Context.allows_long_reads`), never reads in log entries or transactions.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from redraft.commands.reply import POSTPONED, encode_pieces
 from redraft.storage.engine.interface import Bounds
 
 Slices = Generator[None, None, bytes]
-"""Makes a slice in each step, and returns the reply."""
+"""A generator that does a bounded amount of work between yields and finally returns the reply."""
 
 Encode = Callable[[list[bytes], list[bytes]], Sequence[bytes]]
-"""Returns the part of a reply for some names and their values, in pieces."""
+"""A function that encodes member names and their values as fragments of a reply."""
 
 LONG_READ_LENGTH: Final = 1 << 61
-"""More than any limit of replies: nothing is executed after a `LongRead`."""
+"""The length that a `LongRead` reports.  It exceeds every reply size limit, so execution stops there."""
 
 
 class LongRead(bytes):
-    """In place of a reply that is still to be made; to those who do not know it, the command is postponed."""
+    """A placeholder for a reply that will be built in slices.  As bytes, it equals the POSTPONED reply."""
 
     slices: Slices
     counts_lookups = False
-    """Whether the slices count the hits and misses, as its keys are not at hand yet."""
+    """Whether the slices count keyspace hits and misses themselves, because the keys are not yet loaded."""
 
     def __len__(self) -> int:
         return LONG_READ_LENGTH
 
 
 def long_read(ctx: Context, slices: Slices) -> bytes:
-    """Make the first slice; return the reply, or what takes its place if that was not all."""
+    """Run the first slice of a read, and return the reply, or a `LongRead` if more slices are needed."""
     ctx.long_replies += 1
     try:
         next(slices)
@@ -57,7 +57,7 @@ def long_read(ctx: Context, slices: Slices) -> bytes:
 def is_long_range(
     collection: Collection, bounds: Bounds, *, offset: int = 0, limit: int | None = None
 ) -> bool:
-    """Whether it may take long to read what is between two names."""
+    """Return whether a range of members may be too large to read in one turn."""
     if not collection.is_long():
         return False
     if not collection.members.has_ranks():
@@ -73,9 +73,10 @@ def read_slices(
     offset: int = 0,
     limit: int | None = None,
 ) -> Slices:
-    """Make the reply with the members that a reader finds: `head` of their number, and what `encode` returns.
+    """Build a reply from a reader's members, yielding between slices.
 
-    `offset` members are left out, and `limit` is the largest number.
+    The reply is `head(count)` followed by the output of `encode`.  The first `offset` members are skipped,
+    and at most `limit` are included.
     """
     pieces: list[bytes] = []
     count = 0
@@ -98,9 +99,9 @@ def read_slices(
 def count_range(
     ctx: Context, key: bytes, collection: Collection, bounds: Bounds, reply: Callable[[int], bytes]
 ) -> bytes | None:
-    """Return the long read that replies with the number of names in a range; None if it is known at once.
+    """Start counting a range of members in slices, or return None if the caller should count directly.
 
-    A store on disk has to read the names to count them.
+    A disk engine has to read the members to count them.
     """
     if not (ctx.allows_long_reads and collection.is_long()) or collection.members.has_ranks():
         return None
@@ -109,17 +110,17 @@ def count_range(
 
 
 def reply_of(head: bytes, pieces: Sequence[Piece]) -> bytes:
-    """Return a reply in pieces, in one if it is small."""
+    """Combine a header and fragments into a reply, concatenating them only if the result is small."""
     if len(head) + sum(map(len, pieces)) <= LARGE_REPLY_BYTES:
         return head + b"".join(pieces)
     return LongReply.of(head, pieces)
 
 
 def name_pieces(names: list[bytes], _values: list[bytes]) -> Sequence[bytes]:
-    """Encode hashed names."""
+    """Encode member names as bulk strings, without their hash prefixes."""
     return encode_pieces(names, (NAME_HASH_BYTES,))
 
 
 def value_pieces(_names: list[bytes], values: list[bytes]) -> Sequence[bytes]:
-    """Encode values."""
+    """Encode member values as bulk strings."""
     return encode_pieces(values)

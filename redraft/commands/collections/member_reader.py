@@ -1,8 +1,8 @@
-"""Reads the members of a collection in slices, as they were at one moment, while commands change them.
+"""Reads a point-in-time view of a collection in slices, while other commands write to it.
 
-The reader sees every write, and keeps the old values of what it has not read yet.  So a long read needs no
-copy of the collection, and writes do not make it start again.  Only when the key is deleted, renamed or
-replaced its members are gone (`MembersGoneError`).
+The reader observes every write and saves the overwritten values, so it needs no copy of the collection and
+writes do not restart it.  The read fails with `MembersGoneError` only if the key is deleted, renamed or
+replaced.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 
 Rows = tuple[list[bytes], list[bytes]]
-"""Names in order, and their values."""
+"""Parallel lists of member names, in order, and their values."""
 
 
 class MembersGoneError(Exception):
-    """The collection was deleted while it was read: the command has to start again."""
+    """The data disappeared during a sliced read, so the command must be restarted."""
 
 
 class SlicedReader:
-    """The base of readers that see the writes to `slots` while they are entered as a context manager."""
+    """The base class of readers that observe writes to `slots` for the duration of a `with` block."""
 
     __slots__ = ("_emptied", "_keyspace", "_owned", "slots")
 
@@ -52,11 +52,11 @@ class SlicedReader:
         self._keyspace.readers.remove(self)
 
     def on_write(self, journal: Journal) -> None:
-        """Keep what a command has overwritten."""
+        """Save the old values that a command has overwritten, as recorded in its journal."""
         raise NotImplementedError
 
     def _check_slots(self) -> None:
-        """Raise MembersGoneError if slots were emptied or have changed their owner since the start."""
+        """Raise MembersGoneError if slots have been flushed or have changed owner since the read began."""
         keyspace = self._keyspace
         if keyspace.emptied != self._emptied or (
             keyspace.slots is not self._owned and keyspace.slots != self._owned
@@ -66,7 +66,7 @@ class SlicedReader:
 
 
 class MemberReader(SlicedReader):
-    """Reads the members between two names."""
+    """A sliced reader for a range of one collection's members."""
 
     __slots__ = ("_key", "_members", "_old", "_rest", "_reverse", "_with_values", "slot")
 
@@ -80,7 +80,7 @@ class MemberReader(SlicedReader):
         reverse: bool = False,
         with_values: bool = True,
     ) -> None:
-        self.slot = key_slot(key)  # in a later slice, `ctx.slot` is that of another command
+        self.slot = key_slot(key)  # In later slices, `ctx.slot` belongs to another command.
         super().__init__(ctx.keyspace, (self.slot,))
         self._key = key
         self._members = collection.members
@@ -88,10 +88,9 @@ class MemberReader(SlicedReader):
         self._reverse = reverse
         self._with_values = with_values
         self._old: SortedDict[bytes, bytes | None] | None = None
-        """The first values, by name, of what was written since the start; None: there was none."""
+        """The original value of each member written since the read began, or None if the member is new."""
 
     def on_write(self, journal: Journal) -> None:
-        """Keep the old values of the collection's members."""
         for target, name, old in journal:
             if type(target) is int or target.id != self._members.id or target.slot != self.slot:
                 continue
@@ -106,7 +105,6 @@ class MemberReader(SlicedReader):
 
     @property
     def finished(self) -> bool:
-        """Whether all members are read."""
         return self._rest is None
 
     def skip(self, count: int) -> int:
@@ -121,7 +119,7 @@ class MemberReader(SlicedReader):
         return 0
 
     def read(self, limit: int = SLICE_MEMBERS) -> Rows:
-        """Return the next members, up to `limit`; perhaps none although there are more.
+        """Return up to `limit` more members.  The result may be empty before the end.
 
         Raises MembersGoneError.
         """
@@ -141,11 +139,11 @@ class MemberReader(SlicedReader):
         return self._restore(self._old, names, values, bounds, limit) if self._old else (names, values)
 
     def contains(self, names: list[bytes]) -> list[bool]:
-        """Return whether each name is that of a member, read or not; raises MembersGoneError."""
+        """Return whether each member existed when the read began.  Raises MembersGoneError."""
         return [value is not None for value in self.values(names)]
 
     def values(self, names: list[bytes]) -> list[bytes | None]:
-        """Return the values of names, read or not; raises MembersGoneError."""
+        """Return the values that members had when the read began.  Raises MembersGoneError."""
         self._check()
         values = self._members.get_many(names)
         if self._old:
@@ -165,7 +163,7 @@ class MemberReader(SlicedReader):
         bounds: Bounds,
         limit: int,
     ) -> Rows:
-        """Return members that were read as they were at the start."""
+        """Return a slice of members with all writes since the start of the read reverted."""
         low, high = bounds
         if self._rest is not None:
             low, high = (self._rest[1] or b"", high) if self._reverse else (low, self._rest[0])
@@ -186,6 +184,6 @@ class MemberReader(SlicedReader):
         return names, [rows[name] for name in names] if self._with_values else []
 
     def _from(self, name: bytes, bounds: Bounds) -> Bounds:
-        """Return the bounds of what is read from a name on."""
+        """Narrow the bounds so that the read resumes at `name`."""
         low, high = bounds
         return (low, name + b"\0") if self._reverse else (name, high)

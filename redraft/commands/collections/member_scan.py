@@ -1,8 +1,8 @@
-"""HSCAN, SSCAN and ZSCAN: iterate over the hashed names of a collection.
+"""HSCAN, SSCAN and ZSCAN, which iterate over a collection in the order of its members' hashes.
 
-A cursor is the hash to continue from; 0 starts and ends an iteration.  Cursors are the same on every engine
-and replica.  Members with the same hash are returned together, so each member that exists during the whole
-iteration is returned exactly once.  A packed collection is returned whole and in its order, as in Redis.
+A cursor is the hash to continue from, and 0 starts and ends an iteration.  Cursors are the same on every
+engine and replica.  Members with equal hashes are returned together, so a member that exists throughout the
+iteration is returned exactly once.  A packed collection is returned whole, in stored order, as in Redis.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from redraft.commands.reply import array, bulk
 from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 SCAN_COUNT_MAX: Final = 10_000
-"""The largest COUNT that is followed.  COUNT is a hint: later calls return the rest."""
+"""The cap on a scan's COUNT option.  COUNT is only a hint, so later calls can return the rest."""
 
 SCANNED_STEPS: Final = 16
-"""What each key or member of a scan takes from the budget."""
+"""The number of steps charged to a request's work budget for each scanned key or member."""
 _HASHES_END: Final = 1 << (8 * NAME_HASH_BYTES)
 _DEFAULT_COUNT: Final = 10
 _NAMES_ONLY: Final = {b"novalues": b"HSCAN", b"noscores": b"ZSCAN"}
 NAMES_ONLY_OPTIONS: Final = NewerOptions(b" ".join(_NAMES_ONLY), options_from(3, b"match count"))
 
 MemberReply = Callable[[Collection, bytes, bytes], tuple[bytes, ...]]
-"""(collection, name without prefix and hash, value) -> the replies for one member."""
+"""A function of (collection, member, value) that returns the reply elements for one scanned member."""
 
 
 class ScanOptions(NamedTuple):
-    """Those of SCAN, HSCAN, SSCAN and ZSCAN."""
+    """The parsed options of SCAN, HSCAN, SSCAN or ZSCAN."""
 
     pattern: re.Pattern[bytes] | None
     limit: int
@@ -52,7 +52,7 @@ def scan_members(
     collection_type: type[Collection],
     own_option: bytes = b"",
 ) -> bytes:
-    """Execute <command> key cursor [MATCH pattern] [COUNT count] [NOVALUES or NOSCORES: `own_option`]."""
+    """Execute HSCAN, SSCAN or ZSCAN.  `own_option` is the command's extra option, NOVALUES or NOSCORES."""
     hash_ = arguments.cursor(args[2], ctx.semantics)
     collection = collection_type.find(ctx, args[1], value_type)
     if collection is None:
@@ -77,9 +77,9 @@ def scan_members(
 
 
 def _read_rows(collection: Collection, hash_: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int]:
-    """Return members from a hash on, and the hash to continue from.
+    """Return `limit` members starting at a hash, and the hash to continue from.
 
-    These are `limit` members and all others with the hash of the last one.
+    Further members that have the same hash as the last member are included too.
     """
     members, prefix, end = collection.members, collection.prefix, collection.end
     rows = members.range(_lower_bound(prefix, hash_), end, limit=limit)
@@ -108,7 +108,7 @@ def scan_count(ctx: Context, text: bytes) -> int:
 
 
 def scan_options(ctx: Context, words: list[bytes], own_option: bytes = b"") -> ScanOptions:
-    """Parse MATCH, COUNT, and the command's own: TYPE, NOVALUES or NOSCORES.  Raises CommandError."""
+    """Parse MATCH, COUNT and `own_option`, which is TYPE, NOVALUES or NOSCORES.  Raises CommandError."""
     pattern, limit, type_name, names_only = None, _DEFAULT_COUNT, None, False
     rest = iter(words)
     for word in rest:

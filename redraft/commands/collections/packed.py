@@ -1,7 +1,8 @@
-"""Reads and builds the bodies of packed collections, whose format is in `storage.engine.value_record`.
+"""Reads and builds packed collections, which keep all their members in the key's record.
 
-A command on one member searches the body (`redraft.accel.packed_search`) and copies it with one entry
-changed.  It decodes no other entry, so its cost hardly depends on their number.
+The format is defined in `storage.engine.value_record`.  A command on one member searches the record's body
+(`redraft.accel.packed_search`) and copies it with one entry changed.  No other entry is decoded, so the cost
+hardly depends on the number of members.
 """
 
 from __future__ import annotations
@@ -28,33 +29,33 @@ EMPTY_BODIES: Final = {
     SET: packed_header(PACKED_INTEGERS, 0),
     ZSET: packed_header(PACKED_ZSET, 0),
 }
-"""What a new collection begins as, by type."""
+"""Maps each data type to the record body of an empty packed collection."""
 
 PACKED_MEMBERS_MAX: Final = 4096
 PACKED_STRING_BYTES_MAX: Final = 255
-"""Beyond these a collection is not packed, whatever encoding the settings give it."""
+"""A collection that exceeds either limit is never packed, regardless of the encoding settings."""
 
 LENGTHS: Final = tuple(bytes((length,)) for length in range(256))
-"""The byte that precedes a string, by its length."""
+"""The one-byte length prefixes of packed strings, indexed by length."""
 
 
 def may_pack(members: int, longest: int) -> bool:
-    """Whether a collection of this size, and with this longest string, fits into one record."""
+    """Return whether a collection with this member count and longest string fits in one record."""
     return members <= PACKED_MEMBERS_MAX and longest <= PACKED_STRING_BYTES_MAX
 
 
 def pack_strings(strings: Iterable[bytes]) -> bytes:
-    """Return strings, each after its length."""
+    """Concatenate strings, each prefixed with a length byte."""
     return b"".join([LENGTHS[len(string)] + string for string in strings])
 
 
 def string_at(body: bytes, at: int) -> bytes:
-    """Return the string whose length is at an offset."""
+    """Return the length-prefixed string at an offset."""
     return body[at + 1 : at + 1 + body[at]]
 
 
 def unpack_strings(body: bytes, index: int, count: int) -> list[bytes]:
-    """Return `count` strings, from the entry with an index on."""
+    """Decode `count` strings of a packed body, starting at entry `index`."""
     at = entry_offset(body, index)
     strings = []
     for _ in range(count):

@@ -1,8 +1,8 @@
-"""Random members of a collection, the same on every replica and engine.
+"""Picks random members of a collection, with the same result on every replica and engine.
 
-In a small collection every member is equally likely.  The members of a large one are sorted by their hashes,
-which are nearly random: a random hash is looked up, and one of the next `WINDOW` members is chosen.  That is
-nearly uniform, at a cost that does not depend on the size.
+In a small collection, every member is equally likely.  A large collection is sorted by its members' hashes,
+so we seek to a random hash and choose one of the next `WINDOW` members.  This is nearly uniform, and its cost
+does not depend on the size of the collection.
 """
 
 from __future__ import annotations
@@ -20,27 +20,26 @@ from redraft.commands.errors import OUT_OF_RANGE, SYNTAX
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 DRAW_STEPS: Final = 64
-"""What choosing one member takes from the budget."""
+"""The number of steps charged to a request's work budget for picking one random member."""
 WINDOW: Final = 64
 SMALL_MAX: Final = 512
-"""Collections up to this size are treated as small."""
+"""Collections up to this size are sampled by rank, which is exactly uniform."""
 
 REPEATED_MAX: Final = 1 << 20
-"""Members that one request may ask for with repetitions; Redis has no limit."""
+"""The maximum number of random members that a negative count may request.  Redis has no such limit."""
 
 SHUFFLED_RATIO: Final = 20
-"""If more than one of so many members is wanted, all names are read, which is faster then."""
+"""To sample more than 1/SHUFFLED_RATIO of a collection, reading and shuffling all names is faster."""
 _SHUFFLED_RATIO_1: Final = 3
-"""The same in entries of version 1."""
+"""The value of SHUFFLED_RATIO for log entries of semantics version 1."""
 
 _Item = TypeVar("_Item")
 
 Member = tuple[bytes, bytes]
-"""Name without prefix and hash, and value."""
+"""A member's name, as clients see it, and its value."""
 
 
 def pick(ctx: Context, collection: Collection) -> Member:
-    """Return one random member."""
     if collection.packed:
         (name,), (value,) = collection.packed_columns(ctx.random.below(collection.size), 1)
         return name, value
@@ -51,7 +50,7 @@ def pick(ctx: Context, collection: Collection) -> Member:
         low = prefix + ctx.random.below(1 << 32).to_bytes(NAME_HASH_BYTES, "big")
         ahead = ctx.random.below(WINDOW)
         chosen = members.range(low, end, offset=ahead, limit=1)
-        if not chosen:  # the window extends past the end and continues at the beginning
+        if not chosen:  # The window wraps around the end of the collection.
             chosen = members.range(prefix, end, offset=ahead - members.count(low, end), limit=1)
     ((name, value),) = chosen
     return name[collection.name_at :], value
@@ -69,7 +68,7 @@ def count_and_option(words: list[bytes], option: bytes) -> tuple[int, bool]:
 
 
 def pick_many(ctx: Context, collection: Collection, count: int) -> list[Member]:
-    """Return distinct members, for a negative count with repetitions; raises CommandError."""
+    """Pick `count` distinct random members, or allow repeats if `count` is negative.  Raises CommandError."""
     collection.visit(min(count, collection.member_count) if count > 0 else -count)
     if count >= 0:
         return pick_distinct(ctx, collection, count)
@@ -77,7 +76,7 @@ def pick_many(ctx: Context, collection: Collection, count: int) -> list[Member]:
 
 
 def pick_from(ctx: Context, members: list[Member], count: int) -> list[Member]:
-    """Do what `pick_many` does for a list of members."""
+    """Pick `count` distinct random members from a list, or allow repeats if `count` is negative."""
     if count >= 0:
         return _sample(ctx, members, count)
     return _repeated(ctx, lambda: members[ctx.random.below(len(members))], count)
@@ -118,11 +117,11 @@ def pick_distinct(ctx: Context, collection: Collection, count: int) -> list[Memb
 
 
 def _sample(ctx: Context, items: list[_Item], count: int) -> list[_Item]:
-    """Reduce a list to `count` random items; one that has no more keeps its order."""
+    """Reduce a list in place to `count` random items.  A list that is short enough is left unchanged."""
     size = len(items)
     if count < size:
         below = ctx.random.below
-        for at in range(count):  # the first steps of a Fisher-Yates shuffle
+        for at in range(count):  # This is a partial Fisher-Yates shuffle.
             other = at + below(size - at)
             items[at], items[other] = items[other], items[at]
         del items[count:]

@@ -1,1 +1,1 @@
-"""Geospatial indexes: sorted sets whose scores are geohashes."""
+"""Geospatial indexes, which are sorted sets whose scores are geohashes.  Start with `geohash`."""

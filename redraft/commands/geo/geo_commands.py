@@ -48,14 +48,14 @@ _MISSING_MEMBER: Final = b"ERR could not decode requested zset member"
 
 
 ANY_BATCH_SIZE: Final = 1000
-"""Members that are read at once to find any `count`."""
+"""The number of members that a search with COUNT ... ANY reads at a time."""
 
 Measure = Callable[[Sequence[float]], Sequence[float]]
-"""Scores -> their distances from the center of a shape in meters, -1 for those outside."""
+"""A function that maps geohash scores to meters from a shape's center, or to -1 outside the shape."""
 
 
 class GeoSearch(Struct):
-    """A parsed search request; `unit` is in meters."""
+    """A parsed geospatial search.  `unit` is the length of the request's distance unit in meters."""
 
     longitude: float | None = None
     latitude: float = 0.0
@@ -67,7 +67,7 @@ class GeoSearch(Struct):
     count: int = 0
     any: bool = False
     order: int = 0
-    """1 for ascending distance, -1 for descending, 0 for the order in which members are found."""
+    """The sort order: 1 for nearest first, -1 for farthest first, and 0 for unsorted."""
     with_distance: bool = False
     with_hash: bool = False
     with_place: bool = False
@@ -76,22 +76,21 @@ class GeoSearch(Struct):
 
     @property
     def has_center(self) -> bool:
-        """Whether an option has given the center; a polygon has its own."""
+        """Whether the center of the search has been specified.  A polygon implies its own center."""
         return (self.member, self.longitude, self.polygon) != (None, None, None)
 
     @property
     def has_shape(self) -> bool:
-        """Whether an option has given the shape."""
         return (self.radius, self.box, self.polygon) != (None, None, None)
 
     @property
     def shows(self) -> bool:
-        """Whether the reply has more than the members' names."""
+        """Whether the reply includes distances, hashes or coordinates along with the members' names."""
         return self.with_distance or self.with_hash or self.with_place
 
     @property
     def sorts(self) -> int:
-        """The order to use: COUNT without ANY needs the nearest members."""
+        """The effective sort order.  COUNT without ANY implies nearest first."""
         return self.order or (1 if self.count and not self.any else 0)
 
 
@@ -103,7 +102,7 @@ class Matches(NamedTuple):
     distances: list[float]
 
     def at(self, indexes: Sequence[int]) -> Matches:
-        """Return the members at some indexes."""
+        """Return the subset of the matches at the given indexes."""
         names, scores, meters = self
         return Matches(
             [names[at] for at in indexes], [scores[at] for at in indexes], [meters[at] for at in indexes]
@@ -132,7 +131,7 @@ def _distance_reply(number: float) -> bytes:
 
 
 def _bits(ctx: Context, score: float) -> int:
-    """Return a score as a geohash."""
+    """Convert a sorted-set score to the bits of a geohash."""
     return bits_of(score) if ctx.semantics >= semantics.RELEASE_0_2 else int(score)
 
 
@@ -221,7 +220,7 @@ def _find_matches(ctx: Context, found: SortedSet | None, search: GeoSearch) -> M
 
 
 def _search_cells(found: SortedSet, search: GeoSearch, cells: list[Cell], measure: Measure) -> Matches:
-    """Return the members in a shape in the order in which the cells are searched, with ANY only `count`."""
+    """Return the members inside a shape, in cell order.  With ANY, stop after `count` matches."""
     matches = Matches([], [], [])
     limit = ANY_BATCH_SIZE if search.any else None
     for cell in cells:
@@ -259,7 +258,7 @@ def _matches_reply(ctx: Context, search: GeoSearch, matches: Matches) -> bytes:
 
 
 def _execute_search(ctx: Context, key: bytes, search: GeoSearch) -> bytes:
-    """Search, and return or store the result."""
+    """Run a geospatial search, and either reply with the matches or store them."""
     matches = _find_matches(ctx, find(ctx, key), search)
     if search.store is None:
         return _matches_reply(ctx, search, matches)
@@ -272,7 +271,7 @@ def _execute_search(ctx: Context, key: bytes, search: GeoSearch) -> bytes:
 
 
 class _Words:
-    """Reads the words of a request one by one."""
+    """A cursor over the arguments of a request."""
 
     def __init__(self, words: list[bytes]) -> None:
         self._words = words
@@ -282,7 +281,7 @@ class _Words:
         return len(self._words) - self._at
 
     def take(self) -> bytes:
-        """Return the next word; raises CommandError after the last one."""
+        """Return the next argument, or raise a syntax error if none is left."""
         if not self:
             raise CommandError(SYNTAX)
         self._at += 1
@@ -318,7 +317,7 @@ def _polygon(words: _Words) -> Polygon:
 
 
 def _take_option(search: GeoSearch, option: bytes, words: _Words) -> bool:
-    """Apply an option that all searches have; return False for others."""
+    """Parse an option common to all geospatial searches, or return False if `option` is not one."""
     if option == b"withdist":
         search.with_distance = True
     elif option == b"withhash":

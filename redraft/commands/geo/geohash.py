@@ -1,8 +1,8 @@
-"""Geohashes: positions as 52-bit integers, made of alternate bits of longitude and latitude, as in Redis.
+"""Geohashes, which encode a position as 52 interleaved bits of longitude and latitude, as in Redis.
 
-A cell is (bits, step), with `step` bits of each coordinate.  The score of a position is its cell of 26 steps.
-All positions of a larger cell have scores in one range, so a search reads a few ranges.  The earth is a
-sphere with Redis's radius, so that distances equal Redis's to the last digit.
+A cell is (bits, step), with `step` bits of each coordinate.  A position's score is its cell at step 26.  The
+positions in a larger cell form one contiguous range of scores, so a search reads only a few ranges.  The
+earth is modeled as a sphere with Redis's radius, so that distances match Redis's to the last digit.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
-"""Limit of the Mercator projection, as in Redis."""
+"""The highest latitude of the Mercator projection, as in Redis."""
 STEPS: Final = 26
 EARTH_RADIUS_M: Final = 6372797.560856
 SIZE_MAX_M: Final = 1e9
-"""A shape of this size covers the earth many times, so a larger one finds the same."""
+"""The cap on the size of a search area, in meters.  It covers the whole earth, so it changes no result."""
 _MERCATOR_M: Final = 20037726.37
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _HASH_CHARACTERS: Final = 11
@@ -33,20 +33,20 @@ class Area(NamedTuple):
 
 
 class Cell(NamedTuple):
-    """The alternate bits of both coordinates, the longitude's first, and their number per coordinate."""
+    """A geohash cell: `step` bits of each coordinate, interleaved with the longitude first."""
 
     bits: int
     step: int
 
     @property
     def scores(self) -> tuple[int, int]:
-        """The range of scores of its positions; the end is excluded."""
+        """The half-open range of the scores of all positions in the cell."""
         shift = 2 * (STEPS - self.step)
         return self.bits << shift, (self.bits + 1) << shift
 
 
 def _spread(number: int) -> int:
-    """Insert a zero after each bit of a 32-bit integer."""
+    """Move each bit of a 32-bit integer from position i to position 2i."""
     for shift, mask in (
         (16, 0x0000FFFF0000FFFF),
         (8, 0x00FF00FF00FF00FF),
@@ -59,7 +59,7 @@ def _spread(number: int) -> int:
 
 
 def _gather(number: int) -> int:
-    """Undo `_spread`."""
+    """Extract the even-numbered bits of a 64-bit integer, as the inverse of `_spread`."""
     number &= 0x5555555555555555
     for shift, mask in (
         (1, 0x3333333333333333),
@@ -73,7 +73,6 @@ def _gather(number: int) -> int:
 
 
 def cell_of(longitude: float, latitude: float, step: int = STEPS, latitude_max: float = LATITUDE_MAX) -> Cell:
-    """Return the cell of a position."""
     size = 1 << step
     x = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * size)
     y = int((latitude + latitude_max) / (2 * latitude_max) * size)
@@ -81,7 +80,6 @@ def cell_of(longitude: float, latitude: float, step: int = STEPS, latitude_max: 
 
 
 def area_of(cell: Cell) -> Area:
-    """Return the bounds of a cell."""
     size = 1 << cell.step
     x, y = _gather(cell.bits >> 1), _gather(cell.bits)
     width, height = 2 * LONGITUDE_MAX, 2 * LATITUDE_MAX
@@ -99,16 +97,16 @@ def position_of(score: int) -> tuple[float, float]:
 
 
 def _center(index: int, bound: float) -> float:
-    """Return the middle of one of the smallest intervals of a coordinate, rounded as `area_of` does."""
+    """Return the midpoint of a finest-grained cell along one axis, rounded as in `area_of`."""
     low = -bound + index / (1 << STEPS) * (2 * bound)
     high = -bound + (index + 1) / (1 << STEPS) * (2 * bound)
     return min(bound, (low + high) / 2)
 
 
 def bits_of(score: float) -> int:
-    """Return the bits that Redis reads from any score, also one that is no geohash.
+    """Convert any score to geohash bits as Redis does, even if it is not a valid geohash.
 
-    They are what C's conversion to an unsigned 64-bit integer returns on x86.
+    This mimics C's conversion of a double to an unsigned 64-bit integer on x86.
     """
     if score >= 2.0**64:
         return 0
@@ -119,7 +117,7 @@ def geohash_text(score: int) -> bytes:
     """Return the standard geohash of a score: eleven characters, with latitudes from -90 to 90 degrees."""
     bits = cell_of(*position_of(score), latitude_max=90.0).bits
     indexes = [bits >> (2 * STEPS - 5 * (at + 1)) & 31 for at in range(_HASH_CHARACTERS - 1)]
-    return bytes(_ALPHABET[index] for index in [*indexes, 0])  # 52 bits give ten characters
+    return bytes(_ALPHABET[index] for index in [*indexes, 0])  # The 52 bits fill only ten characters.
 
 
 def _latitude_distance(first: float, second: float) -> float:
@@ -127,7 +125,7 @@ def _latitude_distance(first: float, second: float) -> float:
 
 
 def distance(longitude: float, latitude: float, other_longitude: float, other_latitude: float) -> float:
-    """Return the distance of two positions in meters (haversine formula)."""
+    """Return the distance between two positions in meters, by the haversine formula."""
     v = sin((radians(other_longitude) - radians(longitude)) / 2)
     if v == 0.0:
         return _latitude_distance(latitude, other_latitude)
@@ -154,7 +152,8 @@ class Shape(NamedTuple):
             return None
         try:
             found = distance(self.longitude, self.latitude, longitude, latitude)
-        except ValueError:  # At the antipode a rounded sine can exceed 1.  Older releases leave it out too.
+        # At the antipode, rounding can push the sine above 1.  Omit the point, as older releases do.
+        except ValueError:
             return None
         return found if is_box or found <= self.radius else None
 
@@ -166,13 +165,13 @@ def distances(shape: Shape, scores: Sequence[float]) -> list[float]:
 
 
 def positions(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
-    """Return the longitudes and the latitudes of scores."""
+    """Decode geohash scores into a list of longitudes and a list of latitudes."""
     found = [position_of(int(score)) for score in scores]
     return [longitude for longitude, _ in found], [latitude for _, latitude in found]
 
 
 def cells_covering(area: Area) -> list[Cell]:
-    """Return the smallest cells of which at most 4 by 4 cover an area, in the order of their scores."""
+    """Return the finest grid of at most 4 by 4 cells that covers an area, ordered by score."""
     corners = cell_of(area.west, area.south).bits, cell_of(area.east, area.north).bits
     west, east, south, north = (
         min(_gather(bits >> shift), (1 << STEPS) - 1) for shift in (1, 0) for bits in corners
@@ -185,7 +184,7 @@ def cells_covering(area: Area) -> list[Cell]:
 
 
 def _steps(radius: float, latitude: float) -> int:
-    """Return the largest step for which nine cells cover a circle."""
+    """Return the finest geohash precision at which a 3 by 3 block of cells covers a circle."""
     if radius == 0:
         return STEPS
     step = 1
@@ -208,7 +207,7 @@ def _neighbor(cell: Cell, dx: int, dy: int) -> Cell:
 
 
 _OFFSETS: Final = ((0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
-"""The cell itself and its neighbors, in the order in which Redis searches them."""
+"""The (x, y) offsets of a geohash cell and its neighbors, in the order that Redis searches them."""
 
 
 def cells_around(shape: Shape) -> list[Cell]:
@@ -242,7 +241,10 @@ def cells_around(shape: Shape) -> list[Cell]:
 
 
 def _too_fine(center: Cell, bounds: Area) -> bool:
-    """Whether a neighbor ends within the bounds; as in Redis also if it is beyond the edge of the map."""
+    """Return whether a cell and its neighbors fail to cover the bounds.
+
+    As in Redis, a neighbor that wraps around the edge of the map counts as a failure.
+    """
     return (
         area_of(_neighbor(center, 0, 1)).north < bounds.north
         or area_of(_neighbor(center, 0, -1)).south > bounds.south
@@ -254,6 +256,7 @@ def _too_fine(center: Cell, bounds: Area) -> bool:
 def _bounds(longitude: float, latitude: float, width: float, height: float) -> Area:
     """Return the bounds of a shape in degrees."""
     dy = degrees(height / 2 / EARTH_RADIUS_M)
-    edge = latitude - dy if latitude < 0 else latitude + dy  # where the box is widest
+    # The box spans the most degrees of longitude at the edge nearest to the pole.
+    edge = latitude - dy if latitude < 0 else latitude + dy
     dx = degrees(width / 2 / EARTH_RADIUS_M / cos(radians(edge)))
     return Area(longitude - dx, latitude - dy, longitude + dx, latitude + dy)

@@ -17,17 +17,20 @@ from redraft.base.resp import CommandError
 from redraft.commands.geo.geohash import SIZE_MAX_M, Area, Cell, Shape, cells_covering, distances, positions
 
 VERTICES_MAX: Final = 50_000
-"""Ten times as many as the outline of a city has in a detailed map."""
+"""The maximum number of a polygon's vertices, about ten times that of a detailed city outline."""
 STEPS_PER_MEMBER: Final = 8
 STEPS_MAX: Final = 2_000_000
-"""Edges and crossings that a search may look at, beyond `STEPS_PER_MEMBER`: a third of a second."""
+"""The number of edges and crossings that a search may examine in addition to its per-member allowance.
+
+This takes about a third of a second.
+"""
 
 Position = tuple[float, float]
-"""Longitude and latitude."""
+"""A (longitude, latitude) pair in degrees."""
 
 
 class Polygon:
-    """The polygon of one search."""
+    """A search polygon.  It tracks the search's work limit, so it cannot be reused."""
 
     def __init__(self, vertices: Sequence[Position]) -> None:
         self._edges = list(pairwise((vertices[-1], *vertices)))
@@ -37,7 +40,7 @@ class Polygon:
         self._steps_left = STEPS_MAX
 
     def cells(self) -> list[Cell]:
-        """Return cells that cover it."""
+        """Return geohash cells that cover the polygon."""
         return cells_covering(self._bounds)
 
     def distances(self, scores: Sequence[float]) -> Sequence[float]:
@@ -52,7 +55,10 @@ class Polygon:
         return [next(meters) if is_inside else -1.0 for is_inside in inside]
 
     def _contains(self, longitudes: Sequence[float], latitudes: Sequence[float]) -> list[bool]:
-        """Positions are sorted by latitude, so that an edge visits only those whose rays can cross it."""
+        """Return whether each position is inside the polygon.
+
+        The positions are sorted by latitude, so that each edge is tested only against rays that can cross it.
+        """
         order = sorted(range(len(latitudes)), key=latitudes.__getitem__)
         ascending = sorted(latitudes)
         spans = [
@@ -72,9 +78,9 @@ class Polygon:
 
 
 def _center_of(vertices: Sequence[Position]) -> Position:
-    """Return the position in the direction of the sum of the vertices, as vectors from the earth's center."""
+    """Return a polygon's center, by summing its vertices as vectors from the center of the earth."""
     x = y = z = 0.0
-    for longitude, latitude in vertices:  # `sum` rounds differently from Python 3.12 on
+    for longitude, latitude in vertices:  # Avoid `sum`, whose rounding changed in Python 3.12.
         across = cos(radians(latitude))
         x += across * cos(radians(longitude))
         y += across * sin(radians(longitude))

@@ -1,23 +1,24 @@
-"""A hash whose fields may have deadlines.  Without any it is saved as a plain one again.
+"""Stores hashes whose fields have expiry times, which are called deadlines here.
 
     packed   "V" count {len field len value} "S" count {len field} {stamp} at times
     large    "v" flags id size bytes count lowest times
 
-`times` is in `redraft.storage.engine.value_record`.  A packed hash lists the fields with a deadline after its
-entries, from the offset `at` (4 bytes) on.  A stamp has 8 bytes: a deadline - `shift` + 2**62.  A large hash
-has the members of a plain one, so the first deadline moves no field.  After them it has two more for each of
-its `count` (8 bytes) deadlines:
+`times` is defined in `redraft.storage.engine.value_record`.  A stamp is `deadline - shift + 2**62` in 8
+bytes.  In a packed hash, the list of fields with deadlines follows the entries, at offset `at` (4 bytes).  A
+large hash stores its fields exactly as a plain hash does, so setting the first deadline moves no data.  Each
+of its `count` (8 bytes) deadlines adds two index entries, which sort after the fields:
 
     INDEX "f" hashed name          -> stamp
     INDEX "t" stamp hashed name    -> nothing
 
-No name of the second kind comes before `lowest` (a stamp and a hash), so no search passes what was removed.
+`lowest` (a stamp and a hash) is a lower bound on the "t" entries, so searches need not skip over deleted
+ones.  A hash that loses its last deadline is saved as a plain hash again.
 
-When an entry finds expired fields in a large hash, it raises the *horizon* in the record: all fields with a
-deadline up to it are *hidden* from then on, and are removed bit by bit.  So what commands see depends on the
-record, not on their clock.  Invariant: a stored hash has a field that is not hidden.
+When a log entry finds expired fields in a large hash, it advances the *horizon* in the record.  All fields
+with deadlines up to the horizon are then *hidden*, and are deleted gradually.  What a command sees therefore
+depends on the record, not on its clock.  A stored hash always has at least one field that is not hidden.
 
-C executes the frequent reads while no field has expired (`native/engine/collection.c`).
+Common reads are executed in C as long as no field has expired (`native/engine/collection.c`).
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ from redraft.storage.engine.value_record import (
 from redraft.storage.keyspace.keyspace import Keyspace
 
 INDEX: Final = b"\xff" * 12
-"""Only a field that was made for the purpose has a hashed name from here on."""
+"""The prefix of the expiry index.  Only a deliberately crafted field name could sort at or after it."""
 _BY_FIELD: Final = INDEX + b"f"
 _BY_TIME: Final = INDEX + b"t"
 _RESERVED: Final = (
@@ -77,7 +78,10 @@ _HIGHEST: Final = b"\xff" * (_STAMP_BYTES + NAME_HASH_BYTES)
 
 
 class ExpiringFields(Fields):
-    """Opens plain hashes too.  Implements `redraft.storage.keyspace.observers.ExpiringHash`."""
+    """A hash that supports field expiry, whether or not any field has an expiry time yet.
+
+    Implements `redraft.storage.keyspace.observers.ExpiringHash`.
+    """
 
     __slots__ = (
         "_base_ms", "_count", "_horizon_ms", "_key_ms", "_listed", "_lowest", "_next_ms", "_stored",
@@ -97,11 +101,14 @@ class ExpiringFields(Fields):
     ) -> None:
         self._count, self._lowest = 0, _HIGHEST
         self._listed = b""
-        """The fields and stamps of a packed hash, until they are decoded."""
+        """The encoded expiry times of a packed hash, or empty once they have been decoded."""
         self._unsaved: dict[bytes, int | None] = {}
-        """The deadlines that the members lack; of a packed hash all."""
+        """The expiry times not yet written to the index, by field.
+
+        For a packed hash, this is all of them.
+        """
         self._stored: dict[bytes, int | None] = {}
-        """What was read from the members."""
+        """A cache of the expiry times that have been read from the index, by field."""
         if record is not None and has_expiring_fields(record):
             self._key_ms, self._next_ms, self._horizon_ms, shift_ms = times_of(record)
             if record[BODY_AT] == PACKED_EXPIRING_HASH:
@@ -119,9 +126,9 @@ class ExpiringFields(Fields):
 
     @classmethod
     def find_for(cls, ctx: Context, key: bytes, deadlines: int) -> ExpiringFields | None:
-        """Return a key's hash for up to so many new deadlines, after removing as many hidden fields.
+        """Return a key's hash for a command that will set up to `deadlines` expiry times.
 
-        So no client adds them faster than they are removed.
+        The same number of expired fields is deleted first, so that clients cannot outpace the cleanup.
         """
         found = cls.find(ctx, key, HASH)
         if found is None or found._record is None or not found._horizon_ms:
@@ -131,25 +138,23 @@ class ExpiringFields(Fields):
 
     @property
     def member_count(self) -> int:
-        """The number of stored fields, with the hidden ones."""
+        """The number of stored fields, including those that have expired but are not yet deleted."""
         return self.size - 2 * self._count
 
     @property
     def hidden(self) -> Bounds | None:
-        """See `Fields.hidden`."""
         return self._up_to(self._horizon_ms) if self._horizon_ms else None
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """See `Fields.next_deadline_ms`."""
         return self._next_ms if self._next_ms != NEVER else None
 
     def visit(self, members: int | None = None, *, at_once: bool = True) -> None:
-        """See `Collection.visit`; the index does not count."""
+        """Charge the request's budget for reading fields, not counting the expiry index."""
         super().visit(self.member_count if members is None else members, at_once=at_once)
 
     def count_hidden(self, limit: int, /) -> tuple[int, bool]:
-        """See `Fields.count_hidden`: it is known if either they or the other deadlines are few."""
+        """Count the expired fields.  The count is exact if few expiry times are past, or few are future."""
         low, high = self._up_to(self._horizon_ms)
         if (later := len(self.members.names(high, limit=limit))) < limit:
             return self._count - later, True
@@ -167,7 +172,6 @@ class ExpiringFields(Fields):
     # ---- deadlines ----
 
     def deadlines(self, fields: list[bytes]) -> list[int | None]:
-        """See `Fields.deadlines`."""
         unsaved = self._unsaved_deadlines()
         if not self._count:
             return list(map(unsaved.get, fields))
@@ -190,11 +194,14 @@ class ExpiringFields(Fields):
         return list(map(stored.get, fields))
 
     def is_over(self, deadline_ms: int) -> bool:
-        """Whether a field with this deadline would have expired."""
+        """Return whether a field with this expiry time would already have expired."""
         return deadline_ms <= self._keyspace.now_ms or deadline_ms <= self._horizon_ms
 
     def set_deadlines(self, deadlines: Mapping[bytes, int | None]) -> None:
-        """Set those of existing fields; None: it has none.  One that is over deletes its field."""
+        """Set the expiry times of existing fields.
+
+        None clears the time, and a past time deletes the field.
+        """
         self._unsaved_deadlines().update(deadlines)
         if over := [field for field, at in deadlines.items() if at is not None and self.is_over(at)]:
             self._remove(over)
@@ -208,18 +215,15 @@ class ExpiringFields(Fields):
         return [at is not None and at <= self._horizon_ms for at in self.deadlines(fields)]
 
     def get(self, field: bytes) -> bytes | None:
-        """See `Fields.get`."""
         return None if self._horizon_ms and self._are_hidden([field])[0] else super().get(field)
 
     def get_many(self, fields: list[bytes]) -> list[bytes | None]:
-        """See `Fields.get_many`."""
         values = super().get_many(fields)
         if not self._horizon_ms:
             return values
         return [None if gone else value for value, gone in zip(values, self._are_hidden(fields), strict=True)]
 
     def columns(self) -> tuple[list[bytes], list[bytes], int]:
-        """See `Fields.columns`."""
         names, values, field_at = super().columns()
         if (hidden := self.hidden) is None:
             return names, values, field_at
@@ -228,24 +232,21 @@ class ExpiringFields(Fields):
         return list(compress(names, shown)), list(compress(values, shown)), field_at
 
     def reader(self, ctx: Context, *, with_values: bool = True) -> MemberReader:
-        """See `Fields.reader`."""
         if not self._horizon_ms:
             return super().reader(ctx, with_values=with_values)
         return _ShownFields(ctx, self._key, self, self._stamp(self._horizon_ms), with_values=with_values)
 
     def update(self, field: bytes, value: bytes) -> bool:
-        """See `Fields.update`."""
         self._prepare([field])
         return super().update(field, value)
 
     def set_many(self, fields: list[bytes], values: list[bytes]) -> int:
-        """See `Fields.set_many`; the fields lose their deadlines."""
         self._prepare(fields)
         self._clear_deadlines(fields)
         return super().set_many(fields, values)
 
     def _prepare(self, fields: list[bytes]) -> None:
-        """These fields are about to be set: remove those that are hidden."""
+        """Prepare to set fields, by rejecting reserved names and deleting expired values."""
         for field in fields if self._count else ():
             if field.startswith(INDEX[NAME_HASH_BYTES:]) and hashed_name(field) >= INDEX:
                 raise CommandError(_RESERVED)
@@ -253,7 +254,6 @@ class ExpiringFields(Fields):
             self._keyspace.expired_fields += self._remove(list(compress(fields, self._are_hidden(fields))))
 
     def remove_many(self, fields: list[bytes]) -> int:
-        """See `Fields.remove_many`."""
         return self._remove(list(compress(fields, [each is not None for each in self.get_many(fields)])))
 
     def _remove(self, fields: list[bytes]) -> int:
@@ -266,7 +266,6 @@ class ExpiringFields(Fields):
     # ---- expiry ----
 
     def has_fields_at(self, now_ms: int) -> bool:
-        """See `ExpiringHash.has_fields_at`."""
         if self.packed:
             return len(self._expired_packed(now_ms)) < self.size
         return self.member_count > self._count or self._first_from(self._stamp(now_ms + 1)) is not None
@@ -275,18 +274,17 @@ class ExpiringFields(Fields):
         return [field for field, at in self._unsaved_deadlines().items() if at is not None and at <= now_ms]
 
     def _first_from(self, low: bytes) -> bytes | None:
-        """Return the stamp and the hash of the first deadline from a stamp on."""
+        """Return the stamp and hash of the first entry in the expiry index at or after `low`, if any."""
         names = self.members.names(_BY_TIME + low, limit=1)
         return names[0][len(_BY_TIME) : _NAME_AT + NAME_HASH_BYTES] if names else None
 
     def _read_expired(self, now_ms: int, limit: int) -> tuple[list[bytes], list[bytes], list[bytes]]:
-        """Return the first expired fields of a large hash: their names by time, hashed names, and values."""
+        """Return the index entries, stored names and values of a large hash's earliest expired fields."""
         by_time = self.members.names(*self._up_to(now_ms), limit=limit)
         names = [name[_NAME_AT:] for name in by_time]
         return by_time, names, cast("list[bytes]", self.members.get_many(names))
 
     def load_expired(self, now_ms: int, limit: int) -> int:
-        """See `ExpiringHash.load_expired`."""
         if self.packed or not self.has_fields_at(now_ms):
             return 0
         by_time = self._read_expired(now_ms, limit)[0]
@@ -296,8 +294,7 @@ class ExpiringFields(Fields):
         return len(by_time)
 
     def remove_expired(self, now_ms: int, limit: int) -> list[bytes]:
-        """See `ExpiringHash.remove_expired`."""
-        now_ms = max(now_ms, self._horizon_ms)  # a script's clock may have been ahead
+        now_ms = max(now_ms, self._horizon_ms)  # A script's clock may have been ahead of ours.
         if not self.has_fields_at(now_ms):
             self._keyspace.expired_fields += self.member_count
             self.delete_key()
@@ -320,7 +317,7 @@ class ExpiringFields(Fields):
         return fields
 
     def _find_first_deadlines(self) -> None:
-        """Make `lowest` and the next deadline exact, which are lower bounds; end the horizon if it can."""
+        """Tighten `_lowest` and `_next_ms` to exact values, and clear the horizon if no field is hidden."""
         first = self._first_from(self._lowest) if self._count else None
         self._lowest = first or _HIGHEST
         if first is None or self._time(first) > self._horizon_ms:
@@ -332,7 +329,6 @@ class ExpiringFields(Fields):
     # ---- saving ----
 
     def save(self, *, even_if_empty: bool = False) -> None:
-        """See `Collection.save`."""
         assert not even_if_empty
         if not self.packed:
             self._save_deadlines()
@@ -370,7 +366,7 @@ class ExpiringFields(Fields):
         return header + _LARGE.pack(self._count, self._lowest) if self._count else header
 
     def _save_deadlines(self) -> None:
-        """Write the unsaved deadlines to the members."""
+        """Write the changed expiry times to a large hash's expiry index."""
         unsaved = self._unsaved_deadlines()
         if not self._count:
             self._next_ms = NEVER
@@ -407,7 +403,7 @@ Keyspace.open_expiring_hash = ExpiringFields
 
 
 class _ShownFields(MemberReader):
-    """Reads the fields of a hash without those that were hidden at the start."""
+    """A sliced reader of a hash that omits the fields that had expired when the read began."""
 
     __slots__ = ("_horizon", "_unchecked")
 
@@ -415,15 +411,13 @@ class _ShownFields(MemberReader):
         super().__init__(ctx, key, found, (b"", INDEX), with_values=with_values)
         self._horizon = horizon
         self._unchecked: Rows = [], []
-        """Were read, but their deadlines wait for the disk."""
+        """The fields that have been read, but whose expiry times are still being loaded from disk."""
 
     @property
     def finished(self) -> bool:
-        """See `MemberReader.finished`."""
         return super().finished and not self._unchecked[0]
 
     def read(self, limit: int = SLICE_MEMBERS) -> Rows:
-        """See `MemberReader.read`."""
         names, values = self._unchecked = self._unchecked if self._unchecked[0] else super().read(limit)
         stamps = self._keyspace.engine.read_slice(lambda: self.values([_BY_FIELD + name for name in names]))
         if stamps is None:
@@ -434,7 +428,7 @@ class _ShownFields(MemberReader):
 
 
 def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
-    """See `DataType.edits`."""
+    """Return the commands that apply changes to a hash's fields and expiry times on a Redis replica."""
     old, new = change.old, change.new
     assert old is not None
     assert new is not None
@@ -446,7 +440,8 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     by_deadline = defaultdict[int | None, list[bytes]](list)
     deadlines = ExpiringFields(ctx.keyspace, ctx.slot, change.key, HASH, new).deadlines(fields)
     for field, deadline_ms in zip(fields, deadlines, strict=True):
-        if deadline_ms is not None or hashed_name(field) not in values:  # HSET removes a deadline
+        # A field that HSET writes needs no HPERSIST, because HSET clears its expiry time.
+        if deadline_ms is not None or hashed_name(field) not in values:
             by_deadline[deadline_ms].append(field)
     commands = plain.edits(ctx, change, values)
     for deadline_ms, own in by_deadline.items():

@@ -1,6 +1,6 @@
-"""The commands that set and return when fields of a hash expire, and HGETDEL.
+"""The commands that set and query the expiry times of hash fields, and HGETDEL.
 
-As in Redis, a field that a command names twice is treated twice, one time after the other.
+As in Redis, a field that appears twice in a command is processed twice, in order.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.commands.reply import NIL, ONE, ZERO, array, bulk, integer
 from redraft.storage.engine.value_record import HASH
 
 FIELD_DEADLINE_MS_MAX: Final = (1 << 46) - 1
-"""The latest Unix time at which a command can let a field expire, as in Redis: in the year 4199."""
+"""The latest expiry time that a hash field may have, as in Redis.  It falls in the year 4199."""
 
 _MISSING: Final = integer(-2)
 _FOREVER: Final = integer(-1)
@@ -31,7 +31,7 @@ _RIVALS: Final = {
     **dict.fromkeys((b"fnx", b"fxx"), b"ERR Only one of FXX or FNX arguments can be specified"),
     **dict.fromkeys((b"nx", b"xx"), b"ERR Only one of NX or XX arguments can be specified"),
 }
-"""The conditions of HSETEX, with the error for a second one of a kind.  NX and XX are Valkey's."""
+"""Maps each HSETEX condition to the error for combining it with its opposite.  NX and XX are from Valkey."""
 _ONE_TIME: Final = b"ERR Only one of EX, PX, EXAT, PXAT or %b arguments can be specified"
 _UNKNOWN: Final = b"ERR unknown argument: %b"
 _FIELDS_TWICE: Final = b"ERR FIELDS keyword specified multiple times"
@@ -50,7 +50,7 @@ def _deadline_ms(ctx: Context, name: bytes, text: bytes, unit_ms: int, *, is_rel
 
 
 def _last_fields(args: list[bytes]) -> list[bytes]:
-    """Parse <command> key FIELDS count field ..."""
+    """Return the fields of a request of the form `<command> key FIELDS count field ...`."""
     if args[2].lower() != b"fields":
         raise CommandError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
     count = arguments.in_range(args[3], b"ERR Number of fields must be a positive integer", 1)
@@ -60,7 +60,7 @@ def _last_fields(args: list[bytes]) -> list[bytes]:
 
 
 def _counted_words(args: list[bytes], at: int, per_field: int, complaint: bytes) -> list[bytes]:
-    """Return the words of the fields whose number is at a position."""
+    """Parse the field count at position `at`, and return the `per_field` arguments of each field."""
     count = arguments.in_range(args[at], complaint, 1, INT32_MAX)
     if count * per_field >= len(args) - at:
         raise CommandError(b"ERR wrong number of arguments")
@@ -68,7 +68,7 @@ def _counted_words(args: list[bytes], at: int, per_field: int, complaint: bytes)
 
 
 def _fields_and_condition(args: list[bytes]) -> tuple[list[bytes], set[bytes]]:
-    """Parse what follows the time of HEXPIRE and its like, in any order."""
+    """Parse the FIELDS list and the condition of the HEXPIRE family, which may come in either order."""
     fields: list[bytes] = []
     conditions: set[bytes] = set()
     at = 3
@@ -94,16 +94,16 @@ def _fields_and_condition(args: list[bytes]) -> tuple[list[bytes], set[bytes]]:
 
 
 class _Options(NamedTuple):
-    """Those of HGETEX and HSETEX."""
+    """The parsed arguments of HGETEX or HSETEX."""
 
     words: list[bytes]
-    """The fields, for HSETEX with their values."""
+    """The fields for HGETEX, or alternating fields and values for HSETEX."""
     deadline_ms: int | None
     flags: list[bytes]
 
 
 def _options(ctx: Context, args: list[bytes], instead_of_time: bytes, *, sets: bool) -> _Options:
-    """Parse what follows the key, in any order."""
+    """Parse the options and FIELDS list of HGETEX or HSETEX, which may come in any order."""
     words: list[bytes] = []
     flags: list[bytes] = []
     deadline_ms, at = None, 2
@@ -139,13 +139,13 @@ def _options(ctx: Context, args: list[bytes], instead_of_time: bytes, *, sets: b
 
 
 def _existing(found: Fields | None, fields: list[bytes]) -> dict[bytes, bytes]:
-    """Return the values of those fields that exist."""
+    """Map each of the given fields that exists to its value."""
     values = zip(fields, found.get_many(fields), strict=True) if found is not None else ()
     return {field: value for field, value in values if value is not None}
 
 
 def _current_deadlines(found: Fields | None, fields: list[bytes]) -> dict[bytes, int | None]:
-    """Return the deadlines of those fields that exist."""
+    """Map each of the given fields that exists to its expiry time, or to None."""
     existing = list(_existing(found, fields))
     return dict(zip(existing, found.deadlines(existing), strict=True)) if found is not None else {}
 
@@ -160,7 +160,7 @@ def _values_reply(ctx: Context, fields: list[bytes], values: dict[bytes, bytes],
 def _save_deadline(
     ctx: Context, key: bytes, found: ExpiringFields, fields: list[bytes], at: int | None
 ) -> None:
-    """Give existing fields a deadline, or none, and save the hash."""
+    """Set or clear the expiry time of existing fields, save the hash and emit the keyspace events."""
     is_over = at is not None and found.is_over(at)
     found.set_deadlines(dict.fromkeys(fields, at))
     found.save()
@@ -271,7 +271,8 @@ def hsetex(ctx: Context, args: list[bytes]) -> bytes:
     if b"keepttl" in flags:
         for field, value in zip(fields, values, strict=True):
             found.update(field, value)
-    elif deadline_ms is None or not found.is_over(deadline_ms):  # else they are only deleted
+    # With an expiry time in the past, the fields are just deleted below.
+    elif deadline_ms is None or not found.is_over(deadline_ms):
         found.set_many(fields, values)
     found.notify(b"hset")
     if deadline_ms is None:

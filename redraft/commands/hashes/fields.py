@@ -1,8 +1,8 @@
-"""The fields of a hash: packed in the order of their insertion, or each a member with a hashed name.
+"""Stores the fields of a hash.
 
-The flag `LARGE` means that Redis would have converted the hash from its compact encoding, which is permanent.
-A hash with fields that expire is opened as a subclass (`expiring_fields`).  Nothing here knows replies or
-options.
+A small hash is packed into its key's record in insertion order.  A larger hash stores each field as a member
+with a hashed name.  The flag `LARGE` records that Redis would have permanently converted the hash from its
+compact encoding.  A hash with expiring fields is opened as the subclass in `expiring_fields`.
 """
 
 from __future__ import annotations
@@ -41,47 +41,45 @@ LARGE: Final = 1
 
 
 def encoding(body: bytes) -> bytes:
-    """Return Redis's name for the encoding."""
+    """Return the OBJECT ENCODING that Redis would report for a hash."""
     if body[0] in {HASH, EXPIRING_HASH} and collection_of(body)[0].flags & LARGE:
         return b"hashtable"
     return b"listpackex" if body[0] in EXPIRING_HASHES else b"listpack"
 
 
 class Fields(Collection):
-    """One hash, from `find_hash` or `open_hash`; save it after a change."""
+    """A hash, as returned by `find_hash` or `open_hash`.  Call `save` after changing it."""
 
     __slots__ = ()
 
     @property
     def hidden(self) -> Bounds | None:
-        """The range of names that has one for each field that has expired but is still stored, if any is."""
+        """The range of the expiry index that lists expired but undeleted fields, or None."""
         return None
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """The first deadline of a field, as of the last save."""
+        """The earliest expiry time of any field as of the last save, or None."""
         return None
 
     def count_hidden(self, _limit: int, /) -> tuple[int, bool]:
-        """Return at least how many fields are hidden, and whether that is all, by two limited reads."""
+        """Return a lower bound on the number of expired but undeleted fields, and whether it is exact."""
         return 0, True
 
     def deadlines(self, fields: list[bytes]) -> list[int | None]:
-        """Return the deadlines of existing fields; None: it has none."""
+        """Return the expiry time of each existing field, or None if the field does not expire."""
         return [None] * len(fields)
 
     def reader(self, ctx: Context, *, with_values: bool = True) -> MemberReader:
-        """Return a reader of all fields, for a long read."""
+        """Return a reader that reads all fields of the hash in slices."""
         return MemberReader(ctx, self._key, self, (b"", self.end), with_values=with_values)
 
     def get(self, field: bytes) -> bytes | None:
-        """Return the value of a field, or None."""
         if self.packed:
             return _packed_value(self.packed, field)
         return self.members.get(hashed_name(field))
 
     def get_many(self, fields: list[bytes]) -> list[bytes | None]:
-        """Return the values of several fields."""
         if self.packed and self.decodes_for(len(fields)):
             return list(map(dict(zip(*self.packed_columns(0, self.size), strict=True)).get, fields))
         if self.packed:
@@ -89,24 +87,23 @@ class Fields(Collection):
         return self.members.get_many(list(map(hashed_name, fields)))
 
     def columns(self) -> tuple[list[bytes], list[bytes], int]:
-        """Return the names of all fields, their values, and where a field begins in its name."""
+        """Return all stored field names, their values, and the length of the names' hash prefix."""
         if self.packed:
             return *self.packed_columns(0, self.size), 0
         return *self.members.columns(b"", self.end), NAME_HASH_BYTES
 
     def names(self) -> tuple[list[bytes], int]:
-        """Return what `columns` does, without the values."""
+        """Return all stored field names and the length of their hash prefix."""
         if self.packed or self.hidden:
             return self.columns()[::2]
         return self.members.names(b"", self.end), NAME_HASH_BYTES
 
     def packed_columns(self, index: int, count: int) -> tuple[list[bytes], list[bytes]]:
-        """See `Collection.packed_columns`."""
         strings = unpack_strings(self.packed, index, 2 * count)
         return strings[::2], strings[1::2]
 
     def update(self, field: bytes, value: bytes) -> bool:
-        """Set a field, which keeps its deadline; return whether it is new."""
+        """Set a field, keeping its expiry time, and return whether the field is new."""
         longest = max(len(value), len(field))
         if body := self.packed:
             if (at := find_entry(body, field)) and self._stays_packed(self.size, longest):
@@ -123,7 +120,7 @@ class Fields(Collection):
         return is_new
 
     def set_many(self, fields: list[bytes], values: list[bytes]) -> int:
-        """Set fields, one after the other, which lose their deadlines; return how many are new."""
+        """Set fields in order, clearing their expiry times, and return how many are new."""
         before = self.size
         if len(fields) < TOGETHER_MIN and before:
             return sum(map(self.update, fields, values))
@@ -164,12 +161,12 @@ class Fields(Collection):
 
 
 def find_hash(ctx: Context, key: bytes) -> Fields | None:
-    """Return a key's hash, None without the key; raises CommandError for another type."""
+    """Return a key's hash, or None if the key is missing.  Raises CommandError for the wrong type."""
     return Fields.find(ctx, key, HASH)
 
 
 def open_hash(ctx: Context, key: bytes) -> Fields:
-    """Return a key's hash, a new one without the key; raises CommandError for another type."""
+    """Return a key's hash, or a new hash if the key is missing.  Raises CommandError for the wrong type."""
     return Fields.open_(ctx, key, HASH)
 
 
@@ -188,6 +185,6 @@ def _packed_value(body: bytes, field: bytes) -> bytes | None:
 
 
 def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
-    """See `DataType.edits`."""
+    """Return the HSET and HDEL commands that apply a hash's changes on a Redis replica."""
     pairs = ((name[NAME_HASH_BYTES:], value) for name, value in members.items() if value is not None)
     return change.commands((b"HSET", [*chain.from_iterable(pairs)]), (b"HDEL", deleted_members(members)))

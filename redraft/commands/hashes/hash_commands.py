@@ -41,9 +41,12 @@ from redraft.storage.engine.value_record import HASH
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 HIDDEN_COUNTED_MAX: Final = 1000
-"""Deadlines that HLEN reads at once.  Where it can't be a long read, it may count expired fields."""
+"""The number of expiry index entries that HLEN reads in one step.
+
+Beyond that, an HLEN that cannot run in slices may include expired fields in its result.
+"""
 DRAWS_PER_FIELD: Final = 64
-"""For each field that HRANDFIELD wants, if some have expired."""
+"""The number of random draws that HRANDFIELD tries per requested field when some fields have expired."""
 
 # ---- writing ----
 
@@ -168,7 +171,7 @@ def hstrlen(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _find_to_read(ctx: Context, key: bytes) -> Fields | None:
-    """Return the hash of a key, for a command that reads all of it."""
+    """Return a key's hash, and charge the request's budget for reading all its fields."""
     collection = find_hash(ctx, key)
     if collection is not None:
         collection.visit(at_once=not ctx.allows_long_reads)
@@ -237,7 +240,7 @@ def hrandfield(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _pick_many(ctx: Context, collection: Fields, count: int) -> list[Member]:
-    """Do what `pick_many` does, without the fields that have expired but are still stored."""
+    """Pick random fields for HRANDFIELD, skipping fields that have expired but are still stored."""
     if not collection.hidden:
         return pick_many(ctx, collection, count)
     if collection.is_long():
@@ -250,7 +253,7 @@ def _pick_many(ctx: Context, collection: Fields, count: int) -> list[Member]:
         if len(chosen) == abs(count):
             ctx.check_reply_size(sum(len(field) + len(value) for field, value in chosen.values()))
             return list(chosen.values())
-        if not ctx.write:  # it can wait until they are removed
+        if not ctx.write:  # A read can wait until the expired fields have been deleted.
             raise ExpiredKeyError(ctx.now_ms)
     collection.visit()
     names, values, field_at = collection.columns()

@@ -1,22 +1,23 @@
-"""Hashes in payloads.
+"""Serializes hashes in the RDB formats.
 
     type 4      length (field value)*                   strings
     type 13     string                                  a ziplist of fields and values
     type 16     string                                  a listpack of fields and values
 
-With fields that expire, by Redis 7.4 and later:
+Redis 7.4 and later write hashes with expiring fields as follows, where 0 means no expiry.  Only release
+candidates wrote types 22 and 23.
 
-    type 24     time length (length field value)*       that length is 1 + the field's time - the first time
+    type 24     time length (length field value)*       inner length = 1 + the field's time - the first time
     type 25     time string                             a listpack of fields, values and times
-    type 22     length (length field value)*            that length is the field's time
+    type 22     length (length field value)*            inner length = the field's time
     type 23     string                                  as in type 25
 
-There 0 stands for no time.  Only release candidates wrote types 22 and 23.  By Valkey 9:
+Valkey 9 has its own format:
 
-    type 22     length (field value time)*              -1 stands for no time
+    type 22     length (field value time)*              -1 means no expiry
 
-A time is Unix milliseconds in 8 bytes, little endian.  Type 4 is written, because every server can read it,
-unless a field expires: then type 24.
+A time is Unix milliseconds in 8 little-endian bytes.  redraft writes type 24 if any field expires, and
+otherwise type 4, which every server can read.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ TimedField = tuple[bytes, bytes, int | None]
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's hash as an RDB type byte and value."""
     collection = find_hash(ctx, key)
     assert collection is not None
     names, values, field_at = collection.columns()
@@ -63,7 +64,7 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def encode(type_: int, fields: Sequence[TimedField]) -> bytes:
-    """Return the type and value of a hash: as TIMED or TIMED_BY_VALKEY, if a field has a time."""
+    """Serialize a hash as `type_` (TIMED or TIMED_BY_VALKEY), or as a plain hash if no field expires."""
     names, values, times = map(list, zip(*fields, strict=True))
     first = min(filter(None, times), default=None)
     if first is None:
@@ -84,7 +85,7 @@ def _encode_plain(names: list[bytes], values: list[bytes], field_at: int) -> byt
 
 
 def read_fields(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, bytes]]:
-    """Parse a type without times, a large hash field by field; raises FormatError."""
+    """Parse a serialized hash without expiry times, lazily if it is large.  Raises FormatError."""
     if type_ == _PLAIN:
         return ((reader.string(), reader.string()) for _ in range(reader.count()))
     unpack = read_ziplist if type_ == _ZIPLIST else read_listpack
@@ -92,7 +93,7 @@ def read_fields(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, byte
 
 
 def read_timed_fields(type_: int, reader: PayloadReader) -> Iterable[TimedField]:
-    """Do what `read_fields` does for one of TIMED_TYPES."""
+    """Parse a serialized hash with expiry times, lazily if it is large.  Raises FormatError."""
     if type_ == TIMED_BY_VALKEY:
         return (_read_field_of_valkey(reader) for _ in range(reader.count()))
     first = reader.fields(_TIME)[0] if type_ in {TIMED, _TIMED_LISTPACK} else 1
@@ -120,12 +121,12 @@ def _read_field_of_valkey(reader: PayloadReader) -> TimedField:
 
 
 def _bounded(unix_ms: int) -> int:
-    """Valkey has later times than Redis and redraft."""
+    """Clamp a field's expiry time, because Valkey allows later times than Redis and redraft."""
     return max(1, min(unix_ms, FIELD_DEADLINE_MS_MAX))
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a hash; raises FormatError."""
+    """Parse a serialized hash and return a function that stores it.  Raises FormatError."""
     if type_ in TIMED_TYPES:
         timed = list(read_timed_fields(type_, reader))
         distinct([field for field, _, _ in timed])
@@ -142,7 +143,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def _store_timed(fields: list[TimedField], ctx: Context, key: bytes) -> None:
-    """Fields that have expired are left out; if all have, there is no key afterwards."""
+    """Store a parsed hash without its expired fields.  If all have expired, the key is deleted."""
     collection = ExpiringFields.new(ctx, key, HASH)
     deadlines = {field: ctx.from_unix(at) for field, _, at in fields if at is not None}
     expired = {field for field, at in deadlines.items() if collection.is_over(at)}

@@ -1,4 +1,4 @@
-"""The data type hash and its rows of the command table."""
+"""The hash data type and its rows of the command table."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ _FIELDS = "FIELDS numfields field [field ...]"
 _IF = f"[NX|XX|GT|LT] {_FIELDS}"
 _TIME = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 _NOTED = b""
-"""The handler names all events, as they depend on the clock."""
+"""The `event` of commands whose handlers emit their own keyspace events, which depend on the clock."""
 
 _EXPIRY_COMMANDS = (
     _expiry(

@@ -1,11 +1,11 @@
-"""The elements of a list: packed, or each a member named by its position.
+"""Stores the elements of a list.
 
-Invariants of the latter: the elements are at the positions `head`, `head` + 1, ... without gaps.  The first
-one begins in the middle of all positions, so there is always room on both sides.  The record stores `head`;
-the end follows from the size.  An index counts from the head.
+A small list is packed into its key's record.  In a larger list, each element is a member whose name is its
+position.  The positions are `head`, `head + 1`, ... without gaps, and the record stores `head` and the size.
+A new list starts in the middle of the 64-bit range, so it can grow in both directions.
 
-Reading an element by index is one lookup, whatever the size.  A change in the middle moves the elements of
-the shorter side.  Nothing here knows replies or options.
+Reading an element by index is one lookup, regardless of the list's size.  Inserting or deleting in the middle
+moves the elements on the shorter side.
 """
 
 from __future__ import annotations
@@ -32,23 +32,26 @@ from redraft.storage.keyspace.keyspace import Keyspace
 
 PACKED_ELEMENTS_MAX: Final = 128
 PACKED_BYTES_MAX: Final = 255
-"""The limits of a packed list: its elements by default, and the length of each."""
+"""The maximum length of an element in a packed list."""
 
 FIRST_POSITION: Final = 1 << 63
 READ_BATCH_SIZE: Final = 1000
-"""Elements that a search reads at once; more are read as a range."""
+"""The number of list elements that a search reads at a time.  Larger reads use a range scan."""
 
 _name: Final = struct.Struct(">Q").pack
 
 
 def packed_elements_max(settings: EntrySettings) -> int:
-    """Return the elements of a packed list; each negative step doubles them, as it does Redis's bytes."""
+    """Return the maximum number of elements in a packed list.
+
+    Each negative step of `list-max-listpack-size` doubles this limit, as it doubles Redis's byte limit.
+    """
     size = settings.list_max_listpack_size
     return min(size or 1, PACKED_MEMBERS_MAX) if size >= 0 else (PACKED_ELEMENTS_MAX << min(-size, 5)) // 4
 
 
 class Elements(Collection):
-    """One list, from `find_list` or `open_list`; save it after a change."""
+    """A list, as returned by `find_list` or `open_list`.  Call `save` after changing it."""
 
     __slots__ = ("head",)
 
@@ -63,17 +66,16 @@ class Elements(Collection):
     ) -> None:
         Collection.__init__(self, keyspace, slot, key, letter, record, packed)
         self.head = int.from_bytes(self.extra, "big") if self.extra else FIRST_POSITION
-        """The position of the first element."""
+        """The storage position of the list's first element."""
 
     def save(self, *, even_if_empty: bool = False) -> None:
-        """See `Collection.save`."""
         self.extra = _name(self.head)
         Collection.save(self, even_if_empty=even_if_empty)
 
     # ---- reading ----
 
     def resolve_index(self, number: int) -> int | None:
-        """Return the index for a number, which may count from the end; None if it is out of range."""
+        """Resolve an index that may count from the end of the list, or return None if it is out of range."""
         index = number if number >= 0 else self.size + number
         return index if 0 <= index < self.size else None
 
@@ -95,14 +97,14 @@ class Elements(Collection):
         return cast("list[bytes]", self.members.get_many(self._names(start, stop)))
 
     def names_between(self, start: int, stop: int) -> tuple[bytes, bytes]:
-        """Return the name of the element at an index, and the one at which a range ends."""
+        """Return the member names that bound the list indexes [start, stop)."""
         return _name(self.head + start), _name(self.head + stop)
 
     def _names(self, start: int, stop: int) -> list[bytes]:
         return list(map(_name, range(self.head + start, self.head + stop)))
 
     def matches(self, value: bytes, *, backwards: bool = False, limit: int | None = None) -> Iterator[int]:
-        """Yield the indexes of elements equal to `value`, from one end, among the first `limit`."""
+        """Yield the indexes of elements equal to `value`, examining at most `limit` from one end."""
         size = self.size
         end = size if limit is None else min(limit, size)
         for done in range(0, end, READ_BATCH_SIZE):
@@ -116,11 +118,12 @@ class Elements(Collection):
     # ---- both ends ----
 
     def push(self, values: list[bytes], *, left: bool) -> None:
-        """Add elements at one end, one after the other."""
+        """Push elements onto one end of the list in order, as LPUSH and RPUSH do."""
         if self.packed and self._stays_packed(len(values), max(map(len, values))):
             index = 0 if left else self.size
             self._replace_packed(index, index, values[::-1] if left else values)
-        elif len(values) == 1:  # This is the usual push to a list that a disk engine has not cached.
+        # Single pushes are the common case for lists that a disk engine has not cached.
+        elif len(values) == 1:
             self.head -= left
             self.put_new(_name(self.head if left else self.head + self.size), values[0])
         elif left:
@@ -141,7 +144,7 @@ class Elements(Collection):
         return value
 
     def pop_many(self, count: int, *, left: bool) -> list[bytes]:
-        """Remove and return up to `count` elements, starting with the one at the end."""
+        """Pop up to `count` elements from one end of the list, and return them in the order popped."""
         if count >= self.size:
             values = self.values(0, self.size)
             self.clear()
@@ -151,7 +154,7 @@ class Elements(Collection):
         return values if left else values[::-1]
 
     def _remove(self, values: list[bytes], *, left: bool) -> None:
-        """Remove the elements at one end, given in their order."""
+        """Remove `values`, which are the list's first or last elements in list order."""
         start = 0 if left else self.size - len(values)
         if self.packed:
             self._replace_packed(start, start + len(values), [])
@@ -161,14 +164,14 @@ class Elements(Collection):
             self.head += len(values)
 
     def fill_new(self, values: list[bytes]) -> None:
-        """Store all elements of a new list; the next step must be to save it."""
+        """Fill a new list with its elements.  The caller must save the list next."""
         if self.packed and self._stays_packed(len(values), max(map(len, values))):
             self._replace_packed(0, 0, values)
         else:
             self.fill(self._names(0, len(values)), values)
 
     def clear(self) -> None:
-        """Remove all elements: `save` then deletes the key and its members.  Add nothing before it."""
+        """Mark the list as empty, so that `save` deletes the key.  Do not add elements before saving."""
         self.size = 0
 
     def trim(self, start: int, stop: int) -> None:
@@ -182,7 +185,6 @@ class Elements(Collection):
     # ---- the middle ----
 
     def replace(self, index: int, value: bytes) -> None:
-        """Replace the element at an index."""
         if self.packed and self._stays_packed(0, len(value)):
             self._replace_packed(index, index + 1, [value])
         else:
@@ -213,14 +215,14 @@ class Elements(Collection):
             self._replace_end(values, list(compress(values, kept)), left=left)
 
     def _replace_end(self, old: list[bytes], new: list[bytes], *, left: bool) -> None:
-        """Replace the elements at one end, given in their order, by others."""
+        """Replace the elements `old` at one end of the list with `new`.  Both are in list order."""
         self._remove(old, left=left)
         self.push(new[::-1] if left else new, left=left)
 
     # ---- packed ----
 
     def _stays_packed(self, added: int, longest: int) -> bool:
-        """Return whether a packed list has room for more elements, of some length; if not, unpack it."""
+        """Return True if the new elements fit in the packed list.  Otherwise unpack it and return False."""
         if self.size + added <= packed_elements_max(self._keyspace.settings) and longest <= PACKED_BYTES_MAX:
             return True
         self.unpack(self._names(0, self.size), unpack_strings(self.packed, 0, self.size))
@@ -237,12 +239,12 @@ class Elements(Collection):
 
 
 def find_list(ctx: Context, key: bytes) -> Elements | None:
-    """Return a key's list, None without the key; raises CommandError for another type."""
+    """Return a key's list, or None if the key is missing.  Raises CommandError for the wrong type."""
     return Elements.find(ctx, key, LIST)
 
 
 def open_list(ctx: Context, key: bytes) -> Elements:
-    """Return a key's list, a new one without the key; raises CommandError for another type."""
+    """Return a key's list, or a new list if the key is missing.  Raises CommandError for the wrong type."""
     return Elements.open_(ctx, key, LIST)
 
 
@@ -253,7 +255,7 @@ def _positions(record: bytes | None) -> range:
 
 
 def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
-    """See `DataType.edits`."""
+    """Return the commands that apply a list's changes on a Redis replica, or None to resend the list."""
     old, new = _positions(change.old), _positions(change.new)
     kept = range(max(old.start, new.start), min(old.stop, new.stop))
     if not kept:

@@ -1,7 +1,7 @@
 """The list commands.
 
-A group executes the blocking ones without blocking.  Without an element it replies with a null at once, which
-inside a transaction is the client's reply.  Outside, the client's node waits and repeats the request.
+The handlers of blocking commands never block: they reply with a null if there is no element.  Inside a
+transaction, the client receives that null.  Otherwise, the client's node waits and retries the request.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def rpoplpush(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def move(ctx: Context, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes:
-    """Move an element from a list to another or the same one; return the reply."""
+    """Move an element between two lists, which may be the same list, and return the reply."""
     elements = find_list(ctx, source)
     if elements is None:
         return NIL[ctx.proto]
@@ -130,7 +130,8 @@ def lrange(ctx: Context, args: list[bytes]) -> bytes:
         return bulk_array(elements.values(start, stop))
     if not elements.is_long(stop - start):
         values = elements.values(start, stop)
-        if sum(map(len, values)) <= LONG_READ_BYTES:  # some elements may be much longer than others
+        # These elements may be much longer than the list's average.
+        if sum(map(len, values)) <= LONG_READ_BYTES:
             return bulk_array(values)
     reader = MemberReader(ctx, args[1], elements, elements.names_between(start, stop))
     return long_read(ctx, read_slices(reader, value_pieces, array_head))
@@ -159,7 +160,7 @@ def lpos(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _lpos_options(words: list[bytes]) -> tuple[int, int | None, int]:
-    """Return RANK, COUNT (None if missing) and MAXLEN."""
+    """Parse the options of LPOS into RANK, COUNT (None if absent) and MAXLEN."""
     rank, count, limit = 1, None, 0
     for option, argument in arguments.options(words, b"rank count maxlen"):
         if option == b"rank":
@@ -246,7 +247,8 @@ def blocking_pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
 
 def blmpop(ctx: Context, args: list[bytes]) -> bytes:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    arguments.multi_pop(args[2:], b"left", b"right")  # As in Redis, these errors precede the timeout's.
+    # As in Redis, validate these arguments before the timeout.
+    arguments.multi_pop(args[2:], b"left", b"right")
     arguments.timeout_in_seconds(args[1], ctx.now_ms)
     return lmpop(ctx, args[1:])
 

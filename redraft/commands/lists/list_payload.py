@@ -1,11 +1,11 @@
-"""Lists in payloads.
+"""Serializes lists in the RDB formats.
 
     type 1      length element*              strings
     type 10     string                       a ziplist
     type 14     length string*               ziplists
     type 18     length (container string)*   container 1: a single element, 2: a listpack
 
-Type 1 is written, because every Redis can read it.
+redraft writes type 1, because every version of Redis can read it.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ TYPES: Final = (_PLAIN, _ZIPLIST, _ZIPLISTS, _NODES)
 
 _ONE, _PACKED = 1, 2
 _Part = tuple[int, bytes]
-"""A container and its string."""
+"""A quicklist node, as its container type and its data."""
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's list as an RDB type byte and value."""
     elements = find_list(ctx, key)
     assert elements is not None
     values = elements.values(0, elements.size)
@@ -43,14 +43,14 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def read_elements(type_: int, reader: PayloadReader) -> Iterable[bytes]:
-    """Parse the elements, those of a large list node by node; raises FormatError."""
+    """Lazily parse the elements of a serialized list.  Raises FormatError."""
     if type_ == _PLAIN:
         return (reader.string() for _ in range(reader.count()))
     return _unpacked(type_, _parts(type_, reader), reader)
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a list; raises FormatError."""
+    """Parse a serialized list and return a function that stores it.  Raises FormatError."""
     values = list(read_elements(type_, reader) if type_ == _PLAIN else _limited(type_, reader))
     if not values:
         raise FormatError
@@ -64,7 +64,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def _limited(type_: int, reader: PayloadReader) -> Iterator[bytes]:
-    """Count the elements of all parts before any is unpacked."""
+    """Check the total element count of a quicklist's nodes, and only then unpack them."""
     parts = list(_parts(type_, reader))
     counts = (declared_elements(data, is_ziplist=type_ != _NODES) for kind, data in parts if kind == _PACKED)
     if reader.takes_newer:

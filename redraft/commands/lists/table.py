@@ -1,4 +1,4 @@
-"""The data type list and its rows of the command table."""
+"""The list data type and its rows of the command table."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _move_events(words: Sequence[bytes], _keys: Iterable[bytes]) -> list[KeyEven
 
 
 def _pop_of(words: Sequence[bytes]) -> bytes:
-    """The end is the last word, or the one before COUNT."""
+    """Return `lpop` or `rpop` for an LMPOP request, whose direction comes last or just before COUNT."""
     return words[-3 if words[-1].isdigit() else -1][:1].lower() + b"pop"
 
 
@@ -179,7 +179,7 @@ _COMMANDS = (
 
 LISTS = DataType(
     name=b"list", title="Lists", letters=(LIST, PACKED_LIST), commands=_COMMANDS,
-    encoding=lambda _body: b"quicklist",  # as in Redis 7.0, whatever the size
+    encoding=lambda _body: b"quicklist",  # Redis 7.0 reports this for lists of any size.
     event_class="l", events=b"lpush rpush lpop rpop linsert lset lrem ltrim sortstore", edits=elements.edits,
     dump=list_payload.write, parse=list_payload.read, rdb_types=list_payload.TYPES,
     added_by=b"RPUSH", elements=lambda type_, reader: zip(list_payload.read_elements(type_, reader)),

@@ -1,1 +1,1 @@
-"""Sets."""
+"""The set data type.  Start with `members` for storage and `set_commands` for the handlers."""

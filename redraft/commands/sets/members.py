@@ -1,7 +1,8 @@
-"""The members of a set: packed as ascending integers or by insertion, or each with a hashed name.
+"""Stores the members of a set.
 
-The flags of a set that is not packed record the encoding that Redis 7.2 would use (OBJECT ENCODING).  It
-changes when members are added, and almost never back.  Nothing here knows replies or options.
+A small set is packed into its key's record, as sorted integers or as strings in insertion order.  A larger
+set stores each member under a hashed name, and its flags record the OBJECT ENCODING that Redis 7.2 would
+report.  That encoding changes as members are added, and almost never changes back.
 """
 
 from __future__ import annotations
@@ -38,41 +39,38 @@ _pack_integer: Final = struct.Struct(">q").pack
 
 
 def encoding(body: bytes) -> bytes:
-    """Return Redis's name for the encoding."""
+    """Return the OBJECT ENCODING that Redis would report for a set."""
     if body[0] == SET:
         return _ENCODINGS[collection_of(body)[0].flags]
     return b"intset" if body[0] == PACKED_INTEGERS else b"listpack"
 
 
 class Members(Collection):
-    """One set, from `find_set` or `open_set`; save it after a change."""
+    """A set, as returned by `find_set` or `open_set`.  Call `save` after changing it."""
 
     __slots__ = ()
 
     def has(self, member: bytes) -> bool:
-        """Whether the set has a member."""
         if self.packed:
             return self.has_packed(member)
         return self.members.get(hashed_name(member)) is not None
 
     def has_many(self, members: list[bytes]) -> list[bool]:
-        """Whether the set has each of several members."""
+        """Return, for each of the members, whether the set contains it."""
         if self.packed:
             return self.has_many_packed(members)
         return [value is not None for value in self.members.get_many(list(map(hashed_name, members)))]
 
     def names(self) -> tuple[list[bytes], int]:
-        """Return the names of all members, and where a member begins in its name."""
+        """Return the stored names of all members, and the length of their hash prefix."""
         if self.packed:
             return self.packed_columns(0, self.size)[0], 0
         return self.members.names(), NAME_HASH_BYTES
 
     def has_packed(self, member: bytes) -> bool:
-        """See `Collection.has_packed`."""
         return self._entry_of(member) is not None
 
     def packed_columns(self, index: int, count: int) -> tuple[list[bytes], list[bytes]]:
-        """See `Collection.packed_columns`."""
         if self.packed[0] == PACKED_SET:
             return unpack_strings(self.packed, index, count), [b""] * count
         numbers = struct.unpack_from(f">{count}q", self.packed, ENTRIES_AT + index * NUMBER_BYTES)
@@ -95,7 +93,10 @@ class Members(Collection):
         return True
 
     def add_many(self, members: list[bytes]) -> int:
-        """Add members; return how many are new.  As in Redis, their number alone may change the encoding."""
+        """Add members and return how many are new.
+
+        As in Redis, a long argument list alone can change the encoding.
+        """
         settings = self._keyspace.settings
         if len(members) > settings.set_max_listpack_entries and (
             len(members) > settings.set_max_intset_entries or not self._is_intset(members[0])
@@ -130,7 +131,7 @@ class Members(Collection):
             self.flags = _encoding_of(self._keyspace.settings, self.members.names())
 
     def fill_new(self, names: Sequence[bytes]) -> None:
-        """Store all members of a new set, by distinct hashed names; the next step must be to save it."""
+        """Fill a new set from distinct hash-prefixed member names.  The caller must save it next."""
         flags = _encoding_of(self._keyspace.settings, names)
         if (
             not self.packed
@@ -147,7 +148,7 @@ class Members(Collection):
             self.pack(PACKED_SET, len(names), pack_strings(members))
 
     def _is_intset(self, first: bytes) -> bool:
-        """Whether the set is encoded as integers; a new one is if its first member is an integer."""
+        """Return whether the set is an intset, or for an empty set, whether `first` would make it one."""
         if not self.size:
             return parse_integer(first) is not None
         return self.packed[0] == PACKED_INTEGERS if self.packed else self.flags == INTSET
@@ -166,7 +167,7 @@ class Members(Collection):
         return (at, at + NUMBER_BYTES) if body.startswith(entry, at) else None
 
     def _add_packed(self, member: bytes) -> bool:
-        """Add a new member if the set can stay packed; return whether it can."""
+        """Add a new member to the packed set, or return False if the set must be unpacked first."""
         body = self.packed
         before = INTSET if body[0] == PACKED_INTEGERS else LISTPACK
         after = _next_encoding(self._keyspace.settings, before, member, self.size + 1)
@@ -183,7 +184,7 @@ class Members(Collection):
         return True
 
     def _convert(self, flags: int = HASHTABLE) -> None:
-        """Unpack the set, by default with the encoding of large ones."""
+        """Unpack the set if necessary, and record `flags` as its reported encoding."""
         self.flags = flags
         if self.packed:
             members, values = self.packed_columns(0, self.size)
@@ -191,24 +192,24 @@ class Members(Collection):
 
 
 def find_set(ctx: Context, key: bytes) -> Members | None:
-    """Return a key's set, None without the key; raises CommandError for another type."""
+    """Return a key's set, or None if the key is missing.  Raises CommandError for the wrong type."""
     return Members.find(ctx, key, SET)
 
 
 def open_set(ctx: Context, key: bytes) -> Members:
-    """Return a key's set, a new one without the key; raises CommandError for another type."""
+    """Return a key's set, or a new set if the key is missing.  Raises CommandError for the wrong type."""
     return Members.open_(ctx, key, SET)
 
 
 def store_set(ctx: Context, key: bytes, names: Sequence[bytes]) -> None:
-    """Replace a key's value by a set of distinct members, given by hashed names."""
+    """Replace a key's value with a set, given distinct hash-prefixed member names."""
     members = Members.new(ctx, key, SET)
     members.fill_new(names)
     members.save()
 
 
 def as_added(names: list[bytes]) -> list[bytes]:
-    """Return hashed names in the order of a small set to which they were added: it sorts leading integers."""
+    """Order members as Redis would after adding them to a new small set, which sorts leading integers."""
     if len(names) > DEFAULT_SETTINGS.set_max_intset_entries:
         return names
     integers = list(takewhile(lambda name: parse_integer(name[NAME_HASH_BYTES:]) is not None, names))
@@ -227,7 +228,7 @@ def _next_encoding(settings: EntrySettings, before: int, member: bytes, size: in
 
 
 def _encoding_of(settings: EntrySettings, names: Sequence[bytes]) -> int:
-    """Return the encoding that a new set has after these members were added, given by hashed names."""
+    """Return the encoding that Redis would use after adding these members to a new set."""
     result = INTSET
     for size, name in enumerate(names, 1):
         result = _next_encoding(settings, result, name[NAME_HASH_BYTES:], size)
@@ -237,6 +238,6 @@ def _encoding_of(settings: EntrySettings, names: Sequence[bytes]) -> int:
 
 
 def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
-    """See `DataType.edits`."""
+    """Return the SADD and SREM commands that apply a set's changes on a Redis replica."""
     added = [name[NAME_HASH_BYTES:] for name, value in members.items() if value is not None]
     return change.commands((b"SADD", added), (b"SREM", deleted_members(members)))

@@ -1,7 +1,7 @@
 """Intersections, unions and differences of sets, and their commands.
 
-Members are compared by their hashed names, which differ exactly if the members do.  The order of a result is
-the same on every replica; for small sets it is Redis's.
+The operations compare stored names, which are members prefixed with their hashes.  A result has the same
+order on every replica, and for small sets that order matches Redis.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from redraft.commands.reply import bulk_members, integer, set_head
 from redraft.commands.sets.members import as_added, find_set, store_set
 
 LOOKUP_BATCH_SIZE: Final = 1000
-"""Members of the smallest set that are looked up in the others at once."""
+"""The number of members that an intersection looks up in the other sets at a time."""
 
 Combine = Callable[[list[Collection | None]], list[bytes]]
-"""Sets, with None for missing ones -> the hashed names of the result."""
+"""A set operation, which maps its input sets (None if missing) to the result's stored member names."""
 
 
 def names_of(collection: Collection) -> list[bytes]:
-    """Return the hashed names of all members."""
+    """Return all members of a set or sorted set, each prefixed with its hash."""
     if collection.packed:
         return list(map(hashed_name, collection.packed_columns(0, collection.size)[0]))
     return _names(collection, collection.prefix, None)
@@ -43,7 +43,7 @@ def _names(collection: Collection, low: bytes, limit: int | None) -> list[bytes]
 
 
 def _batches(collection: Collection) -> Iterator[list[bytes]]:
-    """Yield the hashed names of all members, in batches."""
+    """Yield a collection's hash-prefixed members in batches."""
     if collection.packed:
         yield names_of(collection)
         return
@@ -54,7 +54,7 @@ def _batches(collection: Collection) -> Iterator[list[bytes]]:
 
 
 def visit_all(sets: list[Collection | None]) -> None:
-    """Count all members of all sets as visited, before any is read; raises CommandError."""
+    """Charge the request's budget up front for reading all the sets.  Raises CommandError."""
     found = [collection for collection in sets if collection is not None]
     if found:
         count = sum(each.member_count for each in found)
@@ -97,7 +97,10 @@ def intersection(sets: list[Collection | None]) -> list[bytes]:
 
 
 def hold(source: Collection | None, members: int, besides: int = 0) -> int:
-    """Ask the budget for members like those of a set, and `besides` more bytes; return the size of one."""
+    """Check that the memory budget covers `members` members of a set plus `besides` bytes.
+
+    Return the estimated size of one member.
+    """
     if source is None:
         return 0
     source.hold(members, besides)
@@ -131,9 +134,9 @@ def difference(sets: list[Collection | None]) -> list[bytes]:
 
 
 def _contains(names: list[bytes], collection: Collection) -> Iterator[bool]:
-    """Return whether each name is in a set.
+    """Return whether a set contains each name.
 
-    Looks up each name, but reads a small set completely.
+    The set is read in full if it is smaller than the list of names.
     """
     if collection.packed:
         return iter(collection.has_many_packed([name[NAME_HASH_BYTES:] for name in names]))
@@ -149,24 +152,22 @@ def _contains(names: list[bytes], collection: Collection) -> Iterator[bool]:
 
 
 class PackedReader:
-    """Does for a packed set what `MemberReader` does: its body never changes, and is one slice."""
+    """The `MemberReader` interface for a packed set, whose immutable body is read in a single slice."""
 
     def __init__(self, collection: Collection) -> None:
         self._collection = collection
         self.finished = False
 
     def read(self) -> tuple[list[bytes], list[bytes]]:
-        """See `MemberReader.read`."""
         self.finished = True
         return names_of(self._collection), []
 
     def contains(self, names: list[bytes]) -> list[bool]:
-        """See `MemberReader.contains`."""
         return list(_contains(names, self._collection))
 
 
 class Source(NamedTuple):
-    """A set that is read in slices."""
+    """An input set of a set operation, with the reader that reads it in slices."""
 
     found: Collection
     reader: MemberReader | PackedReader
@@ -179,11 +180,11 @@ def _source(ctx: Context, key: bytes, found: Collection) -> Source:
 
 
 FindSlices = Callable[[list[Source | None]], Iterator[list[bytes]]]
-"""Does what `Combine` does, a part in each step."""
+"""An incremental set operation, which yields a part of its result for each slice that it reads."""
 
 
 def _reply_slices(proto: int, sources: list[Source | None], find_slices: FindSlices) -> Slices:
-    """Make the reply with the members that are found."""
+    """Build the reply to an incremental set operation, yielding between slices."""
     pieces: list[bytes] = []
     count = 0
     with ExitStack() as stack:
@@ -191,7 +192,7 @@ def _reply_slices(proto: int, sources: list[Source | None], find_slices: FindSli
             if source is not None and isinstance(source.reader, MemberReader):
                 stack.enter_context(source.reader)
         for names in find_slices(sources):
-            if pieces:  # a short read has ended in the first step
+            if pieces:  # Yield only between slices, so that a short read finishes in its first step.
                 yield
             count += len(names)
             pieces += name_pieces(names, [])
@@ -244,7 +245,7 @@ def _combine(ctx: Context, sets: list[Collection | None], combine: Combine) -> l
     names = combine(sets)
     if combine is intersection or ctx.semantics < semantics.RELEASE_0_2:
         return names
-    return as_added(names)  # Redis collects a union or a difference in a new set
+    return as_added(names)  # Redis builds a union or difference in a new set, which affects the order.
 
 
 def _store(ctx: Context, args: list[bytes], combine: Combine) -> bytes:

@@ -1,10 +1,10 @@
-"""Sets in payloads.
+"""Serializes sets in the RDB formats.
 
     type 2      length member*               strings
     type 11     string                       an intset
     type 20     string                       a listpack
 
-Type 2 is written, because every Redis can read it.
+redraft writes type 2, because every version of Redis can read it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TYPES: Final = (_PLAIN, _INTSET, _LISTPACK)
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's set as an RDB type byte and value."""
     collection = find_set(ctx, key)
     assert collection is not None
     names, member_at = collection.names()
@@ -34,7 +34,7 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def read_members(type_: int, reader: PayloadReader) -> Iterable[bytes]:
-    """Parse the members, those of a large set one by one; raises FormatError."""
+    """Parse the members of a serialized set, lazily if it is large.  Raises FormatError."""
     if type_ == _PLAIN:
         return (reader.string() for _ in range(reader.count()))
     packed = reader.string()
@@ -42,7 +42,7 @@ def read_members(type_: int, reader: PayloadReader) -> Iterable[bytes]:
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a set; raises FormatError."""
+    """Parse a serialized set and return a function that stores it.  Raises FormatError."""
     members = list(read_members(type_, reader))
     names = [hashed_name(member) for member in distinct(members)]
 

@@ -1,4 +1,4 @@
-"""The data type set and its rows of the command table."""
+"""The set data type and its rows of the command table."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
 """The sorted set commands on ranges of ranks, scores or members.
 
-Internally, a range of scores or members includes its start and excludes its end, whatever the brackets in the
-request. The value after a score is the next greater one, the value after a member is the member with a zero
-byte appended. Lexicographical ranges are specified only for members with equal scores.  If scores differ, the
-result is what a scan from one end to the other finds.
+Internally, every range of scores or members is half-open.  Other bounds are converted by using the successor:
+the next larger double for a score, or the member with a zero byte appended.
+
+Redis specifies lexicographical ranges only for members with equal scores.  If the scores differ, the result
+is that of a linear scan.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _NO_ROWS: Final[Rows] = ([], [])
 
 
 class RangeType(Enum):
-    """What the bounds of a range are."""
+    """Whether a sorted set range is given by rank, by score or lexicographically."""
 
     RANK = auto()
     SCORE = auto()
@@ -59,7 +60,7 @@ class RangeType(Enum):
 
 
 class RangeRequest(Struct):
-    """A parsed range.  It has either `ranks`, or the `bounds` of scores or members."""
+    """A parsed range request.  A range by rank uses `ranks`, and the other types use `bounds`."""
 
     by: RangeType
     reverse: bool
@@ -67,7 +68,7 @@ class RangeRequest(Struct):
     bounds: Bounds = (SCORE_PREFIX, None)
     offset: int = 0
     limit: int = -1
-    """A negative limit means none, and a negative offset means an empty result."""
+    """A negative limit means no limit, and a negative offset gives an empty result."""
     with_scores: bool = False
 
 
@@ -75,7 +76,7 @@ class RangeRequest(Struct):
 
 
 def score_bounds(low: bytes, high: bytes) -> Bounds:
-    """Parse a range of scores; return the bounds of its names.  Raises CommandError."""
+    """Parse a range of scores into half-open bounds in the score index.  Raises CommandError."""
     low_open, high_open = low[:1] == b"(", high[:1] == b"("
     first, last = parse_bound(low[low_open:]), parse_bound(high[high_open:])
     if first is None or last is None:
@@ -85,7 +86,7 @@ def score_bounds(low: bytes, high: bytes) -> Bounds:
 
 
 def lex_bounds(low: bytes, high: bytes) -> Bounds:
-    """Parse a range of members; return its bounds.  Raises CommandError."""
+    """Parse a lexicographical range into half-open bounds.  Raises CommandError."""
     first, last = _lex_bound(low, beyond=b"("), _lex_bound(high, beyond=b"[")
     if first is None or (last is not None and first >= last):
         return _EMPTY
@@ -93,7 +94,7 @@ def lex_bounds(low: bytes, high: bytes) -> Bounds:
 
 
 def _lex_bound(text: bytes, *, beyond: bytes) -> bytes | None:
-    """Return the given member, or the one after it if its bracket is `beyond`; None for `+`."""
+    """Parse a lexicographical bound, using its successor if its bracket is `beyond`.  `+` gives None."""
     bracket = text[:1]
     if bracket in (b"(", b"["):
         return text[1:] + b"\0" if bracket == beyond else text[1:]
@@ -108,7 +109,7 @@ def _lex_bound(text: bytes, *, beyond: bytes) -> bytes | None:
 
 
 def _locate(zset: SortedSet, request: RangeRequest) -> tuple[Bounds | None, int, int]:
-    """Return the bounds of the names, the offset and the limit; without bounds the set has to be scanned."""
+    """Return a request's (score index bounds, offset, limit).  The bounds are None if a scan is needed."""
     size = zset.member_count
     if request.by is RangeType.RANK:
         start, stop = arguments.index_range(*request.ranks, size)
@@ -119,7 +120,7 @@ def _locate(zset: SortedSet, request: RangeRequest) -> tuple[Bounds | None, int,
 
 
 def _rows(zset: SortedSet | None, request: RangeRequest) -> Rows:
-    """Return the rows of a requested range."""
+    """Return the score index entries in the requested range."""
     if zset is None:
         return _NO_ROWS
     bounds, offset, limit = _locate(zset, request)
@@ -132,7 +133,7 @@ def _rows(zset: SortedSet | None, request: RangeRequest) -> Rows:
 
 
 def _bounds_with_score(zset: SortedSet, bounds: Bounds) -> Bounds | None:
-    """Return the bounds of the names if all members have the same score, else None."""
+    """Convert lexicographical bounds to score index bounds, or return None if the scores differ."""
     ((first,), _), ((last,), _) = zset.rows(0, 1), zset.rows(0, 1, reverse=True)
     prefix = first[: len(SCORE_PREFIX) + SCORE_BYTES]
     if not last.startswith(prefix):
@@ -144,10 +145,10 @@ def _bounds_with_score(zset: SortedSet, bounds: Bounds) -> Bounds | None:
 
 
 def _scan(zset: SortedSet, bounds: Bounds, *, reverse: bool) -> Rows:
-    """Return what a scan finds in a sorted set with different scores.
+    """Find a lexicographical range by scanning a sorted set whose scores are not all equal.
 
-    Like Redis, it compares the first and the last member with the range, starts at the first member that is
-    not before the range, and stops at the first one after it.
+    As in Redis, the first and last members are checked against the range.  The result then runs from the
+    first member that is not before the range up to the first member that is beyond it.
     """
     low, high = bounds
     names, values = rows = zset.rows(0, zset.member_count, reverse=reverse)
@@ -174,9 +175,10 @@ def _scan(zset: SortedSet, bounds: Bounds, *, reverse: bool) -> Rows:
 def _parse(
     words: list[bytes], by: RangeType | None, *, reverse: bool = False, storing: bool = False
 ) -> RangeRequest:
-    """Return the range that [min max option ...] requests; raises CommandError.
+    """Parse `min max [option ...]` into a range request.  Raises CommandError.
 
-    `by` and `reverse` are what the command's name implies.  ZRANGE has options instead, and `by` is None.
+    `by` and `reverse` are implied by the command's name.  `by` is None for ZRANGE, which uses options
+    instead.
     """
     request = RangeRequest(by or RangeType.RANK, reverse)
     at = 2
@@ -229,7 +231,7 @@ def zrange(ctx: Context, args: list[bytes], by: RangeType | None = None, *, reve
 
 
 def _slices_between(ctx: Context, key: bytes, zset: SortedSet, request: RangeRequest) -> Slices | None:
-    """Return the slices that make the reply, None if it does not take long."""
+    """Return a generator that builds ZRANGE's reply in slices, or None to build it in one step."""
     names, offset, limit = _locate(zset, request)
     if names is None or names == _EMPTY or not is_long_range(zset, names, offset=offset, limit=limit):
         return None

@@ -1,9 +1,9 @@
-"""Scores of sorted sets: parsing, and an encoding with the same order.
+"""Parses sorted set scores, and encodes them as bytes that sort in numeric order.
 
-    sortable = 8 bytes, big endian: the IEEE 754 bits with the sign inverted; of negative numbers all inverted
+    sortable = the 8 big-endian IEEE 754 bytes, with the sign bit inverted, or all bits if negative
 
-Numbers are parsed as Redis does with C's `strtod`: decimal, hexadecimal, or `inf`.  NaN is not a valid score.
-0 and -0 are equal in the order.
+Scores are parsed as Redis does with C's `strtod`: decimal, hexadecimal or `inf`.  NaN is not a valid score,
+and 0 and -0 sort as equal.
 """
 
 from __future__ import annotations
@@ -32,38 +32,35 @@ _INFINITE: Final = re.compile(rb"([+-]?)inf(?:inity)?\Z", re.IGNORECASE)
 _SPACE: Final = b" \t\n\v\f\r"
 
 pack = _double.pack
-"""The bytes of the double itself, which distinguish -0 from 0."""
+"""Encodes a score as a plain IEEE 754 double, which distinguishes -0 from 0."""
 
 
 def unpack(packed: bytes) -> float:
-    """Return the double that `pack` encoded."""
     number: float = _double.unpack(packed)[0]
     return number
 
 
 def pack_many(scores: Sequence[float]) -> list[bytes]:
-    """Return `pack` of each score."""
     return list(map(pack, scores))
 
 
 def unpack_many(packed: Sequence[bytes]) -> tuple[float, ...]:
-    """Return `unpack` of each score, faster."""
     return struct.unpack(f">{len(packed)}d", b"".join(packed))
 
 
 def sortable_bits(score_argument: float) -> int:
-    """Return the integer that `sortable` encodes; adding 1 gives that of the next greater score."""
+    """Return a score's order-preserving encoding as an integer.  Adding 1 gives the next larger score."""
     bits: int = _bits.unpack(_double.pack(score_argument))[0]
     return bits | _SIGN if score_argument >= 0 else bits ^ _ALL
 
 
 def pack_bits(bits: int) -> bytes:
-    """Return the encoding of a result of `sortable_bits`, or of one more than that."""
+    """Convert the integer form of an order-preserving score to its 8 bytes."""
     return _bits.pack(bits)
 
 
 def sortable(score_argument: float) -> bytes:
-    """Return the encoding of a score, which sorts like the score."""
+    """Encode a score as 8 bytes that sort in numeric order."""
     bits = _bits.unpack(_double.pack(score_argument))[0]
     return _bits.pack(bits | _SIGN if score_argument >= 0 else bits ^ _ALL)
 
@@ -76,7 +73,7 @@ def from_sortable(name: bytes, at: int) -> float:
 
 
 def from_sortable_many(names: Sequence[bytes], at: int) -> Sequence[float]:
-    """Return `from_sortable` of each name, faster."""
+    """Decode the order-preserving score at offset `at` in each of the names."""
     data = bytearray(b"".join([name[at : at + SCORE_BYTES] for name in names]))
     first_bytes = data[::SCORE_BYTES].translate(_INVERTED_SIGN)
     if not first_bytes.isascii():
@@ -86,7 +83,7 @@ def from_sortable_many(names: Sequence[bytes], at: int) -> Sequence[float]:
 
 
 def parse_score(text: bytes) -> float | None:
-    """Return the number that the whole text represents; None if it is invalid or does not fit a double."""
+    """Parse a score, or return None if the text is invalid or out of a double's range."""
     if len(text) <= _PLAIN_DIGITS_MAX and text.isdigit():
         return float(text)
     number = _parse(text)
@@ -98,7 +95,7 @@ def parse_score(text: bytes) -> float | None:
 
 
 def score_argument(text: bytes, complaint: bytes = NOT_FLOAT) -> float:
-    """Return a score; raises CommandError with the text `complaint`."""
+    """Parse a score, or raise CommandError with the message `complaint`."""
     number = parse_score(text)
     if number is None:
         raise CommandError(complaint)
@@ -106,7 +103,7 @@ def score_argument(text: bytes, complaint: bytes = NOT_FLOAT) -> float:
 
 
 def parse_bound(text: bytes) -> float | None:
-    """Return the bound of a range, parsed more leniently: an empty text is 0, an overflow infinite."""
+    """Parse a bound of a score range.  Unlike a score, it may be empty (0) or overflow to infinity."""
     text = text.partition(b"\0")[0]
     return _parse(text.lstrip(_SPACE)) if text else 0.0
 
@@ -126,7 +123,7 @@ def _parse(text: bytes) -> float | None:
 
 
 def _is_zero(text: bytes) -> bool:
-    """Whether the text means 0, not a number that rounds to it."""
+    """Return whether the text is exactly zero, as opposed to a number that underflows to zero."""
     if _HEXADECIMAL.match(text):
         return not text.lower().partition(b"p")[0].strip(b"+-").replace(b".", b"")[2:].strip(b"0")
     return not text.lower().partition(b"e")[0].strip(b"+-").replace(b".", b"").strip(b"0")

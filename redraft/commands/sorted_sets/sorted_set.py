@@ -1,13 +1,14 @@
-"""A sorted set as a collection.  Each member has two names: for lookup by member, and in the order of scores.
+"""Stores a sorted set as a collection with a member index and a score index.
 
-    "m" hashed member          -> the score, as a double
-    "s" sortable score, member -> nothing; "-" for a score of -0
+    "m" hash member            -> the score, as a double
+    "s" sortable-score member  -> nothing, or "-" for a score of -0
 
-Invariant: both names of a member exist, with the same score.  `size` counts names, `member_count` members.
-The flag `LARGE` means that Redis would have converted the set from its compact encoding, which is permanent.
-The compact encoding has no -0.  Nothing here knows replies or options.
+Every member is in both indexes, with the same score, so `size` is twice `member_count`.  Entries of the score
+index are called *rows*.  The flag `LARGE` records that Redis would have permanently converted the set from
+its compact encoding, which cannot represent -0.
 
-A packed sorted set has no names, and `size` counts its members.  Its rows and bounds look like those above.
+A packed sorted set has no indexes, and its `size` is its member count.  Its methods still accept bounds and
+return rows in the format of the score index.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from redraft.storage.engine.value_record import PACKED_ZSET, ZSET, collection_of
 MEMBER_PREFIX: Final = b"m"
 SCORE_PREFIX: Final = b"s"
 MEMBER_AT: Final = len(SCORE_PREFIX) + SCORE_BYTES
-"""Where the member begins in a name with its score."""
+"""The offset of the member in a score index key."""
 
 LARGE: Final = 1
 
@@ -51,21 +52,21 @@ _ENTRY_BYTES: Final = SCORE_BYTES + 1
 _NEGATIVE_ZERO: Final = pack(-0.0)
 
 Rows = tuple[list[bytes], list[bytes]]
-"""Names in the order of scores, and their values."""
+"""Entries of a sorted set's score index, as parallel lists of keys and values."""
 
 
 def encoding(body: bytes) -> bytes:
-    """Return Redis's name for the encoding."""
+    """Return the OBJECT ENCODING that Redis would report for a sorted set."""
     return b"skiplist" if body[0] == ZSET and collection_of(body)[0].flags & LARGE else b"listpack"
 
 
 def members_of(rows: Rows) -> list[bytes]:
-    """Return the members of rows."""
+    """Extract the members from score index entries."""
     return [name[MEMBER_AT:] for name in rows[0]]
 
 
 def scores_of(rows: Rows) -> Sequence[float]:
-    """Return the scores of rows."""
+    """Extract the scores from score index entries."""
     names, values = rows
     scores = from_sortable_many(names, len(SCORE_PREFIX))
     if not any(values):
@@ -74,7 +75,7 @@ def scores_of(rows: Rows) -> Sequence[float]:
 
 
 class SortedSet(Collection):
-    """Members and their scores; use the functions below."""
+    """A sorted set, as returned by this module's `find` or `open_`.  Call `save` after changing it."""
 
     __slots__ = ()
 
@@ -84,7 +85,6 @@ class SortedSet(Collection):
 
     @property
     def member_count(self) -> int:
-        """The number of members."""
         return self.size if self.packed else self.size >> 1
 
     def score(self, member: bytes) -> float | None:
@@ -96,11 +96,11 @@ class SortedSet(Collection):
         return unpack(encoded) if encoded is not None else None
 
     def scores(self, members: Iterable[bytes]) -> list[float | None]:
-        """Return the scores of several members."""
+        """Return the score of each member, or None if it is not in the set."""
         return self.scores_of(member_names(members))
 
     def scores_of(self, names: list[bytes]) -> list[float | None]:
-        """Return the scores of members, given by their names for lookup."""
+        """Return the score for each member index key, or None if it is not in the set."""
         if self.packed and self.decodes_for(len(names)):
             return list(map(dict(zip(*self.all_scores(), strict=True)).get, names))
         if self.packed:
@@ -109,7 +109,7 @@ class SortedSet(Collection):
         return [unpack(encoded) if encoded is not None else None for encoded in found]
 
     def all_scores(self) -> tuple[list[bytes], Sequence[float]]:
-        """Return all members, by their names for lookup, and their scores."""
+        """Return all keys of the member index, and the corresponding scores."""
         if self.packed:
             rows = self._packed_rows(0, self.size)
             return member_names(members_of(rows)), scores_of(rows)
@@ -117,7 +117,7 @@ class SortedSet(Collection):
         return names, unpack_many(encoded)
 
     def set_score(self, member: bytes, score: float, old: float | None) -> None:
-        """Give a member another score, which must not be NaN; `old` is None for a new member."""
+        """Set a member's score, which must not be NaN.  `old` is its current score, or None if it is new."""
         if old is None and not self.is_compact(self.member_count + 1, len(member)):
             self.convert()
         elif old is None and not may_pack(self.member_count + 1, len(member)):
@@ -142,9 +142,9 @@ class SortedSet(Collection):
         return at != 0
 
     def set_scores(self, scores: dict[bytes, float]) -> tuple[int, int]:
-        """Set the scores of members, given by their names for lookup; return how many are new and changed.
+        """Set scores by member index key, and return the numbers of added and changed members.
 
-        The set must be `LARGE`.  A score that equals the old one changes nothing.
+        The set must have the flag `LARGE`.  Members whose score stays the same are not written.
         """
         assert self.flags & LARGE
         old = dict(zip(*self.find_many(list(scores)), strict=True))
@@ -168,7 +168,7 @@ class SortedSet(Collection):
         return len(names)
 
     def remove_rows(self, rows: Rows) -> None:
-        """Remove the members of consecutive rows, and save."""
+        """Remove the members in a contiguous range of the score index, and save the set."""
         names, values = rows
         if len(names) == self.member_count:
             self.delete_key()
@@ -183,7 +183,7 @@ class SortedSet(Collection):
             self.save()
 
     def rows(self, first: int, count: int, *, reverse: bool = False) -> Rows:
-        """Return up to `count` rows in the order of scores, after skipping `first` rows."""
+        """Return up to `count` score index entries, starting at rank `first`."""
         return self.rows_between(
             SCORE_PREFIX, None, offset=first, limit=min(count, self.member_count), reverse=reverse
         )
@@ -197,7 +197,7 @@ class SortedSet(Collection):
         limit: int | None = None,
         reverse: bool = False,
     ) -> Rows:
-        """Return the rows of the names in [low, high); the options are those of `MemberMap.range`."""
+        """Return the score index entries in [low, high), with options as in `MemberMap.range`."""
         if self.packed:
             first, end = self._packed_ranks(low, high)
             count = max(0, end - first - offset)
@@ -210,7 +210,7 @@ class SortedSet(Collection):
         return rows
 
     def count_between(self, low: bytes, high: bytes | None) -> int:
-        """Return the number of rows whose names are in [low, high)."""
+        """Count the score index entries in [low, high)."""
         if self.packed:
             first, end = self._packed_ranks(low, high)
             return max(0, end - first)
@@ -219,19 +219,18 @@ class SortedSet(Collection):
     # ---- packed ----
 
     def is_compact(self, members: int, longest: int) -> bool:
-        """Whether the settings give this many members, and one of this length, the compact encoding."""
+        """Return whether the listpack limits allow this member count and this longest member."""
         settings = self._keyspace.settings
         return members <= settings.zset_max_listpack_entries and longest <= settings.zset_max_listpack_value
 
     def convert(self, flags: int = LARGE) -> None:
-        """Unpack the set, by default with the encoding of large ones."""
+        """Unpack the sorted set if necessary, and add `flags`, which by default mark it as a skiplist."""
         self.flags |= flags
         if self.packed:
             names, values = rows = self._packed_rows(0, self.size)
             self.unpack(member_names(members_of(rows)) + names, pack_many(scores_of(rows)) + values)
 
     def packed_columns(self, index: int, count: int) -> tuple[list[bytes], list[bytes]]:
-        """See `Collection.packed_columns`."""
         rows = self._packed_rows(index, count)
         return members_of(rows), pack_many(scores_of(rows))
 
@@ -251,39 +250,39 @@ class SortedSet(Collection):
 
 
 def _entry(score: bytes, member: bytes) -> bytes:
-    """Return the packed entry of a member with a sortable score."""
+    """Build an entry of a packed sorted set from an encoded score and a member."""
     return score + LENGTHS[len(member)] + member
 
 
 def names_before(member: bytes, score: float, *, reverse: bool) -> tuple[bytes, bytes | None]:
-    """Return the bounds of the rows that come before a member with this score."""
+    """Return the range of the score index that precedes a member, whose size is the member's rank."""
     name = SCORE_PREFIX + sortable(score) + member
     return (name + b"\0", None) if reverse else (SCORE_PREFIX, name)
 
 
 def find(ctx: Context, key: bytes) -> SortedSet | None:
-    """Return a key's sorted set, None without the key; raises CommandError for another type."""
+    """Return a key's sorted set, or None if the key is missing.  Raises CommandError for the wrong type."""
     return SortedSet.find(ctx, key, ZSET)
 
 
 def open_(ctx: Context, key: bytes) -> SortedSet:
-    """Return a key's sorted set, a new one without the key; raises CommandError for another type."""
+    """Return a key's sorted set, or a new one if it is missing.  Raises CommandError for the wrong type."""
     return SortedSet.open_(ctx, key, ZSET)
 
 
 def member_names(members: Iterable[bytes]) -> list[bytes]:
-    """Return the names for lookup of several members."""
+    """Return each member's key in the member index of a sorted set."""
     return [MEMBER_PREFIX + hashed_name(member) for member in members]
 
 
 def score_names(names: Sequence[bytes], encoded: Sequence[bytes]) -> list[bytes]:
-    """Return the sorted names with scores, given the members' names for lookup and the values of these."""
+    """Convert keys and values of the member index to sorted keys of the score index."""
     scored = zip(names, unpack_many(encoded), strict=True)
     return sorted([SCORE_PREFIX + sortable(score) + name[SortedSet.name_at :] for name, score in scored])
 
 
 def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[float]) -> None:
-    """Replace a key's value by a sorted set of distinct members, given by their names for lookup."""
+    """Replace a key's value with a sorted set, given distinct member index keys and their scores."""
     zset = SortedSet.new(ctx, key, ZSET)
     if not names:
         zset.save()
@@ -295,7 +294,7 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
         zset.convert(0)
     encoded = pack_many(scores)
     if _NEGATIVE_ZERO in encoded and not zset.flags & LARGE:
-        encoded = pack_many([score + 0.0 for score in scores])  # -0 becomes 0
+        encoded = pack_many([score + 0.0 for score in scores])  # The sum turns -0 into 0.
     in_order = score_names(names, encoded)
     if zset.packed:
         entries = [_entry(name[len(SCORE_PREFIX) : MEMBER_AT], name[MEMBER_AT:]) for name in in_order]
@@ -306,7 +305,7 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
 
 
 def _values_of(names: Sequence[bytes], encoded: list[bytes], in_order: list[bytes]) -> list[bytes]:
-    """Return the values of names with scores; the names for lookup have the `encoded` ones."""
+    """Return the value for each score index key in `in_order`: "-" for a score of -0, or else empty."""
     if _NEGATIVE_ZERO not in encoded:
         return [b""] * len(names)
     at = SortedSet.name_at
@@ -316,7 +315,8 @@ def _values_of(names: Sequence[bytes], encoded: list[bytes], in_order: list[byte
 
 def store_copy(ctx: Context, key: bytes, source: SortedSet) -> None:
     """Replace a key's value by a copy of a sorted set."""
-    if source.packed or source.is_compact(source.member_count, 0):  # a new set may have another encoding
+    # The copy may qualify for the compact encoding even if the source has lost it.
+    if source.packed or source.is_compact(source.member_count, 0):
         store(ctx, key, *source.all_scores())
         return
     zset = SortedSet.new(ctx, key, ZSET)
@@ -326,7 +326,7 @@ def store_copy(ctx: Context, key: bytes, source: SortedSet) -> None:
 
 
 def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
-    """See `DataType.edits`."""
+    """Return the ZADD and ZREM commands that apply a sorted set's changes on a Redis replica."""
     at = len(MEMBER_PREFIX) + NAME_HASH_BYTES
     scores = {name: value for name, value in members.items() if name.startswith(MEMBER_PREFIX)}
     pairs = ((b"%r" % unpack(value), name[at:]) for name, value in scores.items() if value is not None)

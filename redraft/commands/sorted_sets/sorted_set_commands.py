@@ -1,7 +1,7 @@
-"""The sorted set commands on single members; a group executes the blocking pops without blocking.
+"""The sorted set commands on individual members.
 
-`redraft.commands.sorted_sets.range_commands` has those on ranges,
-`redraft.commands.sorted_sets.sorted_set_operations` those on several sorted sets.
+The handlers of blocking pops reply immediately, and the client's node does the waiting.  See `range_commands`
+for ranges, and `sorted_set_operations` for commands that combine several sorted sets.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _NOT_A_NUMBER: Final = b"ERR resulting score is not a number (NaN)"
 
 
 def elements_head(proto: int, count: int) -> bytes:
-    """Return what precedes members with their scores."""
+    """Encode the array header of a reply with `count` members and their scores."""
     return b"*%d\r\n" % (count if proto == 3 else 2 * count)
 
 
@@ -71,7 +71,7 @@ def elements_reply(ctx: Context, members: Sequence[bytes], scores: Sequence[floa
 
 
 def rows_reply(ctx: Context, rows: Rows) -> bytes:
-    """Return the members of rows with their scores."""
+    """Encode score index entries as a reply of members with scores."""
     return elements_reply(ctx, rows[0], scores_of(rows), MEMBER_AT)
 
 
@@ -82,16 +82,16 @@ class AddOptions(Struct, frozen=True):
     """The options of ZADD."""
 
     absent: bool = False
-    """NX: do not change existing members."""
+    """Whether NX was given, so existing members are not updated."""
     present: bool = False
-    """XX: do not add members."""
+    """Whether XX was given, so new members are not added."""
     greater: bool = False
     less: bool = False
-    """GT, LT: change a score only to a greater, or a smaller, one."""
+    """With GT a score may only increase, and with LT it may only decrease."""
     changed: bool = False
-    """CH: count changed members too."""
+    """Whether CH was given, so the reply counts updated members as well as new ones."""
     increment: bool = False
-    """INCR: add to the score."""
+    """Whether INCR was given, so the score is added to the member's current score."""
 
 
 _PLAIN: Final = AddOptions()
@@ -160,7 +160,7 @@ def add(
 
 
 def parse_add_options(words: list[bytes], at: int) -> tuple[AddOptions, int]:
-    """Return the options that start at a position, and the position after them."""
+    """Parse ZADD's options from position `at`, and return them with the position that follows."""
     chosen = {}
     while at < len(words) and (option := _OPTIONS.get(words[at].lower())) is not None:
         chosen[option] = True
@@ -308,7 +308,7 @@ def zrandmember(ctx: Context, args: list[bytes]) -> bytes:
     zset = find(ctx, args[1])
     chosen = pick_many(ctx, zset, count) if zset is not None else []
     if zset is not None and zset.packed and count >= zset.member_count:
-        chosen.reverse()  # Redis returns a whole sorted set from its end
+        chosen.reverse()  # Redis returns a whole sorted set in descending order.
     if not with_scores:
         return bulk_array([member for member, _ in chosen])
     return elements_reply(

@@ -28,10 +28,10 @@ from redraft.commands.sorted_sets.sorted_set_commands import elements_reply
 from redraft.storage.engine.value_record import SET, type_of
 
 Scores = tuple[Sequence[bytes], Sequence[float]]
-"""Distinct members, by their names for lookup, and their scores; in the same order on every replica."""
+"""Parallel lists of distinct member index keys and scores, in the same order on every replica."""
 
 Aggregate = Callable[[Iterable[float | None], Iterable[float]], Sequence[float]]
-"""Combines scores: (scores so far, None for new members; those of the next set) -> scores."""
+"""An AGGREGATE function, which combines the scores so far (None if new) with the next set's scores."""
 
 
 def _sum(totals: Iterable[float | None], values: Iterable[float]) -> Sequence[float]:
@@ -62,16 +62,15 @@ _AGGREGATES: Final[dict[bytes, Aggregate]] = {b"sum": _sum, b"min": _lesser, b"m
 
 
 class Source(Struct):
-    """One of the sets to combine; None for a missing key."""
+    """A weighted input of ZUNION, ZINTER or ZDIFF.  `found` is None for a missing key."""
 
     found: Collection | None
     weight: float = 1.0
     is_counted: bool = False
-    """For AGGREGATE COUNT: each score is taken for 1."""
+    """Whether every score is treated as 1, for AGGREGATE COUNT."""
 
     @property
     def size(self) -> int:
-        """The number of members."""
         return self.found.member_count if self.found is not None else 0
 
     def scores(self) -> Scores:
@@ -98,17 +97,17 @@ class Source(Struct):
 
 
 class CombineRequest(Struct):
-    """The sets and options of a request."""
+    """The parsed inputs and options of a command that combines sorted sets."""
 
     sources: list[Source]
     aggregate: Aggregate = field(default=_sum)
     scores: bool = False
     limit: int = 0
-    """Stop counting at this number; 0 for none."""
+    """The LIMIT at which ZINTERCARD stops counting, or 0 for no limit."""
 
     @property
     def sets(self) -> list[Collection | None]:
-        """The sets without their weights."""
+        """The input sets without their weights, with None for a missing key."""
         return [source.found for source in self.sources]
 
 
@@ -116,7 +115,8 @@ def union(request: CombineRequest) -> Scores:
     """Return the members that are in at least one set."""
     set_operations.visit_all(request.sets)
     first, *others = _by_size(request.sources)
-    held = 2 * first.size * set_operations.hold(first.found, 2 * first.size)  # a name and a score each
+    # Each member needs memory for both a name and a score.
+    held = 2 * first.size * set_operations.hold(first.found, 2 * first.size)
     names, scores = first.scores()
     if not others:
         return names, scores
@@ -156,7 +156,7 @@ def _by_size(sources: list[Source]) -> list[Source]:
 
 
 def _parse(ctx: Context, args: list[bytes], at: int, options: frozenset[bytes]) -> CombineRequest:
-    """Parse a request whose number of keys is at a position; raises CommandError."""
+    """Parse a sorted set operation whose `numkeys` argument is at position `at`.  Raises CommandError."""
     count = arguments.integer(args[at])
     if count < 1:
         name = args[0].lower()
@@ -181,7 +181,7 @@ def _find(ctx: Context, key: bytes) -> Collection | None:
 
 
 def _take_option(ctx: Context, request: CombineRequest, option: bytes, words: list[bytes]) -> int:
-    """Apply an option, given the words after its name; return how many of them belong to it."""
+    """Parse one option of a sorted set operation, and return how many arguments it consumed."""
     if option == b"withscores":
         request.scores = True
         return 0

@@ -1,12 +1,12 @@
-"""Sorted sets in payloads.
+"""Serializes sorted sets in the RDB formats.
 
-    type 3      length (member text)*        text: 1 byte of length and the number as text; instead of the
-                                             length 253 for NaN, 254 and 255 for the infinities
+    type 3      length (member text)*        text: a length byte and the score in decimal; the lengths
+                                             253, 254 and 255 stand for NaN, +inf and -inf
     type 5      length (member double)*      8 bytes, little endian
     type 12     string                       a ziplist of members and scores as text
     type 17     string                       a listpack of members and scores as text
 
-Type 5 is written.  NaN is refused.
+redraft writes type 5, and rejects NaN scores when reading.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ NAMED_SCORES: Final = {253: math.nan, 254: math.inf, 255: -math.inf}
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's sorted set as an RDB type byte and value."""
     zset = sorted_set.find(ctx, key)
     assert zset is not None
-    rows = zset.rows(0, zset.member_count, reverse=True)  # in descending order, as Redis does
+    rows = zset.rows(0, zset.member_count, reverse=True)  # Redis also writes members in descending order.
     parts = rows[0] * 2
     parts[::2], parts[1::2] = rows[0], [score[::-1] for score in pack_many(sorted_set.scores_of(rows))]
     elements = encode_strings(parts, (sorted_set.MEMBER_AT, RAW))
@@ -43,7 +43,7 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def read_members(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, float]]:
-    """Parse the members and their scores, those of a large set one by one; raises FormatError."""
+    """Parse a serialized sorted set's members and scores, lazily if it is large.  Raises FormatError."""
     if type_ in {_TEXTS, _DOUBLES}:
         take = _text if type_ == _TEXTS else _double
         return ((reader.string(), take(reader)) for _ in range(reader.count()))
@@ -53,7 +53,7 @@ def read_members(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, flo
 
 
 def read_arguments(type_: int, reader: PayloadReader) -> Iterator[tuple[bytes, bytes]]:
-    """Parse the scores and members as ZADD takes them; raises FormatError."""
+    """Parse a serialized sorted set into (score, member) arguments for ZADD.  Raises FormatError."""
     for member, score in read_members(type_, reader):
         if math.isnan(score):
             raise FormatError
@@ -61,7 +61,7 @@ def read_arguments(type_: int, reader: PayloadReader) -> Iterator[tuple[bytes, b
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a sorted set; raises FormatError."""
+    """Parse a serialized sorted set and return a function that stores it.  Raises FormatError."""
     elements = list(read_members(type_, reader))
     distinct([member for member, _ in elements])
     scores = [score for _, score in elements]

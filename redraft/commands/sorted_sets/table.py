@@ -1,4 +1,4 @@
-"""The data type sorted set and its rows of the command table."""
+"""The sorted set data type and its rows of the command table."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _zadd_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEvent
 
 
 def _aggregate_count(numkeys_at: int) -> NewerOptions:
-    """Return the option COUNT of AGGREGATE, which follows the keys."""
+    """Declare AGGREGATE COUNT as a newer option of a command whose `numkeys` is at `numkeys_at`."""
 
     def find(words: Sequence[bytes]) -> Sequence[bytes]:
         keys = parse_integer(words[numkeys_at]) if len(words) > numkeys_at else None
@@ -50,7 +50,7 @@ def _aggregate_count(numkeys_at: int) -> NewerOptions:
 
 
 def _pop_of(words: Sequence[bytes]) -> bytes:
-    """The end is the last word, or the one before COUNT."""
+    """Return `zpopmin` or `zpopmax` for a ZMPOP request, whose MIN or MAX is last or just before COUNT."""
     return b"zpop" + words[-3 if words[-1].isdigit() else -1].lower()
 
 

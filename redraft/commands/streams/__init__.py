@@ -1,1 +1,1 @@
-"""Streams and their consumer groups."""
+"""Streams and their consumer groups.  Start with `stream`, which explains how a stream is stored."""

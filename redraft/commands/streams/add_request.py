@@ -1,4 +1,4 @@
-"""Parsing of XADD: the options before the ID."""
+"""Parses the options of XADD, which precede the entry's ID."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from redraft.commands.streams.references import RULES
 from redraft.commands.streams.stream_trim import Trim, TrimOptions
 
 IDEMPOTENT: Final = {b"idmp": 2, b"idmpauto": 1}
-"""The number of arguments, by option."""
+"""Maps each of XADD's idempotence options to its number of arguments."""
 _ARGUMENTS: Final = {
     **IDEMPOTENT,
     **dict.fromkeys((b"nomkstream", *RULES), 0),
@@ -24,18 +24,18 @@ _ARGUMENTS: Final = {
 
 
 class AddRequest(Struct):
-    """The options, and where the ID is."""
+    """The parsed options of an XADD, and the position of its ID argument."""
 
     id_at: int = 2
     trim: Trim | None = None
     creates: bool = True
     producer: bytes = b""
     iid: bytes = b""
-    """Empty with IDMPAUTO."""
+    """The idempotent ID given with IDMP.  It is empty with IDMPAUTO, which derives it from the fields."""
 
 
 def parse_add(args: list[bytes], version: int = semantics.NEWEST) -> AddRequest:
-    """Return a parsed XADD; raises CommandError."""
+    """Parse the options of an XADD request.  Raises CommandError."""
     request = AddRequest()
     options, at = TrimOptions(version), 2
     while at < len(args) and args[at] != b"*":

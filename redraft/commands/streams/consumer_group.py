@@ -1,21 +1,22 @@
-"""A consumer group of a stream: its position, its consumers, and their pending entries.
+"""Stores a stream's consumer group: its position, its consumers and their pending entries.
 
     group    = number last-id entries-read pending consumers [queued-to places released]
-    consumer = seen active pending                              milliseconds; active is -1 at first
+    consumer = seen active pending                              milliseconds; active starts as -1
     pending  = [mark place] delivered deliveries consumer       milliseconds, count, name
-    queued   = id                                               its name has `delivered` + 1, 0 if released
+    queued   = id                                               named by `delivered` + 1, or 0 if released
 
-`redraft.commands.streams.stream` has the names of these members.  `number` is unique in the stream.  The mark
-is 0x81 for an entry that XNACK has *released*, which has no consumer, else 0x80; no time begins like that.
+These are values of the stream's members, whose names are listed in `redraft.commands.streams.stream`.
+`number` is unique within the stream.  The mark is 0x81 for an entry that XNACK has *released* from its
+consumer, and otherwise 0x80.  No timestamp begins with either byte.
 
-The *queue* has pending entries in the order in which XREADGROUP's CLAIM takes them: the released ones, then
-the longest idle.  Places count up in the group, and decide between equal times.  Other groups should not pay
-for it, so delivered entries are queued only from the first CLAIM on.  Each CLAIM adds some of those that were
-pending before, up to the ID `queued-to`, and takes deleted entries out.
+The *claim queue* orders pending entries for XREADGROUP's CLAIM: released entries first, then the longest
+idle.  Ties are broken by `place`, a sequence number within the group.  To spare groups that never use CLAIM,
+delivered entries are queued only after the first CLAIM.  Each CLAIM then backfills a batch of older pending
+entries, recording its progress in `queued-to`, and drops deleted entries from the queue.
 
-Invariants of a saved group: each pending entry is stored by ID, by consumer unless it is released, and in the
-queue if it has a place.  The counts of the group and its consumers are correct.  The entry itself may have
-been deleted.
+In a saved group, every pending entry is indexed by ID, by consumer unless it is released, and in the queue if
+it has a place.  The counts in the group and its consumers are exact.  The stream entry that a pending entry
+refers to may have been deleted.
 """
 
 from __future__ import annotations
@@ -46,14 +47,14 @@ _NUMBER: Final = struct.Struct(">Q")
 _LENGTH: Final = struct.Struct(">I")
 
 NEVER: Final = -1
-"""`active_ms` of a consumer that has never got an entry."""
+"""The `active_ms` of a consumer that has never received an entry."""
 QUEUE_STEPS_MAX: Final = 5000
-"""The older entries that one CLAIM adds to the queue, and the deleted ones that it takes out."""
+"""The maximum number of entries that one CLAIM backfills into the claim queue, or drops from it."""
 
 
 @dataclass(slots=True)
 class Consumer:
-    """When it was last seen, when it last got entries, and its number of pending entries."""
+    """A stream consumer, with the times of its last command and last delivery, and its pending count."""
 
     name: bytes
     seen_ms: int
@@ -63,7 +64,7 @@ class Consumer:
 
 @dataclass(slots=True)
 class PendingEntry:
-    """A delivered entry that has not been acknowledged; `consumer` is a name, empty if it is released."""
+    """A delivered but unacknowledged stream entry.  `consumer` is empty if XNACK has released it."""
 
     id: bytes
     consumer: bytes
@@ -71,11 +72,11 @@ class PendingEntry:
     deliveries: int
     is_released: bool = False
     place: int = field(default=0, compare=False)
-    """In the queue; 0: it is not there."""
+    """The entry's sequence number in the claim queue, or 0 if it is not queued."""
 
 
 class ConsumerGroup:
-    """One group, from `find_group`, `create_group` or `groups_of`; save it once after changes."""
+    """A consumer group from `find_group`, `create_group` or `groups_of`.  Call `save` after changing it."""
 
     __slots__ = (
         "_changed", "_pending_at", "_places", "_queued_to", "_stream", "consumers", "entries_read", "last_id",
@@ -110,7 +111,7 @@ class ConsumerGroup:
         return self._changed[name]
 
     def create_consumer(self, name: bytes, now_ms: int, *, is_restored: bool = False) -> Consumer:
-        """Create a consumer."""
+        """Create a consumer, and emit a keyspace event unless it is being restored from a dump."""
         if not is_restored:
             self._stream.collection.notify(b"xgroup-createconsumer")
         self.consumers += 1
@@ -118,7 +119,7 @@ class ConsumerGroup:
         return consumer
 
     def see_consumer(self, name: bytes, now_ms: int) -> Consumer:
-        """Return the consumer that sends a command, which is created if it is new."""
+        """Update a consumer's last-seen time and return the consumer, creating it if necessary."""
         consumer = self.consumer(name) or self.create_consumer(name, now_ms)
         consumer.seen_ms = now_ms
         return consumer
@@ -152,7 +153,7 @@ class ConsumerGroup:
         return _pending_of(entry_id, value) if value is not None else None
 
     def not_pending(self, ids: list[bytes]) -> list[bytes]:
-        """Return those of some IDs that are not pending."""
+        """Filter entry IDs down to those that are not pending in this group."""
         if not self.pending:
             return ids
         values = self._stream.collection.members.get_many([self._pending_at + entry_id for entry_id in ids])
@@ -190,16 +191,16 @@ class ConsumerGroup:
         ]
 
     def deliver(self, entry_id: bytes, consumer: Consumer, now_ms: int) -> None:
-        """Record the first delivery of an entry to a consumer; another consumer may have had it."""
+        """Record an entry as newly delivered to a consumer, taking it from any previous owner."""
         consumer.active_ms = now_ms
         self.assign(PendingEntry(entry_id, consumer.name, now_ms, 1), consumer, self.find_pending(entry_id))
 
     def deliveries_after(self, pending: PendingEntry) -> int:
-        """Return the count of an entry's deliveries with one more; the highest one marks a fatal entry."""
+        """Return an entry's delivery count plus one, saturating at the value that XNACK FATAL sets."""
         return pending.deliveries + (pending.deliveries < INT64_MAX or not self._stream.follows_redis_8)
 
     def assign(self, pending: PendingEntry, consumer: Consumer, before: PendingEntry | None) -> None:
-        """Write a pending entry that now belongs to `consumer`; `before` is the old one, if any."""
+        """Store a pending entry as owned by `consumer`.  `before` is its previous state, or None."""
         if before is None:
             self.pending += 1
         else:
@@ -212,7 +213,7 @@ class ConsumerGroup:
         self._store(pending, is_queued=self._queued_to != MIN_ID)
 
     def release(self, entry_id: bytes, deliveries: int, before: PendingEntry | None) -> None:
-        """Make an entry pending without a consumer, behind those that were released earlier."""
+        """Make an entry pending without an owner, and queue it after previously released entries."""
         if before is None:
             self.pending += 1
         else:
@@ -229,7 +230,6 @@ class ConsumerGroup:
         return pending is not None
 
     def remove_pending(self, pending: PendingEntry) -> None:
-        """Remove a pending entry."""
         self.pending -= 1
         self._dequeue(pending)
         self._unassign(pending)
@@ -254,10 +254,13 @@ class ConsumerGroup:
             value = _PLACE.pack(_RELEASED if pending.is_released else _HELD, pending.place) + value
         collection.put(self._pending_at + pending.id, value)
 
-    # ---- the queue ----
+    # ---- the claim queue ----
 
     def idle_since_ms(self) -> float:
-        """Return when the first entry of the queue was delivered; -inf if a CLAIM has work at any time."""
+        """Return the delivery time of the first entry in the claim queue, or inf if it is empty.
+
+        The result is -inf if CLAIM has work to do regardless of idle time.
+        """
         if not self.pending:
             return inf
         start = _QUEUED + _NUMBER.pack(self.number)
@@ -266,7 +269,7 @@ class ConsumerGroup:
         return time - 1 if time and self._queued_to == MAX_ID else -inf
 
     def claimable(self, delivered_ms: int, limit: int | None) -> list[tuple[PendingEntry, bytes]]:
-        """Return the first entries that are released or were delivered by a time, with fields and values."""
+        """Return pending entries that are released or were delivered by `delivered_ms`, with their fields."""
         self._queue_older_entries()
         collection, start = self._stream.collection, _QUEUED + _NUMBER.pack(self.number)
         end = start + _NUMBER.pack(max(-1, delivered_ms) + 2)
@@ -308,7 +311,7 @@ class ConsumerGroup:
     # ---- the group ----
 
     def advance_to(self, entry_id: bytes) -> None:
-        """Record that the group has read a new entry."""
+        """Advance the consumer group's last delivered ID, and update its count of entries read."""
         stream = self._stream
         if stream.follows_redis_8:
             has_gap = self.last_id < stream.first_id or stream.has_deletions_after(self.last_id)
@@ -321,7 +324,7 @@ class ConsumerGroup:
         self.last_id = entry_id
 
     def lag(self) -> int | None:
-        """Return the number of entries left to read, None if it cannot be determined."""
+        """Return how many entries the consumer group has yet to read, or None if that is unknown."""
         stream = self._stream
         if not stream.entries_added:
             return 0
@@ -335,7 +338,7 @@ class ConsumerGroup:
         return stream.entries_added - read if read != UNKNOWN else None
 
     def save(self) -> None:
-        """Write the group and its changed consumers; save the stream afterwards."""
+        """Write the consumer group and its changed consumers.  The caller must then save the stream."""
         collection = self._stream.collection
         for consumer in self._changed.values():
             collection.put(
@@ -369,7 +372,7 @@ def find_group(stream: Stream, name: bytes) -> ConsumerGroup | None:
 
 
 def create_group(stream: Stream, name: bytes, last: bytes, entries_read: int) -> ConsumerGroup:
-    """Create a group that continues after an ID."""
+    """Create a consumer group whose last delivered ID is `last`."""
     stream.groups_created += 1
     return ConsumerGroup(stream, name, _GROUP_VALUE.pack(stream.groups_created, last, entries_read, 0, 0))
 
@@ -382,7 +385,7 @@ def groups_of(stream: Stream) -> list[ConsumerGroup]:
 
 @dataclass(slots=True)
 class GroupChange:
-    """What has happened to a group: its `last_id` and `entries_read` before, consumers, pending entries."""
+    """The changes to one consumer group.  `old_position` is its previous (`last_id`, `entries_read`)."""
 
     group: ConsumerGroup
     old_position: tuple[bytes, int]
@@ -394,7 +397,10 @@ class GroupChange:
 
 
 def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None]) -> list[GroupChange] | None:
-    """Tell from the earlier values of the members that differ; None if a group was created or destroyed."""
+    """Derive the changes to each consumer group from the old values of a stream's changed members.
+
+    Returns None if a group was created or destroyed.
+    """
     old_members = {
         name: old for name, old in old_members.items() if name[:1] in _GROUP + _CONSUMER + _PENDING
     }
@@ -428,6 +434,6 @@ def _pending_of(entry_id: bytes, value: bytes) -> PendingEntry:
 
 
 def _prefix_end(start: bytes) -> bytes:
-    """Return the first name after all names with a prefix, which must begin with a letter."""
+    """Return the exclusive upper bound of all names with a prefix, which must begin with a letter."""
     number = int.from_bytes(start, "big") + 1
     return number.to_bytes(len(start), "big")

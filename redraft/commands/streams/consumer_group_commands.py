@@ -1,7 +1,7 @@
-"""XGROUP, XREADGROUP and XACK: manage consumer groups, read through them, and acknowledge entries.
+"""XGROUP, XREADGROUP and XACK, which manage consumer groups and read and acknowledge entries.
 
-As in Redis 7.2, XREADGROUP creates its consumer even if there is nothing to read.  With BLOCK it replies at
-once here, as inside MULTI: the client's node does the waiting.
+As in Redis 7.2, XREADGROUP creates its consumer even if there is nothing to read.  Its handler replies
+immediately even with BLOCK, and the client's node does the waiting.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def xgroup_setid(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _group_options(args: list[bytes]) -> tuple[bool, int]:
-    """Return MKSTREAM and ENTRIESREAD; raises CommandError."""
+    """Parse XGROUP's options MKSTREAM and ENTRIESREAD.  Raises CommandError."""
     create_stream, entries_read = False, UNKNOWN
     flags = b"mkstream" if args[1].lower() == b"create" else b""
     for option, argument in arguments.options(
@@ -84,7 +84,7 @@ def _group_options(args: list[bytes]) -> tuple[bool, int]:
 
 
 def _possible(stream: Stream, entries_read: int) -> int:
-    """A group can't have read more entries than were added."""
+    """Cap ENTRIESREAD at the number of entries ever added to the stream."""
     return min(entries_read, stream.entries_added) if stream.follows_redis_8 else entries_read
 
 
@@ -162,7 +162,8 @@ def xreadgroup(ctx: Context, args: list[bytes]) -> bytes:
     starts = [_history_start(ctx, text) for _, text in request.streams]
     found, size = [], 0
     for (key, _), start in zip(request.streams, starts, strict=True):
-        ctx.keyspace.budget.need(3 * size)  # a request may repeat its streams
+        # The reply can outgrow the data, because a request may repeat a stream.
+        ctx.keyspace.budget.need(3 * size)
         entries = _read_for(ctx, request, *opened[key], start)
         if entries is not None:
             found.append((key, entries))
@@ -174,7 +175,7 @@ def xreadgroup(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _open_groups(ctx: Context, request: ReadRequest) -> dict[bytes, tuple[Stream, ConsumerGroup]]:
-    """Return stream and group by key, opened once even if a key is repeated; raises CommandError."""
+    """Map each key to its stream and consumer group, opening repeated keys once.  Raises CommandError."""
     assert request.group is not None
     opened: dict[bytes, tuple[Stream, ConsumerGroup]] = {}
     for key, text in request.streams:
@@ -192,7 +193,7 @@ def _open_groups(ctx: Context, request: ReadRequest) -> dict[bytes, tuple[Stream
 
 
 def _history_start(ctx: Context, text: bytes) -> bytes | None:
-    """Return where to start in a consumer's pending entries, None for new entries; raises CommandError."""
+    """Parse an XREADGROUP ID into the first pending ID to read, or None for `>`.  Raises CommandError."""
     if text == b">":
         return None
     if text == b"$" or (text == b"+" and ctx.semantics >= semantics.RELEASE_0_3):
@@ -207,7 +208,7 @@ def _history_start(ctx: Context, text: bytes) -> bytes | None:
 def _read_for(
     ctx: Context, request: ReadRequest, stream: Stream, group: ConsumerGroup, start: bytes | None
 ) -> bytes | None:
-    """Return the reply with a consumer's entries of one stream, None if there are no new ones."""
+    """Read one stream for XREADGROUP, and return the encoded entries, or None if there are no new ones."""
     consumer = group.see_consumer(request.consumer, ctx.now_ms)
     if start is not None:
         return _history(ctx, stream, group, consumer, start, request.limit)
@@ -219,14 +220,15 @@ def _read_for(
         if not request.no_ack:
             group.deliver(entry_id, consumer, ctx.now_ms)
     if group.entries_read > arguments.INT64_MAX and ctx.semantics >= semantics.RELEASE_0_3:
-        group.entries_read = UNKNOWN  # in older entries the command fails, as the group can't be saved
+        # Under older semantics, the overflow makes the command fail when it saves the group.
+        group.entries_read = UNKNOWN
     if request.claim_idle_ms is None:
         return entries_reply(entries) if entries else None
     return array(claimed + [_with_delivery(entry, 0, 0) for entry in entries]) if claimed or entries else None
 
 
 def _claim_idle(ctx: Context, request: ReadRequest, group: ConsumerGroup, consumer: Consumer) -> list[bytes]:
-    """Carry out CLAIM, if the request has it; return the reply for each entry."""
+    """Execute XREADGROUP's CLAIM option, if given, and return a reply for each claimed entry."""
     if request.claim_idle_ms is None:
         return []
     replies, now_ms = [], ctx.now_ms
@@ -249,7 +251,7 @@ _REDELIVERY_STEPS: Final = 100
 def _history(
     ctx: Context, stream: Stream, group: ConsumerGroup, consumer: Consumer, start: bytes, limit: int | None
 ) -> bytes:
-    """Return the reply with a consumer's pending entries, and count another delivery."""
+    """Redeliver a consumer's pending entries, incrementing their delivery counts, and return the reply."""
     replies, size = [], 0
     for pending in group.pending_of_consumer(consumer.name, start, limit=limit):
         fields = stream.entry(pending.id)

@@ -67,7 +67,7 @@ def xackdel(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _parse(args: list[bytes], at: int) -> tuple[Rule, list[bytes]]:
-    """Return the rule and the IDs as text, from a position on; raises CommandError."""
+    """Parse `[KEEPREF|DELREF|ACKED] IDS numids id ...` from position `at`.  Raises CommandError."""
     rule, texts = None, []
     while at < len(args):
         option = args[at].lower()

@@ -1,17 +1,17 @@
-"""What a stream remembers so that XADD with IDMP or IDMPAUTO adds a message once; XCFGSET and XIDMPRECORD.
+"""Deduplicates XADD with IDMP or IDMPAUTO, and implements XCFGSET and XIDMPRECORD.
 
-A *producer* names each of its messages by an *iid*.  These members of the stream have them:
+A *producer* identifies each message by an idempotent ID, or *iid*.  The stream tracks them in these members:
 
     "i"                          duration-s iids-max added duplicates producers iids places
     "ip" producer                iids newest-ms
-    "ii" length producer iid     id place       the entry of a message; places count up in the stream
-    "io" length producer place   iid            in the order of the producer's messages
-    "it" ms place                producer       in the order in which they expire
-    "ia" newest-ms producer                     in the order in which producers expire
+    "ii" length producer iid     id place       a message's entry; `place` is a sequence number
+    "io" length producer place   iid            a producer's messages in order
+    "it" ms place                producer       all messages in order of expiry
+    "ia" newest-ms producer                     all producers in order of expiry
 
-Numbers have 8 bytes.  An iid expires `duration_s` after the time in the ID of its entry, by the group's
-clock; from then on nothing sees it.  Each new iid deletes up to PURGED_MAX expired ones, and the oldest of
-its producer beyond `iids_max`.  So a stream never stores more iids than were once alive together.
+Numbers are 8 bytes long.  An iid expires, and becomes invisible, `duration_s` after the time in its entry's
+ID, by the Raft group's clock.  Adding an iid deletes up to PURGED_MAX expired iids, and also the producer's
+oldest if it has more than `iids_max`.  A stream therefore never stores more iids than were ever live at once.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ _OPTIONS: Final = {
 
 
 class Remembered(Struct):
-    """All of it, as a payload has it: by producer the iids, the oldest first, with the IDs of entries."""
+    """A stream's deduplication state, as DUMP serializes it.
+
+    `producers` maps each producer to its idempotent IDs, oldest first, and those to entry IDs.
+    """
 
     duration_s: int
     iids_max: int
@@ -57,7 +60,7 @@ class Remembered(Struct):
 
 
 class Producers:
-    """Those of one stream; save them once after changes, before the stream."""
+    """A stream's idempotent producers.  After changes, call `save` before saving the stream."""
 
     __slots__ = (
         "_collection", "_iids", "_now_ms", "_places", "_producers", "added", "duplicates", "duration_s",
@@ -69,7 +72,7 @@ class Producers:
         self._now_ms = ctx.to_unix(ctx.now_ms)
         value, settings = self._collection.members.get(_STATE), ctx.keyspace.settings
         self.is_stored = value is not None
-        """Until it is, the cluster's settings apply."""
+        """Whether the stream has its own deduplication settings.  If not, the cluster's settings apply."""
         numbers: tuple[int, ...] = (settings.stream_idmp_duration, settings.stream_idmp_maxsize, *[0] * 5)
         if value is not None:
             numbers = _STATE_VALUE.unpack(value)
@@ -77,24 +80,24 @@ class Producers:
         self._producers, self._iids, self._places = numbers[4:]
 
     def save(self) -> None:
-        """Write the settings and the counters."""
+        """Write the stream's deduplication settings and counters."""
         shown = self.duration_s, self.iids_max, self.added, self.duplicates
         self._collection.put(_STATE, _STATE_VALUE.pack(*shown, self._producers, self._iids, self._places))
 
     @property
     def _alive_from(self) -> bytes:
-        """The first time in an ID that has not expired."""
+        """The encoded timestamp of the oldest entry ID whose idempotent ID has not expired."""
         return _NUMBER.pack(max(0, self._now_ms - 1000 * self.duration_s + 1))
 
     # ---- reading ----
 
     def find(self, producer: bytes, iid: bytes) -> bytes | None:
-        """Return the ID of a message's entry, which may be deleted; None if it is not remembered."""
+        """Return the entry ID recorded for an idempotent ID, or None.  The entry may have been deleted."""
         value = self._collection.members.get(_of(_BY_IID, producer) + iid)
         return value[:ID_BYTES] if value is not None and value >= self._alive_from else None
 
     def counts(self) -> tuple[int, int]:
-        """Return the numbers of producers and of iids."""
+        """Return the numbers of unexpired producers and idempotent IDs."""
         if not self._iids:
             return 0, 0
         count, time = self._collection.members.count, self._alive_from
@@ -102,7 +105,7 @@ class Producers:
         return producers, self._iids - count(_BY_TIME, _BY_TIME + time)
 
     def remembered(self, among: Mapping[bytes, bytes | None] | None = None) -> Remembered:
-        """Return all that has not expired, or only what is `among` some members of the stream."""
+        """Return the unexpired deduplication state, optionally limited to the stream members in `among`."""
         found = Remembered(self.duration_s, self.iids_max, {}, self.added, self.duplicates)
         members = self._collection.members.range(_BY_PLACE, _PRODUCER) if among is None else among.items()
         for name, iid in members:
@@ -118,7 +121,7 @@ class Producers:
     # ---- writing ----
 
     def remember(self, producer: bytes, iid: bytes, entry_id: bytes) -> None:
-        """Note the entry of a message that `find` does not know."""
+        """Record the entry ID for an idempotent ID that is not currently tracked."""
         collection, members = self._collection, self._collection.members
         for name, owner in members.range(_BY_TIME, _BY_TIME + self._alive_from, limit=PURGED_MAX):
             self._forget(owner, name[-_NUMBER.size :])
@@ -144,7 +147,7 @@ class Producers:
         self._count(producer, -1)
 
     def _count(self, producer: bytes, change: int, time_ms: int = 0) -> int:
-        """Change the number of a producer's iids, and return it."""
+        """Adjust a producer's count of idempotent IDs, and return the new count."""
         collection, name = self._collection, _PRODUCER + producer
         value = collection.members.get(name)
         before, old_ms = _PAIR.unpack(value) if value is not None else (0, 0)
@@ -163,14 +166,14 @@ class Producers:
         return count
 
     def configure(self, duration_s: int, iids_max: int) -> None:
-        """Take settings; if they are new, forget all iids."""
+        """Apply deduplication settings, and forget all idempotent IDs if the settings changed."""
         if (duration_s, iids_max) != (self.duration_s, self.iids_max):
             self._collection.visit(self._iids)
             self._collection.delete_many(*self._collection.members.columns(_STATE + b"\0", _END))
             self.duration_s, self.iids_max, self._producers, self._iids = duration_s, iids_max, 0, 0
 
     def restore(self, found: Remembered) -> None:
-        """Fill those of a new stream."""
+        """Load deduplication state from a payload, skipping idempotent IDs that have expired."""
         self.configure(found.duration_s, found.iids_max)
         for producer, ids in found.producers.items():
             for iid, entry_id in ids.items():
@@ -184,10 +187,10 @@ def _of(index: bytes, producer: bytes) -> bytes:
 
 
 def content_id(words: list[bytes]) -> bytes:
-    """Return the iid that IDMPAUTO gives to fields and values, in whatever order.
+    """Return the idempotent ID that IDMPAUTO derives from an entry's fields, regardless of their order.
 
-    Payloads have it, so it is the one that Redis computes: the sums of the halves of the pairs' hashes, each
-    mixed with the exclusive or of the other halves.
+    The ID appears in DUMP payloads, so it must match Redis's.  Each field-value pair is hashed to 128 bits.
+    Each half of the ID is the sum of that half of the hashes, mixed with the XOR of their other halves.
     """
     low = high = mixed = 0
     for name, value in zip(words[::2], words[1::2], strict=True):

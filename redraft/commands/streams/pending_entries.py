@@ -23,7 +23,7 @@ from redraft.commands.streams.stream import Stream, entry_reply
 from redraft.commands.streams.stream_id import id_reply, next_id
 
 SCAN_BATCH_SIZE: Final = 1000
-"""Pending entries that are read at once."""
+"""The number of pending entries that XPENDING and XAUTOCLAIM read at a time."""
 
 _ATTEMPTS: Final = 10
 """XAUTOCLAIM examines up to COUNT times this number of pending entries."""
@@ -102,7 +102,7 @@ def _summary(ctx: Context, group: ConsumerGroup) -> bytes:
 
 
 class _Claim(Struct):
-    """The options of XCLAIM; None for those that are not given."""
+    """The parsed options of XCLAIM, XAUTOCLAIM or XNACK.  None means that an option was not given."""
 
     ids: list[bytes] = field(default_factory=list)
     delivered_ms: int | None = None
@@ -123,7 +123,8 @@ def xclaim(ctx: Context, args: list[bytes]) -> bytes:
     for entry_id in claim.ids:
         pending, fields = group.find_pending(entry_id), stream.entry(entry_id)
         size += 0 if claim.just_id else len(fields or b"")
-        ctx.keyspace.budget.need(2 * size)  # a request may repeat an id
+        # The reply can outgrow the data, because a request may repeat an ID.
+        ctx.keyspace.budget.need(2 * size)
         if fields is None:
             if pending is not None:
                 group.remove_pending(pending)
@@ -228,7 +229,7 @@ def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _autoclaim_options(words: list[bytes]) -> tuple[int, bool]:
-    """Return COUNT and JUSTID; raises CommandError."""
+    """Parse XAUTOCLAIM's options COUNT and JUSTID.  Raises CommandError."""
     count, just_id = 100, False
     for option, argument in arguments.options(words, b"count", b"justid"):
         if option == b"justid":
@@ -245,7 +246,7 @@ _COUNTS: Final[dict[bytes, Callable[[int], int]]] = {
     b"fail": lambda deliveries: deliveries,
     b"fatal": lambda _deliveries: INT64_MAX,
 }
-"""What each mode makes of the number of deliveries."""
+"""Maps each XNACK mode to a function that computes an entry's new delivery count."""
 
 
 def xnack(ctx: Context, args: list[bytes]) -> bytes:

@@ -1,7 +1,7 @@
-"""Parsing and replies of XREAD and XREADGROUP.
+"""Parses the arguments of XREAD and XREADGROUP, and encodes their replies.
 
-XREADGROUP is XREAD for a consumer of a group, so each refuses the other's options by name.  BLOCK has no
-effect here: the null reply tells the client's node that the request must wait.
+The commands share one parser, so XREAD can name the XREADGROUP option that it rejects.  BLOCK has no effect
+in the handlers: their null reply tells the client's node that the request must wait.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from redraft.commands.reply import NULL_ARRAY, array, bulk, mapping
 
 XREAD_KEYS: Final = keys_after(b"STREAMS", "RO access", start=1, share=2)
 XREADGROUP_KEYS: Final = keys_after(b"STREAMS", "RO access", start=4, share=2)
-"""Where the router finds the keys.  A request must not read other keys."""
+"""The key specifications by which stream reads are routed.  A handler must not read any other keys."""
 
 
 class ReadRequest(Struct):
-    """A parsed request; `group` and `consumer` belong to XREADGROUP."""
+    """A parsed XREAD or XREADGROUP.  Only XREADGROUP sets `group` and `consumer`."""
 
     streams: list[tuple[bytes, bytes]] = field(default_factory=list)
-    """Keys with their IDs as text."""
+    """The key and the unparsed ID argument of each stream to read."""
     limit: int | None = None
     group: bytes | None = None
     consumer: bytes = b""
     no_ack: bool = False
     block_ms: int | None = None
-    """The timeout, 0 for none; None without BLOCK."""
+    """The timeout of the BLOCK option.  0 means forever, and None means that BLOCK was not given."""
     claim_idle_ms: int | None = None
     """How long a pending entry must have been idle to be taken over; None without CLAIM."""
 
@@ -76,7 +76,7 @@ def parse_read(args: list[bytes], now_ms: int, version: int = semantics.NEWEST) 
 
 
 def options_of(words: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the options of a request, whether it is valid or not, and each ID `+`."""
+    """Yield the options and any `+` IDs of an XREAD or XREADGROUP, which need not be valid."""
     at = 1
     while at < len(words) and (option := words[at].lower()) != b"streams":
         yield option
@@ -92,7 +92,7 @@ def _parse_idle(text: bytes) -> int:
 
 
 def _parse_streams(args: list[bytes], at: int, version: int, *, grouped: bool) -> list[tuple[bytes, bytes]]:
-    """Return the keys and IDs after the word at a position; raises CommandError."""
+    """Parse the keys and IDs that follow the STREAMS keyword at position `at`.  Raises CommandError."""
     words = args[at + 1 :]
     half, odd = divmod(len(words), 2)
     if odd:
@@ -102,7 +102,7 @@ def _parse_streams(args: list[bytes], at: int, version: int, *, grouped: bool) -
             % (args[0].lower(), b" or '>'" if grouped else special)
         )
     keys = (XREADGROUP_KEYS if grouped else XREAD_KEYS).positions(args)
-    if not keys or keys[0] != at + 1:  # the request was routed by other keys
+    if not keys or keys[0] != at + 1:  # The router took different arguments for the keys.
         raise CommandError(SYNTAX)
     return list(zip(words[:half], words[half:], strict=True))
 
@@ -115,7 +115,7 @@ def _only_xreadgroup(option: bytes, *, grouped: bool) -> None:
 
 
 def streams_reply(proto: int, found: list[tuple[bytes, bytes]]) -> bytes:
-    """Return the reply: keys with the reply for their entries."""
+    """Build the reply to XREAD or XREADGROUP from each stream's key and encoded entries."""
     if not found:
         return NULL_ARRAY[proto]
     if proto == 2:

@@ -1,6 +1,6 @@
-"""KEEPREF, DELREF and ACKED: what deleting an entry does about the consumer groups that refer to it.
+"""KEEPREF, DELREF and ACKED, which control how deleting a stream entry affects consumer groups.
 
-A group refers to an entry that is pending in it, and to one that it has not read yet.
+A consumer group *refers* to an entry if the entry is pending in the group, or the group has not read it yet.
 """
 
 from __future__ import annotations
@@ -14,36 +14,36 @@ from redraft.commands.streams.stream_id import MAX_ID
 
 
 class Rule(Enum):
-    """By the word of its option."""
+    """The policy for deleting a stream entry that consumer groups refer to, named after its option."""
 
     KEEPREF = b"keepref"
-    """The entry is deleted, and stays pending."""
+    """The stream entry is deleted, but stays in the groups' pending lists."""
     DELREF = b"delref"
-    """The entry is deleted, and is no longer pending."""
+    """The stream entry is deleted, and removed from all pending lists."""
     ACKED = b"acked"
-    """The entry is deleted only if no group refers to it."""
+    """The stream entry is deleted only if every consumer group has read and acknowledged it."""
 
 
 RULES: Final = {rule.value: rule for rule in Rule}
 
 
 class References:
-    """Applies a rule to entries of one stream; save it once, before the stream."""
+    """Applies KEEPREF, DELREF or ACKED to one stream.  Call `save` before saving the stream."""
 
     __slots__ = ("_changed", "_groups", "_rule", "last_deletable_id")
 
     def __init__(self, stream: Stream, rule: Rule, opened: ConsumerGroup | None = None) -> None:
-        """`opened` is a group that the command changes too."""
+        """`opened` is a consumer group that the command is already modifying, and must not be reloaded."""
         self._rule = rule
         groups = groups_of(stream) if rule is not Rule.KEEPREF else []
         self._groups = [opened if opened and opened.name == each.name else each for each in groups]
         self._changed: dict[bytes, ConsumerGroup] = {}
         read = [group.last_id for group in groups if rule is Rule.ACKED]
         self.last_deletable_id = min(read, default=MAX_ID)
-        """The rule keeps all entries after this ID."""
+        """The highest entry ID that may be deleted.  With ACKED, some group has not read beyond it."""
 
     def deletable(self, ids: list[bytes]) -> list[bytes]:
-        """Return the IDs whose entries the rule does not keep."""
+        """Filter entry IDs down to those that the deletion policy allows to be deleted."""
         if self._rule is Rule.ACKED:
             ids = [entry_id for entry_id in ids if entry_id <= self.last_deletable_id]
             for group in self._groups:
@@ -51,13 +51,13 @@ class References:
         return ids
 
     def remove(self, ids: list[bytes]) -> None:
-        """These entries are deleted."""
+        """With DELREF, remove deleted entries from every consumer group's pending list."""
         for group in self._groups if self._rule is Rule.DELREF else ():
             if group.pending and sum(map(group.acknowledge, ids)):
                 self._changed[group.name] = group
 
     def save(self) -> bool:
-        """Write the groups that have changed; return whether there are any."""
+        """Write the consumer groups that have changed, and return whether there were any."""
         for group in self._changed.values():
             group.save()
         return bool(self._changed)

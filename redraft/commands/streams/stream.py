@@ -1,21 +1,20 @@
-"""A stream: its entries in the order of their IDs, and its counters.
+"""Stores a stream as a collection of its entries, in ID order, and its metadata.
 
     members = "e" id                             an entry: fields and values as a RESP array of strings
             | "g" name                           a consumer group
             | "c" number consumer                a consumer of a group
             | "p" number id                      a pending entry of a group
-            | "q" number length consumer id      the same, by consumer
-            | "t" number time place              the same, by the time of its delivery
-            | "n" id                             a node of Redis's tree
-            | "i" ...                            what XADD IDMP remembers
+            | "q" number length consumer id      a pending entry, indexed by consumer
+            | "t" number time place              a pending entry, indexed by delivery time
+            | "n" id                             an emulated node of Redis's radix tree
+            | "i" ...                            the deduplication state of XADD IDMP
     extra   = last id, largest deleted id, first id (16 bytes each),
               entries ever added, entries now, groups ever created (8 bytes each), the newest node
 
-`consumer_group` has the values of groups, consumers and pending entries, `stream_nodes` those of nodes, and
-`idempotence` the members with "i".
+The members' values are defined in `consumer_group`, `stream_nodes` and `idempotence`.
 
-Invariants of a saved stream: `first_id` is the ID of the first entry, zero without entries.  No entry has an
-ID above `last_id`.  `length` is the number of entries.  A stream without entries remains a key.
+In a saved stream, `first_id` is the first entry's ID or zero, no entry has an ID above `last_id`, and
+`length` is the number of entries.  Unlike other collections, an empty stream keeps its key.
 """
 
 from __future__ import annotations
@@ -36,16 +35,16 @@ ENTRY: Final = b"e"
 _ENTRIES_END: Final = b"f"
 
 UNKNOWN: Final = -1
-"""The number of entries that a group has read, if it cannot be determined."""
+"""The value of a consumer group's `entries_read` when it cannot be determined."""
 
 _EXTRA: Final = struct.Struct(">16s16s16sQQQ")
 
 Entry = tuple[bytes, bytes]
-"""ID, and fields and values as a reply."""
+"""A stream entry: its ID, and its fields and values as an encoded RESP array."""
 
 
 class Stream:
-    """One key's stream, from `find`, `open_` or the constructor; save it once after changes."""
+    """A stream that is open for one command.  Call `save` once after changing it."""
 
     __slots__ = (
         "_ctx",
@@ -73,13 +72,13 @@ class Stream:
 
     @classmethod
     def find(cls, ctx: Context, key: bytes) -> Self | None:
-        """Return a key's stream, None without the key; raises CommandError for another type."""
+        """Return a key's stream, or None if the key is missing.  Raises CommandError for the wrong type."""
         collection = Collection.find(ctx, key, STREAM)
         return cls(ctx, collection) if collection is not None else None
 
     @classmethod
     def existing(cls, ctx: Context, key: bytes) -> Self:
-        """Return a key's stream; raises CommandError without the key, or for another type."""
+        """Return a key's stream.  Raises CommandError if the key is missing or has the wrong type."""
         stream = cls.find(ctx, key)
         if stream is None:
             raise CommandError(NO_SUCH_KEY)
@@ -87,7 +86,7 @@ class Stream:
 
     @classmethod
     def open_(cls, ctx: Context, key: bytes) -> Self:
-        """Return a key's stream, an empty one without the key; raises CommandError for another type."""
+        """Return a key's stream, or a new one if it is missing.  Raises CommandError for the wrong type."""
         return cls(ctx, Collection.open_(ctx, key, STREAM))
 
     @staticmethod
@@ -99,11 +98,11 @@ class Stream:
 
     @property
     def follows_redis_8(self) -> bool:
-        """Whether it has nodes and counts as Redis 8 does, or as Redis 7.2."""
+        """Whether the stream tracks radix tree nodes and computes lag like Redis 8, not like Redis 7.2."""
         return self._ctx.semantics >= semantics.RELEASE_0_3
 
     def save(self) -> None:
-        """Write the stream's record; groups are saved separately, before it."""
+        """Write the stream's record.  Changed consumer groups must be saved first."""
         counters = _EXTRA.pack(
             self.last_id,
             self.max_deleted_id,
@@ -118,13 +117,13 @@ class Stream:
     # ---- reading ----
 
     def entry(self, entry_id: bytes) -> bytes | None:
-        """Return an entry's fields and values, None if it does not exist."""
+        """Return a stream entry's encoded fields and values, or None if it does not exist."""
         return self.collection.members.get(ENTRY + entry_id)
 
     def entries(
         self, start: bytes = MIN_ID, end: bytes = MAX_ID, limit: int | None = None, *, reverse: bool = False
     ) -> list[Entry]:
-        """Return the entries from one ID to another, both included."""
+        """Return the stream's entries in an inclusive range of IDs."""
         if start > end:
             return []
         limit = self.collection.affordable(limit if limit is None else min(limit, self.length))
@@ -135,27 +134,30 @@ class Stream:
     def ids(
         self, start: bytes = MIN_ID, end: bytes = MAX_ID, limit: int | None = None, offset: int = 0
     ) -> list[bytes]:
-        """Return the IDs of the entries from one ID to another, both included."""
+        """Return the IDs of the stream's entries in an inclusive range."""
         names = self.collection.members.names(*entry_names(start, end), offset=offset, limit=limit)
         return [name[len(ENTRY) :] for name in names]
 
     def count_up_to(self, entry_id: bytes) -> int:
-        """Return the number of entries with this ID or a lower one."""
+        """Count the stream entries whose ID is at most `entry_id`."""
         return self.collection.members.count(*entry_names(MIN_ID, entry_id))
 
     def count_before(self, entry_id: bytes) -> int:
-        """Return the number of entries with lower IDs."""
+        """Count the stream entries whose ID is below `entry_id`."""
         if entry_id <= self.first_id:
             return 0
         return self.collection.members.count(ENTRY, ENTRY + entry_id)
 
     def highest_id(self) -> bytes:
-        """Return the ID of the last existing entry, zero without entries."""
+        """Return the ID of the stream's last remaining entry, or 0-0 if the stream is empty."""
         found = self.entries(limit=1, reverse=True)
         return found[0][0] if found else MIN_ID
 
     def has_deletions_after(self, entry_id: bytes) -> bool:
-        """Whether entries after an ID may have been deleted; Redis 7.2 ignores those before `first_id`."""
+        """Return whether entries from an ID onward may have been deleted.
+
+        Under Redis 7.2's rules, deletions before `first_id` do not count.
+        """
         start = entry_id if self.follows_redis_8 else max(self.first_id, entry_id)
         return self.length > 0 and self.max_deleted_id != MIN_ID and start <= self.max_deleted_id
 
@@ -189,7 +191,7 @@ class Stream:
         self.entries_added += 1
 
     def delete(self, ids: list[bytes], *, is_trim: bool = False) -> int:
-        """Delete entries by ID; return how many existed.  Trimming does not raise `max_deleted_id`."""
+        """Delete entries by ID and return how many existed.  Trimming leaves `max_deleted_id` unchanged."""
         deleted = [entry_id for entry_id in ids if self.collection.delete(ENTRY + entry_id) is not None]
         self.length -= len(deleted)
         if not is_trim:
@@ -217,21 +219,20 @@ class Stream:
 
 
 def entry_names(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """Return the bounds of the names of the entries from one ID to another, both included."""
+    """Convert an inclusive range of entry IDs to half-open bounds on member names."""
     return ENTRY + start, ENTRY + end + b"\0"
 
 
 def entry_pieces(names: list[bytes], values: list[bytes]) -> list[bytes]:
-    """Encode entries, given by their names."""
+    """Encode stream entries as replies, given their stored names and values."""
     return [entry_reply((name[len(ENTRY) :], value)) for name, value in zip(names, values, strict=True)]
 
 
 def entry_reply(entry: Entry) -> bytes:
-    """Return the reply for an entry."""
+    """Encode a stream entry as a RESP array of its ID and its fields."""
     text = b"%d-%d" % unpack(entry[0])
     return b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, entry[1])
 
 
 def entries_reply(entries: list[Entry]) -> bytes:
-    """Return the reply for several entries."""
     return b"*%d\r\n%b" % (len(entries), b"".join(map(entry_reply, entries)))

@@ -1,6 +1,6 @@
-"""The commands on a stream's entries.
+"""The commands that add, trim and read the entries of a stream.
 
-XREAD with BLOCK replies at once here, as inside MULTI: the client's node does the waiting.
+XREAD's handler replies immediately even with BLOCK, and the client's node does the waiting.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _add(ctx: Context, stream: Stream, request: AddRequest, entry_id: bytes, wor
 
 
 def _add_once(ctx: Context, stream: Stream, request: AddRequest, words: list[bytes]) -> bytes:
-    """Add a producer's message unless the stream remembers it; return the ID of its entry."""
+    """Add an idempotent producer's message unless it is a duplicate, and return its entry ID."""
     producers, iid = Producers(ctx, stream), request.iid or content_id(words)
     if (entry_id := producers.find(request.producer, iid)) is not None:
         producers.duplicates += 1
@@ -68,7 +68,7 @@ def _add_once(ctx: Context, stream: Stream, request: AddRequest, words: list[byt
 
 
 def xadd_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEvent]:
-    """See `Command.event`.  A duplicate has no event, so with a producer the handler notes them."""
+    """Return XADD's keyspace events.  With IDMP the handler emits them, because a duplicate has none."""
     return [(b"xadd", key) for key in keys] if IDEMPOTENT.keys().isdisjoint(options_of(words)) else []
 
 
@@ -123,7 +123,7 @@ def xsetid(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _parse_setid(args: list[bytes], last: bytes) -> tuple[int | None, bytes]:
-    """Return the given number of added entries and largest deleted ID; raises CommandError."""
+    """Parse XSETID's options ENTRIESADDED and MAXDELETEDID.  Raises CommandError."""
     added, max_deleted = None, stream_id.MIN_ID
     for option, argument in arguments.options(args[3:], b"entriesadded maxdeletedid"):
         if option == b"entriesadded":
@@ -198,7 +198,8 @@ def xread(ctx: Context, args: list[bytes]) -> bytes:
             streams.append((key, stream, stream_id.next_id(after)))
     found, size = [], 0
     for key, stream, start in streams:
-        ctx.keyspace.budget.need(3 * size)  # a request may repeat its streams
+        # The reply can outgrow the data, because a request may repeat a stream.
+        ctx.keyspace.budget.need(3 * size)
         entries = stream.entries(start, limit=request.limit) if start is not None else []
         if entries:
             found.append((key, entries_reply(entries)))

@@ -1,7 +1,7 @@
-"""What a Redis replica gets for a change of a stream: the commands of Redis 7.0 that lead to the same state.
+"""Translates changes to a stream into Redis 7.0 commands that reproduce them on a Redis replica.
 
-That has no producers, and an entry that XNACK has released is pending for the consumer with the empty name.
-A standby gets these too, and the exact times and counters, in a part of a RESTORE payload.
+Redis 7.0 has no idempotent producers, and an entry that XNACK has released is assigned to a consumer with an
+empty name.  A redraft standby receives the exact state, with its times and counters, in a partial RESTORE.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from redraft.commands.streams.stream_payload import write_part
 
 
 def exact_xadd(done: Executed) -> Words | None:
-    """Return an XADD with the ID that the entry has got, and the length that the stream was trimmed to."""
+    """Rewrite an XADD deterministically, with the entry's actual ID and the exact trimmed length."""
     words, request = done.words, parse_add(done.words)
     if request.producer or (request.trim is not None and request.trim.rule is not Rule.KEEPREF):
-        return None  # it may be a duplicate, leave holes, or change groups
+        return None  # Such an XADD may be a duplicate, leave gaps or change consumer groups.
     stream = Stream.find(done.reader, done.key)
     assert stream is not None
     trim = (b"MAXLEN", b"=", b"%d" % stream.length) if request.id_at > 2 else ()
@@ -34,7 +34,7 @@ def exact_xadd(done: Executed) -> Words | None:
 
 
 def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
-    """See `DataType.edits`."""
+    """Return the commands that apply a stream's changes on a Redis replica, or None to resend it all."""
     stream = Stream.find(ctx, change.key)
     assert stream is not None
     entries = _stream_entries(stream, change, members)
@@ -50,7 +50,7 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
             *change.commands((b"RESTORE", part)),
         ]
     if any(stream.entry(each.id) is None for group in groups for each in group.delivered):
-        return None  # XCLAIM can't make a deleted entry pending
+        return None  # XCLAIM cannot make a deleted entry pending.
     return entries + [words for group in groups for words in _consumer_group(ctx, change.name, group)]
 
 
@@ -78,7 +78,10 @@ def _stream_entries(stream: Stream, change: KeyDifference, members: ChangedMembe
 
 
 def _consumer_group(ctx: Context, name: bytes, change: GroupChange) -> list[Words]:
-    """As from Redis 7.0, a delivery does not bring the number of entries that the group has read."""
+    """Return the commands that apply a consumer group's changes on a Redis replica.
+
+    As with a Redis 7.0 primary, replicating a delivery does not update the group's `entries_read`.
+    """
     group, last = change.group, format_id(change.group.last_id)
     holders = {each.consumer for each in change.delivered}
     commands = [
@@ -106,7 +109,10 @@ def _consumer_group(ctx: Context, name: bytes, change: GroupChange) -> list[Word
 
 
 def _before_part(change: GroupChange) -> GroupChange:
-    """A part only adds, so commands first move the group and remove what is outdated."""
+    """Return the group changes that must be sent as commands before a partial RESTORE.
+
+    A partial RESTORE only adds data, so commands must move the group's position and remove outdated state.
+    """
     return replace(
         change,
         joined=[],

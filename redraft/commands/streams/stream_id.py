@@ -26,29 +26,28 @@ _LENIENT: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)")
 _ID: Final = struct.Struct(">QQ")
 
 pack = _ID.pack
-"""(milliseconds, sequence number) -> ID."""
+"""Encodes (milliseconds, sequence number) as a 16-byte stream ID."""
 
 unpack = _ID.unpack
-"""ID -> (milliseconds, sequence number)."""
+"""Decodes a 16-byte stream ID into (milliseconds, sequence number)."""
 
 
 def format_id(entry_id: bytes) -> bytes:
-    """Return an ID as text."""
+    """Format a stream ID as `milliseconds-sequence`."""
     return b"%d-%d" % unpack(entry_id)
 
 
 def id_reply(entry_id: bytes) -> bytes:
-    """Return the reply for an ID."""
     return bulk(format_id(entry_id))
 
 
 def next_id(entry_id: bytes) -> bytes | None:
-    """Return the next ID, None for the last possible one."""
+    """Return the successor of a stream ID, or None for the highest possible ID."""
     return (int.from_bytes(entry_id, "big") + 1).to_bytes(ID_BYTES, "big") if entry_id != MAX_ID else None
 
 
 def previous_id(entry_id: bytes) -> bytes | None:
-    """Return the previous ID, None for the first possible one."""
+    """Return the predecessor of a stream ID, or None for 0-0."""
     return (int.from_bytes(entry_id, "big") - 1).to_bytes(ID_BYTES, "big") if entry_id != MIN_ID else None
 
 
@@ -58,7 +57,7 @@ def signed(number: int) -> int:
 
 
 def parse_if_valid(text: bytes, sequence: int = 0) -> bytes | None:
-    """Return an ID, None if the text is invalid; `sequence` is used if the text has no sequence number."""
+    """Parse a stream ID, or return None if it is invalid.  `sequence` is the default sequence number."""
     milliseconds, dash, rest = _c_string(text).partition(b"-")
     number = _number(milliseconds)
     if dash:
@@ -70,7 +69,7 @@ def parse_if_valid(text: bytes, sequence: int = 0) -> bytes | None:
 
 
 def parse(text: bytes, sequence: int = 0) -> bytes:
-    """Return an ID; raises CommandError."""
+    """Parse a stream ID, using `sequence` if it has no sequence number.  Raises CommandError."""
     found = parse_if_valid(text, sequence)
     if found is None:
         raise CommandError(INVALID)
@@ -78,7 +77,7 @@ def parse(text: bytes, sequence: int = 0) -> bytes:
 
 
 def parse_new(text: bytes) -> tuple[bytes, bool]:
-    """Return the ID for a new entry, and whether its sequence number is given, which it is not in `5-*`."""
+    """Parse XADD's ID argument, and also return whether its sequence number is explicit, unlike `5-*`."""
     milliseconds, dash, rest = _c_string(text).partition(b"-")
     if dash and rest == b"*":
         return parse(milliseconds), False
@@ -86,14 +85,14 @@ def parse_new(text: bytes) -> tuple[bytes, bool]:
 
 
 def parse_or_end(text: bytes, sequence: int = 0) -> bytes:
-    """Return an ID, which may be `-` for the first or `+` for the last possible one; raises CommandError."""
+    """Parse a stream ID, accepting `-` and `+` for the lowest and highest.  Raises CommandError."""
     if text == b"-":
         return MIN_ID
     return MAX_ID if text == b"+" else parse(text, sequence)
 
 
 def parse_start(text: bytes) -> bytes:
-    """Return the first ID of a range, which `(` excludes; raises CommandError."""
+    """Parse the start of an ID range, which may be exclusive, into an inclusive ID.  Raises CommandError."""
     if len(text) < 2 or text[:1] != b"(":
         return parse_or_end(text)
     start = next_id(parse(text[1:]))
@@ -103,7 +102,7 @@ def parse_start(text: bytes) -> bytes:
 
 
 def parse_end(text: bytes) -> bytes:
-    """Return the last ID of a range, which `(` excludes; raises CommandError."""
+    """Parse the end of an ID range, which may be exclusive, into an inclusive ID.  Raises CommandError."""
     if len(text) < 2 or text[:1] != b"(":
         return parse_or_end(text, UINT64_MAX)
     end = previous_id(parse(text[1:], UINT64_MAX))
@@ -113,7 +112,7 @@ def parse_end(text: bytes) -> bytes:
 
 
 def _c_string(text: bytes) -> bytes:
-    """Return the part of a text that C reads, nothing if it is too long."""
+    """Truncate an ID at its first NUL, as Redis does, or return b"" if it is too long."""
     return text.partition(b"\0")[0] if len(text) <= _TEXT_BYTES_MAX else b""
 
 

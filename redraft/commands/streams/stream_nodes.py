@@ -1,15 +1,15 @@
-"""The nodes into which Redis would divide a stream: trimming with `~` deletes only whole ones.
+"""Emulates the radix tree nodes of a Redis stream, because trimming with `~` deletes whole nodes.
 
-    node   = first-id entries bytes fields    the member "n" last-id; 16, 8, 8 and 4 bytes
-    newest = count last-id node               the end of the stream's `extra`; nothing without nodes
+    node   = first-id entries bytes fields    the value of the member "n" last-id; 16, 8, 8 and 4 bytes
+    newest = count last-id node               the end of the stream's `extra`; empty if there are no nodes
 
-Entries are not stored in nodes here.  A node only notes the range of its IDs, and what decides whether it is
-full: its entries and the bytes of its listpack, both with deleted entries.  `fields` is the CRC-32 of the
-names that its first entry has, which later entries need not repeat.  The newest node changes with each XADD,
-so it is in the record.
+Nodes contain no entries here.  A node records only its ID range and what decides when it is full: its entry
+count and its listpack's size, both including deleted entries.  `fields` is the CRC-32 of the first entry's
+field names, which Redis does not repeat for later entries.  Every XADD changes the newest node, so that node
+is kept in the stream's record.
 
-Invariants: nodes don't overlap, and each has an entry that exists.  Entries that were added before
-`semantics.RELEASE_0_3` are in no node.
+Nodes never overlap, and each covers at least one existing entry.  Entries that were added before
+`semantics.RELEASE_0_3` belong to no node.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ _VALUE: Final = struct.Struct(">16sQQI")
 _NEWEST: Final = struct.Struct(">Q16s")
 
 _BYTES_MAX: Final = 1 << 30
-"""Of a node, whatever the setting."""
+"""The maximum size of a stream node, regardless of `stream-node-max-bytes`."""
 _EMPTY_BYTES: Final = 11
-"""A listpack's header and end, the number of deleted entries, and the 0 after the names of the fields."""
+"""The fixed size of a node's listpack: header, terminator, deleted count and the 0 after the field names."""
 _FLAGS_BYTES: Final = 2
 _NUMBER_BOUNDS: Final = (-(1 << 31), -(1 << 23), -(1 << 15), -4096, 0, 128, 4096, 1 << 15, 1 << 23, 1 << 31)
 _NUMBER_BYTES: Final = (10, 6, 5, 4, 3, 2, 3, 4, 5, 6, 10)
 _STRING_BOUNDS: Final = (64, 126, 4096, 16_378, 2_097_146, 268_435_450)
 _STRING_OVERHEAD_BYTES: Final = (2, 3, 4, 7, 8, 9, 10)
-"""What a listpack takes for numbers, and besides the bytes of strings, between these bounds."""
+"""A listpack's overhead per string, for each range of lengths in `_STRING_BOUNDS`."""
 
 
 class Node(Struct):
-    """The IDs of its last and first entry, which may be deleted, and how full it is."""
+    """An emulated Redis stream node: its ID range and its fill level, both including deleted entries."""
 
     last_id: bytes
     first_id: bytes
@@ -53,11 +53,11 @@ class Node(Struct):
     fields: int
 
     def pack(self) -> bytes:
-        """Return the value of its member."""
+        """Encode the node for storage, without `last_id`, which is part of its member name."""
         return _VALUE.pack(self.first_id, self.entries, self.size, self.fields)
 
     def has_room(self, words: list[bytes], settings: EntrySettings) -> bool:
-        """Whether Redis would add an entry to it."""
+        """Return whether Redis would append an entry to this node instead of starting a new node."""
         size = self.size + _number_bytes(self.entries) + sum(map(len, words))
         return size < min(settings.stream_node_max_bytes or _BYTES_MAX, _BYTES_MAX) and not (
             0 < settings.stream_node_max_entries <= self.entries
@@ -65,7 +65,7 @@ class Node(Struct):
 
 
 class Nodes:
-    """Those of one stream, which saves `pack()` in its record."""
+    """The emulated radix tree nodes of one stream, which stores the result of `pack` in its record."""
 
     __slots__ = ("_collection", "_newest", "count")
 
@@ -78,19 +78,19 @@ class Nodes:
             self._newest = Node(last_id, *_VALUE.unpack_from(packed, _NEWEST.size))
 
     def pack(self) -> bytes:
-        """Return the end of the stream's `extra`."""
+        """Encode the node count and the newest node for the stream's record."""
         newest = self._newest
         return _NEWEST.pack(self.count, newest.last_id) + newest.pack() if newest is not None else b""
 
     def first_from(self, entry_id: bytes) -> Node | None:
-        """Return the first node that ends with an ID or after it."""
+        """Return the first stream node whose last ID is at least `entry_id`, or None."""
         newest = self._newest
         if newest is None or entry_id > newest.last_id:
             return None
         return newest if entry_id >= newest.first_id else self._stored(_NODE + entry_id, _NODES_END) or newest
 
     def last_before(self, entry_id: bytes) -> Node | None:
-        """Return the last node that ends before an ID."""
+        """Return the last stream node whose last ID is below `entry_id`, or None."""
         if self._newest is None or self._newest.last_id < entry_id:
             return self._newest
         return self._stored(_NODE, _NODE + entry_id, reverse=True)
@@ -100,7 +100,7 @@ class Nodes:
         return Node(found[0][0][-ID_BYTES:], *_VALUE.unpack(found[0][1])) if found else None
 
     def add(self, entry_id: bytes, words: list[bytes], settings: EntrySettings) -> None:
-        """Count a new entry with these fields and values."""
+        """Account for a new stream entry, starting a new node if Redis would."""
         node, names = self._newest, words[::2]
         fields = crc32(b"\0".join(names))
         # After XSETID an ID may be within the range of the newest node.
@@ -120,7 +120,7 @@ class Nodes:
         node.last_id = entry_id
 
     def drop(self, node: Node) -> None:
-        """Forget a node whose entries are all deleted; the one before may become the newest again."""
+        """Delete a stream node that has no entries left.  Its predecessor may become the newest node."""
         last_id = node.last_id
         if node is self._newest:
             self._newest = self._stored(_NODE, _NODES_END, reverse=True)
@@ -129,7 +129,7 @@ class Nodes:
         self.count -= 1
 
     def drop_before(self, entry_id: bytes | None) -> None:
-        """Forget the nodes that end before an ID; None: all."""
+        """Delete the stream nodes that end before `entry_id`, or all nodes if it is None."""
         if self._newest is None:
             return
         if entry_id is None or self._newest.last_id < entry_id:

@@ -1,4 +1,4 @@
-"""Streams in payloads.
+"""Serializes streams in the RDB formats.
 
     stream   = length node* entries last [first max-deleted added] length group* [idmp]
     node     = string(ID of the master entry) string(listpack)
@@ -9,16 +9,18 @@
     consumer = string(name) seen [active] length ID*
     idmp     = duration size length (string(producer) length (string(name) ms seq)*)* added duplicates
 
-Type 15 has none of the parts in brackets.  Type 21 added `active`, type 26 `idmp`, type 27 the last part of a
-group, and type 19 the others.  Numbers, and both halves of last, first and max-deleted, are lengths.  IDs are
-16 bytes, big endian.  Times are milliseconds in 8 bytes, little endian.  The ms and seq of an entry are
-relative to the master entry's ID.  Flag 1 means "deleted".  Flag 2 means that the entry has the master
-entry's fields, so only its values follow.  Type 19 is written, which is Redis 7.0's,
-unless the stream needs type 27.
+Type 15 has none of the metadata in brackets.  Type 21 added `active`, type 26 added `idmp`, type 27 added a
+group's final list, and type 19 added the rest.  redraft writes Redis 7.0's type 19 unless the stream needs
+type 27.
 
-`idmp` is what XADD IDMP remembers.  The last part of a group lists the pending entries that XNACK has
-released, in that order.  Older types have no `idmp`, and give these entries to the consumer with the empty
-name, which XPENDING shows for them anyway.
+Numbers, and both halves of last, first and max-deleted, use the length encoding.  An ID is 16 big-endian
+bytes, and a time is milliseconds in 8 little-endian bytes.  An entry's ms and seq are relative to the master
+entry's ID.  Flag 1 means that the entry is deleted.  Flag 2 means that it has the master entry's fields, so
+only its values follow.
+
+`idmp` is the deduplication state of XADD IDMP.  A group's final list contains the pending entries that XNACK
+has released, in order of release.  In older types, those entries are assigned to a consumer with an empty
+name, which is how XPENDING shows them anyway.
 """
 
 from __future__ import annotations
@@ -63,12 +65,12 @@ _NODE_BYTES_MAX: Final = 4096
 """Redis's defaults of stream-node-max-entries and stream-node-max-bytes."""
 
 METADATA_BYTES_MAX: Final = 16 * MIB
-"""Groups and producers that take more memory than this are loaded in parts of at most about this size."""
+"""The approximate size of the parts in which a stream's groups and producers are loaded if large."""
 
 _TIME: Final = struct.Struct("<q")
 _WORD_OVERHEAD_BYTES: Final = 16
 _IID_OVERHEAD_BYTES: Final = 3 * MEMBER_BYTES
-"""Overhead of a field or value, and of an iid, in memory."""
+"""The memory overhead of one idempotent ID, which is stored as three members."""
 _NOTHING_REMEMBERED: Final = Remembered(
     DEFAULT_SETTINGS.stream_idmp_duration, DEFAULT_SETTINGS.stream_idmp_maxsize
 )
@@ -78,7 +80,7 @@ _NOTHING_REMEMBERED: Final = Remembered(
 class _ParsedConsumer:
     name: bytes
     seen_ms: int
-    active_ms: int = field(compare=False)  # the type that is written lacks it
+    active_ms: int = field(compare=False)  # This is not compared, because RDB type 19 does not contain it.
     ids: list[bytes]
 
 
@@ -94,19 +96,19 @@ class _ParsedGroup:
 
 @dataclass(slots=True)
 class StreamMetadata:
-    """All of a parsed stream but its entries."""
+    """Everything in a parsed stream except its entries."""
 
     length: int
     last: bytes
     max_deleted: bytes = MIN_ID
     added: int = 0
     groups: list[_ParsedGroup] = field(default_factory=list)
-    first: bytes = field(default=MIN_ID, compare=False)  # follows from the entries
-    idmp: Remembered | None = field(default=None, compare=False)  # it expires
+    first: bytes = field(default=MIN_ID, compare=False)  # This is implied by the entries.
+    idmp: Remembered | None = field(default=None, compare=False)  # This state expires, so copies may differ.
 
     @property
     def is_newer(self) -> bool:
-        """Whether it has something that the types of Redis 7 lack."""
+        """Whether the stream has state that Redis 7's RDB types cannot represent."""
         return self.idmp is not None or any(group.released for group in self.groups)
 
 
@@ -114,7 +116,7 @@ class StreamMetadata:
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's stream as an RDB type byte and value."""
     stream = Stream.find(ctx, key)
     assert stream is not None
     entries = [(entry_id, split_request(value)) for entry_id, value in stream.entries()]
@@ -128,7 +130,7 @@ def write(ctx: Context, key: bytes) -> bytes:
 
 
 def write_part(changes: list[GroupChange], idmp: Remembered | None) -> bytes:
-    """Return the type and value of a part with the consumers and pending entries that have changed."""
+    """Serialize a stream's changed consumers, pending entries and producers for a partial RESTORE."""
     metadata = StreamMetadata(0, MIN_ID, idmp=idmp)
     for change in changes:
         names = sorted({*change.joined, *change.seen, *(each.consumer for each in change.delivered)})
@@ -138,7 +140,7 @@ def write_part(changes: list[GroupChange], idmp: Remembered | None) -> bytes:
 
 
 def encode(type_: int, entries: list[tuple[bytes, list[bytes]]], metadata: StreamMetadata) -> bytes:
-    """Return the type and value of a stream; a type after Redis 7.2's becomes that one if nothing is lost."""
+    """Serialize a stream as `type_`, downgrading a newer type to Redis 7.2's if that loses nothing."""
     if type_ > _TYPE_7_2:
         type_ = _TYPE_8_8 if metadata.is_newer else _TYPE_7_2
     nodes = list(_nodes(entries))
@@ -146,7 +148,7 @@ def encode(type_: int, entries: list[tuple[bytes, list[bytes]]], metadata: Strea
 
 
 class MetadataParts:
-    """Divides the groups and producers of a stream among `parts`, which are streams without entries."""
+    """Splits a stream's groups and producers into `parts`, each of which is a stream without entries."""
 
     def __init__(self, found: StreamMetadata) -> None:
         self.parts = [StreamMetadata(0, MIN_ID)]
@@ -167,7 +169,10 @@ class MetadataParts:
                     producers.setdefault(producer, {})[iid] = entry_id
 
     def _part(self, name_bytes: int) -> StreamMetadata:
-        """Return the part for one more item, which is stored as up to three members that repeat its name."""
+        """Return the part to which the next item is added, starting a new part if the last is full.
+
+        An item is stored as up to three members, each of which repeats its name.
+        """
         if self._size > METADATA_BYTES_MAX:
             self.parts.append(StreamMetadata(0, MIN_ID))
             self._size = 0
@@ -195,7 +200,7 @@ class MetadataParts:
 
 
 def for_redis_7(contents: bytes) -> bytes:
-    """Return the type and value of a stream that has one of NEWER_TYPES as type 19; raises FormatError."""
+    """Convert a serialized stream from a Redis 8 type to Redis 7.0's type 19.  Raises FormatError."""
     reader = PayloadReader(contents, room=inf)
     type_ = reader.byte()
     skip_entries(reader)
@@ -225,7 +230,7 @@ def _encode_metadata(type_: int, metadata: StreamMetadata) -> Iterator[bytes]:
 
 
 def _nodes(entries: list[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:
-    """Yield the entries in nodes of the same size as Redis's."""
+    """Serialize stream entries as listpack nodes of Redis's default size."""
     node: list[tuple[bytes, list[bytes]]] = []
     size = 0
     for entry in entries:
@@ -294,7 +299,7 @@ def _encode_group(type_: int, group: _ParsedGroup) -> bytes:
 
 
 def _holding_released(group: _ParsedGroup) -> list[_ParsedConsumer]:
-    """Return the consumers, of which the one with the empty name has the released entries."""
+    """Return a group's consumers, with its released entries assigned to a consumer with an empty name."""
     holder = next((each for each in group.consumers if not each.name), _ParsedConsumer(b"", 0, -1, []))
     others = [each for each in group.consumers if each.name]
     return [replace(holder, ids=sorted(holder.ids + group.released)), *others]
@@ -304,7 +309,7 @@ def _holding_released(group: _ParsedGroup) -> list[_ParsedConsumer]:
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a stream; raises FormatError."""
+    """Parse a serialized stream and return a function that stores it.  Raises FormatError."""
     entries = list(read_entries(reader))
     found = read_metadata(type_, reader)
     ids = (entry_id for entry_id, _ in entries)
@@ -314,7 +319,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def read_part(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse one of `MetadataParts`, which is added to an existing stream; raises FormatError."""
+    """Parse a partial payload and return a function that adds it to a stream.  Raises FormatError."""
     if reader.length():
         raise FormatError
     found = read_metadata(type_, reader)
@@ -322,9 +327,10 @@ def read_part(type_: int, reader: PayloadReader) -> StoreValue:
 
 
 def repaired(found: StreamMetadata, ids: Iterable[bytes], *, above: bytes = MIN_ID) -> StreamMetadata:
-    """Return the metadata with counters that fit the IDs of the entries; raises FormatError if none can.
+    """Return stream metadata whose counters are corrected to match the entries' IDs.
 
-    Bugs of old servers have left such counters, and Redis loads them from a file.  All IDs must be `above`.
+    Bugs in old servers left inconsistent counters, which Redis accepts in RDB files.  Raises FormatError if
+    the stream cannot be repaired, or if an ID is not greater than `above`.
     """
     length, last = 0, above
     for entry_id in ids:
@@ -338,7 +344,7 @@ def repaired(found: StreamMetadata, ids: Iterable[bytes], *, above: bytes = MIN_
 
 
 def read_entries(reader: PayloadReader) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Parse the entries node by node: their IDs, and their fields and values; raises FormatError."""
+    """Lazily parse a serialized stream's entries into (ID, fields and values).  Raises FormatError."""
     for _ in range(reader.length()):
         master, packed = reader.string(), reader.string()
         if len(master) != ID_BYTES:
@@ -349,13 +355,13 @@ def read_entries(reader: PayloadReader) -> Iterator[tuple[bytes, list[bytes]]]:
 
 
 def skip_entries(reader: PayloadReader) -> None:
-    """Go past the entries; raises FormatError."""
+    """Skip a serialized stream's entries without decoding them.  Raises FormatError."""
     for _ in range(2 * reader.length()):
         reader.skip_string()
 
 
 def read_metadata(type_: int, reader: PayloadReader) -> StreamMetadata:
-    """Parse what follows the entries; raises FormatError."""
+    """Parse the counters, groups and producers that follow a stream's entries.  Raises FormatError."""
     found = StreamMetadata(reader.length(), _read_id(reader))
     if type_ == _TYPE_5_0:
         found.added = found.length
@@ -378,7 +384,8 @@ def _read_idmp(reader: PayloadReader) -> Remembered | None:
             iid = reader.string()
             if iid in ids:
                 raise FormatError
-            reader.reserve(_IID_OVERHEAD_BYTES + 3 * len(producer))  # each of its members repeats the name
+            # Each of an iid's three members repeats the producer's name.
+            reader.reserve(_IID_OVERHEAD_BYTES + 3 * len(producer))
             ids[iid] = _read_id(reader)
     found.added, found.duplicates = reader.length(), reader.length()
     if found.duration_s > IDMP_DURATION_S_MAX or found.iids_max > IDMP_IIDS_MAX:
@@ -391,7 +398,7 @@ def _read_idmp(reader: PayloadReader) -> Remembered | None:
 def _read_node(
     reader: PayloadReader, master: bytes, packed: list[bytes], entries: list[tuple[bytes, list[bytes]]]
 ) -> None:
-    """Append the entries of a node to `entries`."""
+    """Decode one listpack node of a stream, and append its undeleted entries to `entries`."""
     elements = _Elements(packed)
     count, deleted, width = elements.number(), elements.number(), elements.number()
     fields = elements.take(width)
@@ -471,7 +478,8 @@ def _read_group(type_: int, reader: PayloadReader) -> _ParsedGroup:
         active_ms = _read_time(reader, least=-1) if type_ >= _TYPE_7_2 else seen_ms
         ids = [reader.take(ID_BYTES) for _ in range(reader.length())]
         if reader.takes_newer:
-            reader.reserve(2 * len(name) * len(ids))  # both members of a pending entry repeat the name
+            # Both members of a pending entry repeat the consumer's name.
+            reader.reserve(2 * len(name) * len(ids))
         group.consumers.append(_ParsedConsumer(name, seen_ms, active_ms, ids))
     if type_ >= _TYPE_8_8:
         group.released = [reader.take(ID_BYTES) for _ in range(reader.length())]
@@ -495,7 +503,7 @@ def _store(ctx: Context, key: bytes, entries: list[tuple[bytes, list[bytes]]], f
 
 
 def _add_metadata(ctx: Context, stream: Stream, found: StreamMetadata) -> None:
-    """Add groups and producers to a stream, and save it.  Existing groups and pending entries stay."""
+    """Add consumer groups and producers to a stream and save it, keeping existing pending entries."""
     for each in found.groups:
         read = each.entries_read
         group = find_group(stream, each.name) or create_group(

@@ -1,8 +1,9 @@
-"""Trimming of streams: MAXLEN and MINID of XADD and XTRIM.
+"""Trims streams according to the MAXLEN and MINID options of XADD and XTRIM.
 
-With `=` exactly the excess entries are deleted.  With `~` only whole nodes are (`stream_nodes`), up to a
-limit; among entries that are in no node, the excess is rounded down to a multiple of a node's estimated size.
-With DELREF or ACKED the entries are looked at one by one, and `~` only brings the limit.
+With `=`, exactly the excess entries are deleted.  With `~`, only whole nodes are deleted (see
+`stream_nodes`), up to a limit.  For entries that belong to no node, the excess is rounded down to a multiple
+of the estimated node size.  With DELREF or ACKED, entries are examined individually, and `~` only imposes the
+limit.
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ from redraft.commands.streams.stream import Stream
 
 LIMIT_NODES: Final = 100
 DEFAULT_LIMIT_MAX: Final = 1_000_000
-"""Nodes and entries that `~` deletes at most, unless LIMIT is given."""
+"""Without LIMIT, trimming with `~` deletes at most LIMIT_NODES full nodes and at most this many entries."""
 _ENTRY_BYTES: Final = 8
 _VALUE_BYTES: Final = 3
-"""What an entry and each of its values take in a node besides their own bytes, about."""
+"""The approximate overhead of each value of an entry in a Redis stream node."""
 
 
 def _estimated_entries(ctx: Context, stream: Stream) -> int:
-    """Return the number of entries in a node of Redis's tree, if all are as large as the oldest."""
+    """Estimate the number of entries per Redis stream node from the size of the oldest entry."""
     settings = ctx.keyspace.settings
     entries = settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
     if ctx.semantics < semantics.RELEASE_0_2 or not settings.stream_node_max_bytes:
         return entries
     if (oldest := stream.entry(stream.first_id)) is None:
         return entries
-    values = split_request(oldest)[1::2]  # a node has the names of the fields once
+    values = split_request(oldest)[1::2]  # A node stores the field names only once.
     size = _ENTRY_BYTES + sum(map(len, values)) + _VALUE_BYTES * len(values)
     return max(1, min(entries, settings.stream_node_max_bytes // size))
 
 
 def node_count(ctx: Context, stream: Stream) -> int:
-    """Return the number of nodes; an estimate while there are entries in none."""
+    """Return a stream's number of radix tree nodes, which is estimated if some entries belong to none."""
     oldest = stream.nodes.first_from(stream.first_id)
     if not stream.length or (oldest is not None and oldest.first_id <= stream.first_id):
         return stream.nodes.count
@@ -53,13 +54,16 @@ def node_count(ctx: Context, stream: Stream) -> int:
 
 
 def default_limit(version: int, settings: EntrySettings) -> int:
-    """Return the number of entries that `~` deletes at most, unless LIMIT is given."""
+    """Return the default LIMIT on the entries that approximate trimming deletes."""
     limit = LIMIT_NODES * (settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries)
     return min(limit, DEFAULT_LIMIT_MAX if version >= semantics.RELEASE_0_3 else INT64_MAX)
 
 
 class Trim(Struct, frozen=True):
-    """Which entries to delete: those beyond a number, or below an ID.  A `limit` of 0 means none."""
+    """A request to trim a stream by MAXLEN (`entries_max`) or MINID (`lowest`).
+
+    A `limit` of 0 is unlimited.
+    """
 
     entries_max: int | None = None
     lowest: bytes = b""
@@ -68,7 +72,7 @@ class Trim(Struct, frozen=True):
     rule: Rule = Rule.KEEPREF
 
     def apply(self, ctx: Context, stream: Stream) -> int:
-        """Delete the excess entries; return their number."""
+        """Trim the stream, and return the number of entries deleted."""
         if self.rule is not Rule.KEEPREF:
             return self._apply_rule(ctx, stream)
         if self.entries_max is not None:
@@ -87,7 +91,7 @@ class Trim(Struct, frozen=True):
         return self.limit or INT64_MAX
 
     def _in_whole_nodes(self, ctx: Context, stream: Stream, excess: int) -> int:
-        """Return how many of the `excess` oldest entries are in nodes that have nothing to keep."""
+        """Return how many of the `excess` oldest entries can be trimmed by deleting only whole nodes."""
         if stream.nodes.count:
             bounds = [self.lowest] if self.lowest else []
             bounds += stream.ids(limit=1, offset=excess) if excess < stream.length else []
@@ -100,7 +104,7 @@ class Trim(Struct, frozen=True):
         return excess if excess == stream.length else excess - excess % _estimated_entries(ctx, stream)
 
     def _apply_rule(self, ctx: Context, stream: Stream) -> int:
-        """Go from node to node, and stop after the first one that has entries to keep."""
+        """Trim with DELREF or ACKED one node at a time, and return the number of entries deleted."""
         if not self._has_excess(stream, stream.first_id):
             return 0
         references, limit, deleted = References(stream, self.rule), self._limit(ctx), 0
@@ -125,7 +129,7 @@ class Trim(Struct, frozen=True):
 
 
 def _by_node(ctx: Context, stream: Stream) -> Iterator[tuple[list[bytes], bytes]]:
-    """Yield the IDs of each node's entries, and the ID with which it ends; they may be deleted meanwhile."""
+    """Yield each stream node's entry IDs and last ID.  The caller may delete entries while iterating."""
     start: bytes | None = stream_id.MIN_ID
     while start is not None and (ids := stream.ids(start, limit=1)):
         node = stream.nodes.first_from(ids[0])
@@ -151,7 +155,7 @@ class TrimOptions(Struct):
     rule: Rule | None = None
 
     def take(self, words: list[bytes], at: int) -> int:
-        """Parse the option at a position; return the position after it, or `at` if it is another option.
+        """Parse a trimming option at `at` and return the next position, or `at` if there is no such option.
 
         Raises CommandError.
         """
@@ -187,7 +191,7 @@ class TrimOptions(Struct):
         return at + 1
 
     def trimming(self, *, required: bool = False) -> Trim | None:
-        """Return the result of all options, None without trimming; raises CommandError."""
+        """Validate the options and return the requested trim, or None.  Raises CommandError."""
         if self.limit and not self.strategy:
             raise CommandError(
                 b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
@@ -205,7 +209,7 @@ class TrimOptions(Struct):
 
 
 def parse_trim(words: list[bytes], version: int) -> Trim:
-    """Return what XTRIM's options say; raises CommandError."""
+    """Parse the arguments of XTRIM.  Raises CommandError."""
     options, at = TrimOptions(version), 2
     while at < len(words):
         following = options.take(words, at)

@@ -1,4 +1,4 @@
-"""The data type stream and its rows of the command table."""
+"""The stream data type and its rows of the command table."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""XINFO: information about streams, groups and consumers.
+"""XINFO, which describes streams, consumer groups and consumers.
 
-Redis keeps a stream in a radix tree, which does not exist here.  Its keys are the stream's nodes
-(`stream_nodes`).
+redraft does not store streams in a radix tree, so the `radix-tree-*` fields are derived from the nodes that
+`stream_nodes` emulates.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from redraft.commands.streams.stream_id import id_reply
 from redraft.commands.streams.stream_trim import node_count
 
 _DEFAULT_COUNT: Final = 10
-"""Entries, and pending entries per list, that FULL returns by default."""
+"""The default maximum length of each list of entries in XINFO STREAM FULL."""
 
 _HELP: Final = help_text(b"XINFO", (
     b"CONSUMERS <key> <group>",
@@ -40,7 +40,7 @@ _HELP: Final = help_text(b"XINFO", (
 ))  # fmt: skip
 
 Pairs = list[tuple[bytes, bytes]]
-"""Names with replies."""
+"""The fields of a map reply, as (name, encoded value) pairs."""
 
 
 def xinfo_help(_ctx: Context, _args: list[bytes]) -> bytes:
@@ -103,7 +103,7 @@ def _edges(ctx: Context, stream: Stream) -> Pairs:
 
 
 def _full_limit(args: list[bytes]) -> int | None:
-    """Return the maximum length of FULL's lists, None for no limit; raises CommandError."""
+    """Parse the COUNT of XINFO STREAM FULL, where None means no limit.  Raises CommandError."""
     if len(args) not in {4, 6} or args[3].lower() != b"full":
         raise CommandError(subcommand_syntax(b"XINFO", args[1]))
     if len(args) == 4:
