@@ -1,6 +1,6 @@
-"""Parses command arguments as Redis does: integers strictly, option names in any case.
+"""Parses command arguments as Redis does, with strict integers and case-insensitive options.
 
-`parse_integer` returns None for invalid text.  All others raise CommandError.
+`parse_integer` returns None for invalid text.  The other parsers raise CommandError.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ UINT64_MAX: Final = 2**64 - 1
 INT32_MAX: Final = 2**31 - 1
 INT32_MIN: Final = -(2**31)
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-_CURSOR_DIGITS_MAX: Final = 4300  # with leading zeros; `int` refuses more
+_CURSOR_DIGITS_MAX: Final = 4300  # `int` rejects longer strings, counting leading zeros.
 
 
 def parse_integer(text: bytes) -> int | None:
-    """Return a 64-bit integer; None unless `text` is its canonical form."""
+    """Parse a signed 64-bit integer in canonical form, or return None."""
     if not _INTEGER.fullmatch(text):
         return None
     number = int(text)
@@ -40,12 +40,11 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def integer(text: bytes) -> int:
-    """Return a 64-bit integer."""
+    """Parse a signed 64-bit integer."""
     return in_range(text, NOT_INTEGER)
 
 
 def int32(text: bytes) -> int:
-    """Return a 32-bit integer."""
     number = integer(text)
     if not INT32_MIN <= number <= INT32_MAX:
         raise CommandError(NOT_BETWEEN % (INT32_MIN, INT32_MAX))
@@ -53,7 +52,7 @@ def int32(text: bytes) -> int:
 
 
 def in_range(text: bytes, complaint: bytes, low: int = INT64_MIN, high: int = INT64_MAX) -> int:
-    """Return an integer from `low` to `high`; `complaint` is the command's error for any other text."""
+    """Parse an integer from `low` to `high` inclusive, or raise CommandError with the message `complaint`."""
     number = parse_integer(text)
     if number is None or not low <= number <= high:
         raise CommandError(complaint)
@@ -61,12 +60,11 @@ def in_range(text: bytes, complaint: bytes, low: int = INT64_MIN, high: int = IN
 
 
 def non_negative(text: bytes, complaint: bytes = NOT_POSITIVE) -> int:
-    """Return a 64-bit integer that is not negative."""
     return in_range(text, complaint, 0)
 
 
 def negatable(text: bytes) -> int:
-    """Return a 64-bit integer whose sign may be inverted."""
+    """Parse a 64-bit integer that can be negated without overflow."""
     number = integer(text)
     if number == INT64_MIN:
         raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
@@ -74,7 +72,7 @@ def negatable(text: bytes) -> int:
 
 
 def choice(word: bytes, *allowed: bytes) -> bytes:
-    """Return a word in lower case, if it is one of the allowed ones."""
+    """Return the word in lower case, or raise a syntax error if it is not in `allowed`."""
     if word.lower() not in allowed:
         raise CommandError(SYNTAX)
     return word.lower()
@@ -85,8 +83,8 @@ def options(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield each option in lower case with its argument, which is empty for a flag.
 
-    The known names are separated by spaces.  A wrong word raises only when it is reached, so that the
-    caller's errors for earlier options come first, as in Redis.
+    `with_argument` and `flags` list the known options, separated by spaces.  An invalid word raises only when
+    the iteration reaches it, so that the caller's errors for earlier options come first, as in Redis.
     """
     rest = iter(words)
     for word in rest:
@@ -100,14 +98,14 @@ def options(
 
 
 def index_range(first: int, last: int, size: int) -> tuple[int, int]:
-    """Return (start, stop) for two inclusive indexes that may count from the end; (0, 0) if it is empty."""
+    """Convert inclusive, possibly negative indexes to a half-open range.  An empty range is (0, 0)."""
     start = max(first if first >= 0 else size + first, 0)
     stop = min(last if last >= 0 else size + last, size - 1) + 1
     return (start, stop) if start < stop else (0, 0)
 
 
 def multi_pop(words: list[bytes], *ends: bytes) -> tuple[list[bytes], bytes, int]:
-    """Parse numkeys key [key ...] end [COUNT count] of LMPOP and ZMPOP; return the keys, end and count."""
+    """Parse the arguments of LMPOP or ZMPOP, and return the keys, the end to pop from and the count."""
     end_at = 1 + in_range(words[0], NUMKEYS_NOT_POSITIVE, 1)
     if end_at >= len(words):
         raise CommandError(SYNTAX)
@@ -120,7 +118,7 @@ def multi_pop(words: list[bytes], *ends: bytes) -> tuple[list[bytes], bytes, int
 
 
 def key_count(words: list[bytes], at: int) -> int:
-    """Return the number of keys given at a position; as many arguments must follow."""
+    """Parse the `numkeys` argument at position `at`, and check that enough arguments follow."""
     number = in_range(words[at], NUMKEYS_NOT_POSITIVE, 1)
     if number > len(words) - at - 1:
         raise CommandError(b"ERR Number of keys can't be greater than number of args")
@@ -128,7 +126,7 @@ def key_count(words: list[bytes], at: int) -> int:
 
 
 def cursor(text: bytes, version: int = semantics.NEWEST) -> int:
-    """Return the number of a cursor of SCAN or its like; `version` is that of the entry."""
+    """Parse a cursor of the SCAN family.  `version` is the semantics version of the log entry."""
     digits = text.removeprefix(b"+")
     if digits.isdigit() and len(digits) > _CURSOR_DIGITS_MAX:
         raise CommandError(INVALID_CURSOR if version >= semantics.RELEASE_0_3 else INTERNAL_ERROR)
@@ -138,7 +136,7 @@ def cursor(text: bytes, version: int = semantics.NEWEST) -> int:
 
 
 def allows_deadline(conditions: set[bytes], current_ms: int | None, deadline_ms: int) -> bool:
-    """Whether NX, XX, GT or LT let a new deadline replace the current one; None counts as never expiring."""
+    """Return whether NX, XX, GT and LT allow a new expiry time.  A `current_ms` of None means no expiry."""
     if b"nx" in conditions and current_ms is not None:
         return False
     if b"xx" in conditions and current_ms is None:
@@ -152,19 +150,18 @@ def allows_deadline(conditions: set[bytes], current_ms: int | None, deadline_ms:
 
 
 def timeout_in_seconds(text: bytes, now_ms: int) -> int:
-    """Return a timeout that is given in seconds, possibly with a fraction."""
-    if len(text) < 10 and text.isdigit():  # as most are
+    """Parse a timeout in seconds, which may have a fraction, and return it in milliseconds."""
+    if len(text) < 10 and text.isdigit():  # Most timeouts are small integers.
         return _checked_timeout(1000 * int(text), now_ms)
     number = long_double.parse(text)
     if number is None:
         raise CommandError(b"ERR timeout is not a float or out of range")
     scaled = 1000 * number.mantissa << max(number.exponent, 0)
-    timeout_ms = -(-scaled >> max(-number.exponent, 0))  # round up
+    timeout_ms = -(-scaled >> max(-number.exponent, 0))  # Round up.
     return _checked_timeout(timeout_ms * INT64_MAX if number.infinite else timeout_ms, now_ms)
 
 
 def timeout_in_milliseconds(text: bytes, now_ms: int) -> int:
-    """Return a timeout that is given in milliseconds."""
     timeout_ms = in_range(text, b"ERR timeout is not an integer or out of range")
     return _checked_timeout(timeout_ms, now_ms)
 

@@ -1,8 +1,8 @@
-"""A row of the command table: what is known about one command.
+"""Defines a row of the command table, which contains all the facts about one command.
 
-All facts about a command stand in its row: COMMAND, routing, ACLs, events and the rest derive theirs from it,
-and keep no lists of names.  Behaviour is in functions that the row refers to.  Rows are created at import;
-`redraft.commands.table.all_commands` collects them.
+COMMAND, routing, ACLs and keyspace notifications all read these rows instead of keeping their own lists of
+command names.  A row refers to functions for its behavior.  Rows are created at import time and collected by
+`redraft.commands.table.all_commands`.
 """
 
 from __future__ import annotations
@@ -32,50 +32,50 @@ ALL_BUT_LAST = (1, -2, 1)
 Words = list[bytes]
 """A request: [name, argument, ...]."""
 Handler = Callable[["Context", list[bytes]], bytes]
-"""Executes one request: (context, [name, argument, ...]) -> the reply as bytes."""
+"""A function that executes a request, given a context and [name, argument, ...], and returns the reply."""
 EventFinder = Callable[[Sequence[bytes], Iterable[bytes]], list[KeyEvent]]
-"""(words, the keys that were written) -> the events in Redis's order."""
+"""A function of (request, written keys) that returns the keyspace notifications in Redis's order."""
 
 
 class Executed(NamedTuple):
-    """A command that has written, for `Command.rewrite`."""
+    """A write command that has just been executed, as passed to `Command.rewrite`."""
 
     reader: Context
-    """Reads the new state."""
+    """A context for reading the state after the command."""
     key: bytes
-    """The first key that it has written, as it is stored."""
+    """The first key that the command wrote, in its stored form."""
     words: Words
-    """With the keys' names as clients know them."""
+    """The request, with key names as clients see them."""
     reply: Any
 
     @property
     def name(self) -> bytes:
-        """That key as clients know it."""
+        """The first key that the command wrote, as clients see it."""
         return name_of(self.key)
 
 
 class CommandKind(IntEnum):
-    """Where a command runs.  The native scan uses the same numbers."""
+    """Where a command runs.  The request scanner in C uses the same numbers."""
 
     LOCAL = 0
-    """On the node that the client is connected to, without a group."""
+    """The command runs on the client's node and involves no Raft group."""
     READ = 1
-    """On the key's group, as a read of its state."""
+    """The command reads the state of the group that owns its key."""
     WRITE = 2
-    """On the key's group, as part of an entry of its log."""
+    """The command is appended to the log of the group that owns its key."""
 
 
 class Merge(Enum):
-    """How the groups' replies to a divided command become one: Redis's `response_policy`."""
+    """How to merge the replies to a command that is split across groups, like Redis's `response_policy`."""
 
     SUM = auto()
     ALL_SUCCEEDED = auto()
-    """Each group replies OK."""
+    """The reply is OK if every group replies OK."""
     BY_KEY = auto()
-    """An item for each key, in the order of the request."""
+    """The reply has one element for each key, in the order of the request."""
     CONCATENATED = auto()
     ANY = auto()
-    """One of the replies that are not null."""
+    """The reply is any group's non-null reply."""
     BY_CURSOR = auto()
     """Only the group that owns the cursor's slot is asked."""
 
@@ -84,45 +84,50 @@ class Blocking(NamedTuple):
     """What a blocking command waits for."""
 
     value_type: int
-    """The type of its keys (`redraft.storage.engine.value_record`)."""
+    """The data type of the keys that the command waits on (`redraft.storage.engine.value_record`)."""
     timeout_at: int | None = -1
-    """The position of the timeout in seconds, 1 if the number of keys follows it; None: the option BLOCK."""
+    """The position of the timeout argument, or None if the command uses a BLOCK option instead.
+
+    Position 1 implies that `numkeys` follows the timeout.
+    """
     moves: bool = False
-    """Whether it waits for the first key only, and pushes the element to the second."""
+    """Whether the command waits only on its first key, and pushes the element to its second key."""
     push_behind: bytes = b""
-    """The name of the push that can't change which element it takes, if there is one."""
+    """The push command, if any, that cannot change which element is popped, such as RPUSH for BLPOP."""
     check: Callable[[list[bytes]], object] | None = None
-    """Raises CommandError for a request that must be refused before its keys are divided by group."""
+    """A function that raises CommandError for an invalid request, before its keys are split by group."""
 
 
 class Audit(NamedTuple):
     """How a command appears in the audit log."""
 
     shown: Callable[[Words], Container[int]] = lambda _words: ()
-    """Finds the positions of the arguments that may be logged.  All others are redacted."""
+    """A function that returns the positions of the arguments to log.  All other arguments are redacted."""
     applies: Callable[[Words], bool] = lambda _words: True
-    """Returns False for a request that only polls.  The request may have too few words."""
+    """A predicate that excludes polling requests from the audit log.  It must tolerate missing arguments."""
     once_per_backup: bool = False
-    """Whether only a connection's first request for a backup is logged.  The first argument names it."""
+    """Whether to log only a connection's first request for each backup, which the first argument names."""
     in_steps: bool = False
-    """Whether a part of its work may be done when a group refuses the rest."""
+    """Whether the command may have partly taken effect when a group rejects it."""
 
 
 WITH_ARGUMENTS = Audit(lambda words: range(len(words)))
-"""This is for commands whose arguments are all options, numbers or names."""
+"""The audit policy that logs every argument, for commands that have only options, numbers and names."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Command:
     """One command or subcommand, as COMMAND INFO and COMMAND DOCS describe it.
 
-    `name` is lower case; a subcommand is named `container|name`.  `arity` counts the name; a negative arity
-    is a minimum.  `keys` is (first, last, step) as in COMMAND INFO, where a last of -1 is the last argument.
-    `key_specs` describes the same keys, and with the flag `movablekeys` also those that the native scan
-    cannot find. `all_groups` marks commands on the whole keyspace: every group executes them for the slots
-    that it owns.  `semantics` is the version from which on groups know the command
-    (`redraft.commands.semantics`): until then it is refused, as nodes of older releases can't execute it.
-    The same goes for its `newer_options`.
+    - `name` is in lower case, and a subcommand is named `container|name`.
+    - `arity` includes the name.  A negative arity is a minimum.
+    - `keys` is (first, last, step) as in COMMAND INFO, where -1 is the last argument.
+    - `key_specs` describes the same keys and, with the flag `movablekeys`, also the keys that the request
+      scanner in C cannot find.
+    - `all_groups` marks a command on the whole keyspace, which every group executes for its own slots.
+    - `semantics` is the version that introduced the command (`redraft.commands.semantics`).  Until the
+      cluster reaches that version, the command is rejected, because older nodes could not execute it.
+      `newer_options` restricts individual options in the same way.
     """
 
     name: bytes
@@ -145,84 +150,99 @@ class Command:
     newer_options: NewerOptions | None = None
     cost: Cost = UNKNOWN
     check_lengths: Callable[[Sequence[memoryview]], None] | None = None
-    """Raises CommandError for a long request that its size rules out, so that it never reaches the log."""
+    """A function that raises CommandError for an oversized request, before the request reaches the log."""
 
     # ---- on keys of several groups, and with blocked clients ----
     merge: Merge | None = None
-    """Set if each group can execute its share: of the slots with `all_groups`, else of the keys."""
+    """How to merge replies if the command can be split across groups, by slot (`all_groups`) or by key."""
     members: slice | None = None
-    """The words that name the members it writes, if it commutes with writes of other members of its key."""
+    """The arguments that name the written members, if the command commutes with writes to other members."""
     blocks: Blocking | None = None
     only_adds: bool = False
-    """Whether it neither sees nor takes an element for which a client may be blocked."""
+    """Whether the command never reads or removes an element that a blocked client may be waiting for."""
     returns_values: bool = False
-    """Whether a short write replies with stored values, so that a pipeline of them can have large replies."""
+    """Whether this write command returns stored values, so that small requests can have large replies."""
     has_patterns: bool = False
-    """Whether it may read keys that its patterns name, as SORT's BY and GET do."""
+    """Whether the command may read keys that are named by patterns, as with SORT's BY and GET."""
 
-    # ---- what it writes ----
+    # ---- effects of a write ----
     event: bytes | EventFinder | None = None
-    """Its keyspace notification for each key that it writes; None: the one of its own name, if any."""
-    keeps_expiry: Callable[[Sequence[bytes]], bool] | None = None
-    """Whether a request keeps the expiry time of a key that it sets, and so has no event `expire`."""
-    verbatim: bool = False
-    """Whether Redis replicas get it as it is: its effect depends on nothing but its words and the keys."""
-    rewrite: Callable[[Executed], Words | None] | None = None
-    """Returns what they get instead.  Without either they get the difference of the keys."""
-    idempotent: bool = False
-    """Whether an import may repeat it."""
-    may_replicate: bool = False
-    """Whether Redis may replicate it although it is no write."""
-    changes_catalog: bool = False
-    """Whether it changes users or deletes scripts, for which Redis has no flag."""
-    stores_at: int = 0
-    """The position of an argument that becomes the value of its key, if a long one need not be copied."""
-    edits_at: int = 0
-    """The position of an argument that it can write into a string piece by piece."""
+    """The keyspace notification for each written key.
 
-    # ---- what it names and reads ----
+    None means the event named after the command, if any.
+    """
+    keeps_expiry: Callable[[Sequence[bytes]], bool] | None = None
+    """A predicate for requests that keep the key's expiry time, and therefore emit no `expire` event."""
+    verbatim: bool = False
+    """Whether the command is sent unchanged to Redis replicas.
+
+    Its effect must depend only on its arguments and its keys' values.
+    """
+    rewrite: Callable[[Executed], Words | None] | None = None
+    """A function that returns the command to send to Redis replicas in place of this command.
+
+    Without `verbatim` or `rewrite`, replicas receive commands derived from the changes to the keys.
+    """
+    idempotent: bool = False
+    """Whether an import may safely send the command more than once."""
+    may_replicate: bool = False
+    """Whether Redis may replicate the command although it is not a write."""
+    changes_catalog: bool = False
+    """Whether the command changes users or deletes scripts, for which Redis has no flag."""
+    stores_at: int = 0
+    """The position of an argument that can become the key's value without being copied, or 0."""
+    edits_at: int = 0
+    """The position of a long argument that can be written into a string chunk by chunk, or 0."""
+
+    # ---- arguments and access ----
     databases: KeyFinder | None = None
-    """Finds the positions of the numbers of databases."""
+    """A function that returns the positions of the arguments that are database numbers."""
     channels: slice | None = None
-    """The words that are channels for which a user needs permission."""
+    """The arguments that are channels, for which the user needs permission."""
     secrets: KeyFinder | None = None
-    """Finds the positions of what may be a password."""
+    """A function that returns the positions of the arguments that may contain passwords."""
     audit: Audit | None = None
-    """Set if the audit log has it.  With the flag `admin`, the default is to log it without arguments."""
+    """How the command is audited, or None.  By default, `admin` commands are logged without arguments."""
     reads_all_keys: bool = False
     """Whether a user needs permission to read all keys."""
     no_touch: bool = False
-    """Whether it does not count as a use of its keys."""
+    """Whether the command leaves the LRU and LFU statistics of its keys unchanged."""
 
-    # ---- when a node takes it ----
+    # ---- when a node accepts the command ----
     logs_in: bool = False
     no_multi: bool = False
-    """Refused in a transaction: it has not exactly one immediate reply, or could not be atomic with keys."""
+    """Whether the command is rejected inside MULTI.
+
+    Such a command either lacks a single immediate reply or cannot be atomic with commands on keys.
+    """
     never_queued: bool = False
-    """Executed at once inside a transaction too."""
+    """Whether the command is executed immediately even inside MULTI."""
     in_scripts: bool = False
-    """A local command that scripts may call: it changes nothing at once, as a script may be run again."""
+    """Whether scripts may call this local command.
+
+    It must have no immediate side effects, because a script may be retried.
+    """
     runs_early: bool = False
-    """A local command that need not wait for the replies to earlier commands of its pipeline."""
+    """Whether this local command may run before earlier commands in its pipeline have been answered."""
     pipelined: bool = False
-    """A local command that can be in a pipeline, if no earlier command in it is for a group."""
+    """Whether this local command may join a pipeline that so far contains no command for a Raft group."""
     while_subscribed: bool = False
-    """Allowed in subscriber mode."""
+    """Whether the command is allowed in subscriber mode."""
     on_sentinel: bool = False
-    """A Sentinel port executes it as any other port does."""
+    """Whether the command works on the Sentinel port as it does on other ports."""
     open_on_sentinel: bool = False
-    """It needs no login there, unless `sentinel_auth` is on."""
+    """Whether the Sentinel port allows the command without a login while `sentinel_auth` is off."""
 
     @property
     def divides_by_key(self) -> bool:
-        """Whether each group can execute it for its own keys; `keys` has the number of words per key."""
+        """Whether the command can be split by key across groups, as MSET can."""
         return self.merge is not None and not self.all_groups
 
     @property
     def routing_keys(self) -> tuple[int, int, int]:
-        """The keys that the native scan finds as (first, last, step), (0, 0, 0) if it finds none.
+        """The (first, last, step) of the keys that the request scanner in C can find, or (0, 0, 0).
 
-        For a container these are the keys of its subcommands.
+        A container command uses the key positions of its subcommands.
         """
         if self.has_movable_keys:
             return 0, 0, 0
@@ -230,18 +250,18 @@ class Command:
 
     @property
     def has_movable_keys(self) -> bool:
-        """Whether only `key_positions` can find a request's keys."""
+        """Whether the positions of the keys depend on other arguments, and require `key_positions`."""
         return "movablekeys" in self.flags
 
     def resolve(self, words: Sequence[bytes]) -> Command:
-        """Return the row of a request's subcommand; this row if there is no such subcommand."""
+        """Return the row of a request's subcommand, or this row if there is no such subcommand."""
         if self.subcommands and len(words) > 1:
             name = b"%b|%b" % (self.name, words[1].lower())
             return next((sub for sub in self.subcommands if sub.name == name), self)
         return self
 
     def checked(self, words: Sequence[bytes]) -> Command:
-        """Like `resolve`, but raises CommandError for an unknown subcommand or a wrong number of words."""
+        """Return the row for a request.  Raises CommandError for an unknown subcommand or wrong arity."""
         row = self.resolve(words) if self.subcommands else self
         if row.subcommands and len(words) > 1:
             raise CommandError(unknown_subcommand(self.name, words[1]))
@@ -250,7 +270,7 @@ class Command:
         return row
 
     def key_positions(self, words: Sequence[bytes]) -> list[int]:
-        """Return the positions of a request's keys; a specification that finds none adds none."""
+        """Return the positions of a request's keys, skipping key specifications that do not match."""
         command = self.resolve(words) if self.subcommands else self
         return [position for spec in command.key_specs for position in spec.positions(words) or ()]
 
@@ -261,12 +281,12 @@ class Command:
 
     @property
     def changes_data(self) -> bool:
-        """Whether a standby refuses the command."""
+        """Whether the command changes keys, users or scripts, and is thus rejected by a standby cluster."""
         return self.changes_catalog or ("write" in self.flags and "admin" not in self.flags)
 
     @property
     def uses_data(self) -> bool:
-        """Whether the command may read or change what a standby copies from its source."""
+        """Whether the command may access data that a standby cluster replicates from its source."""
         return self.changes_data or "readonly" in self.flags or self.has_movable_keys
 
     @property
@@ -276,13 +296,13 @@ class Command:
 
     @property
     def may_be_slow(self) -> bool:
-        """Whether a write can take long, as its work depends on the size of stored values."""
+        """Whether the command is a write whose running time depends on the size of stored values."""
         return self.kind is CommandKind.WRITE and (
             self.all_groups or ("fast" not in self.flags and self.complexity != "O(1)")
         )
 
     def accepts(self, argc: int) -> bool:
-        """Whether a request may have `argc` words, including the name."""
+        """Return whether `argc`, which includes the command's name, satisfies the arity."""
         return argc == self.arity if self.arity >= 0 else argc >= -self.arity
 
 
@@ -294,7 +314,7 @@ _SUBJECT_OF_GROUP = {
     "sorted-set": "sortedset",
     "transactions": "transaction",
 }
-"""Any other group is a category itself."""
+"""Maps command groups to ACL categories.  An unlisted group has the category of the same name."""
 _CATEGORY_OF_FLAG = {"readonly": "read"} | {flag: flag for flag in ("write", "admin", "blocking", "pubsub")}
 _KIND_OF_FLAG = {"readonly": CommandKind.READ, "write": CommandKind.WRITE}
 
@@ -322,12 +342,12 @@ def make_command(
     subcommands: tuple[Command, ...] = (),
     **fields: Any,
 ) -> Command:
-    """Make a row from the compact form that the tables use.
+    """Build a row of the command table from a compact notation.
 
-    `flags`, `tips` and `categories` (of ACLs) are words separated by spaces.  `key_flags` has such words for
-    each key specification, separated by `/`.  Keys that (first, last, step) cannot describe need `key_specs`,
-    which then lists all of them.  The kind follows from the flags `readonly` and `write`, unless `local` is
-    set.  By default the categories follow from the group and the flags.  Other keywords are the row's.
+    `flags`, `tips` and the ACL `categories` are space-separated words.  `key_flags` contains such a list for
+    each key specification, separated by `/`.  If (first, last, step) cannot describe the keys, pass
+    `key_specs` for all of them.  The kind is derived from the flags `readonly` and `write`, unless `local` is
+    set.  The categories default to those of the group and the flags.  Other keywords are passed to `Command`.
     """
     words = tuple(flags.split())
     fields.setdefault("no_multi", "no_multi" in words)

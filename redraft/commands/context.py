@@ -28,21 +28,21 @@ REPLY_BYTES_UNLIMITED: Final = 1 << 62
 
 
 class Usage(Protocol):
-    """What a node knows of the use of keys (`redraft.node.requests.key_usage`); it is no replicated state."""
+    """A node's LRU and LFU statistics (`redraft.node.requests.key_usage`), which are not replicated."""
 
     def idle_seconds(self, key: bytes) -> int | None:
-        """Return the time since the last use; None with a policy by frequency."""
+        """Return the time since the key was last used, or None under an LFU eviction policy."""
 
     def frequency(self, key: bytes) -> int | None:
-        """Return the logarithmic counter of uses; None with any other policy."""
+        """Return the key's logarithmic access counter, or None unless the eviction policy is LFU."""
 
 
 class Context:
-    """Keyspace, time and random numbers for the commands of one replica.
+    """The keyspace, clock and random numbers that the commands of one replica use.
 
-    `proto` (2 or 3) and `slot` change with each command, the other attributes with each batch.  `slot` is the
-    slot of all keys of the request, -1 without keys, -2 if the keys have different slots.  `bugs` collects
-    unexpected exceptions of handlers; the caller logs and clears it.
+    `proto` (the RESP version) and `slot` are set for each command, and the other attributes for each batch.
+    `slot` is the slot that all the request's keys share, -1 if there are no keys, or -2 if their slots
+    differ.  `bugs` collects unexpected exceptions from handlers, for the caller to log and clear.
     """
 
     __slots__ = (
@@ -75,16 +75,16 @@ class Context:
         self.proto = 2
         self.slot = -1
         self.requested_slots: Sequence[int] | None = None
-        """Restricts a command on the whole keyspace to these slots; None: all that the group serves."""
+        """The slots to which a whole-keyspace command is restricted, or None for all the group's slots."""
         self.prefetch: Callable[[list[bytes]], None] | None = None
-        """Takes keys that a command is about to read without having named them, if they may be far away."""
+        """An optional callback that fetches undeclared, possibly remote keys before a command reads them."""
         self.in_script = False
         self.has_priority = False
-        """Whether the step of a transaction may lock keys that are reserved for blocked clients."""
+        """Whether the current transaction step may lock keys that are reserved for blocked clients."""
         self.is_admitted = False
-        """Whether the command is part of a transaction that the budget has admitted as a whole."""
+        """Whether the command belongs to a transaction that has already passed the work budget check."""
         self.is_decided = False
-        """Whether other groups execute their parts of the command in any case, so that it must not fail."""
+        """Whether the command must not fail, because other groups will execute their parts regardless."""
         self.bugs: list[BaseException] = []
         self._read_random = SplitMix64(0)
         self._entry_random: SplitMix64 | None = None
@@ -102,15 +102,17 @@ class Context:
         reply_bytes_max: int = REPLY_BYTES_UNLIMITED,
         memory_bytes_max: int = UNLIMITED,
     ) -> None:
-        """Prepare the context for one entry, or for one batch of reads.
+        """Prepare the context for one log entry or one batch of reads.
 
-        `now_ms` is the entry's clock, or the group's clock for reads: Unix time in milliseconds plus
-        `clock_offset_ms`.  All times in the keyspace are by that clock.  With
-        `write`, expired keys are removed when a command meets them; without it they raise ExpiredKeyError.
-        `deny_oom` refuses commands that may need memory.  It is part of the entry, so that all replicas
-        refuse the same commands.  `version` is the semantics version (`redraft.commands.semantics`).
-        `reply_bytes_max` is for all replies together, without small ones; what would follow is not executed.
-        `memory_bytes_max` is the memory in the budget of each request.
+        - `now_ms` is the entry's timestamp, or the group's clock for reads: Unix time plus `clock_offset_ms`.
+          All times in the keyspace use this clock.
+        - With `write`, an expired key is removed on access.  Otherwise it raises ExpiredKeyError.
+        - `deny_oom` rejects commands that may need memory.  It is recorded in the entry, so that all replicas
+          reject the same commands.
+        - `version` is the semantics version (`redraft.commands.semantics`).
+        - `reply_bytes_max` limits the total size of the replies, not counting small replies.  Commands beyond
+          the limit are not executed.
+        - `memory_bytes_max` is the memory budget of each request.
         """
         self.now_ms = now_ms
         self.write = write
@@ -119,12 +121,12 @@ class Context:
         self.semantics = version
         self.clock_offset_ms = clock_offset_ms
         self.long_replies = -1
-        """The number of replies that are a `LongReply` or a `LongRead` so far; negative: none may be."""
+        """The number of `LongReply` and `LongRead` replies so far, or -1 if they are not allowed."""
         self.allows_long_reads = False
-        """Whether a reply may be a `redraft.commands.collections.long_read.LongRead`."""
+        """Whether a handler may return a `LongRead`, which builds its reply over several turns."""
         self.reply_bytes_left = reply_bytes_max
         self.usage: Usage | None = None
-        """Set for reads only: the replies of an entry are the same on all replicas."""
+        """The node's LRU and LFU statistics.  None in log entries, where all replicas must reply alike."""
         self._entry_random = None
         if version >= semantics.RELEASE_0_4:
             self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max)
@@ -139,25 +141,25 @@ class Context:
 
     @property
     def shortest_doubles(self) -> bool:
-        """Whether doubles are written with as few digits as identify them, or with 17."""
+        """Whether doubles are formatted in their shortest round-trip form instead of with 17 digits."""
         return self.semantics >= semantics.RELEASE_0_3
 
     def double(self, number: float) -> bytes:
-        """Return a double as a reply."""
+        """Encode a double as a reply for the current RESP and semantics versions."""
         return double(self.proto, number, shortest=self.shortest_doubles)
 
     def from_unix(self, unix_ms: int) -> int:
-        """Return the group's time at a Unix time that a command names."""
+        """Convert a Unix time in a command's arguments to the group's clock."""
         if not self.clock_offset_ms:
             return unix_ms
         return max(0, min(INT64_MAX, unix_ms + self.clock_offset_ms))
 
     def to_unix(self, time_ms: int) -> int:
-        """Return the Unix time at a time of the group, for a reply."""
+        """Convert a time on the group's clock to Unix time, for a reply."""
         return time_ms - self.clock_offset_ms
 
     def join_reply(self, parts: Iterable[bytes]) -> bytes:
-        """Return the reply that consists of these parts; long ones are not copied where that is allowed."""
+        """Join fragments into a reply, without copying large fragments if a `LongReply` is allowed."""
         first, *rest = pieces_of(parts)
         reply = LongReply.of(first, rest)
         if self.long_replies < 0 or len(reply) <= LARGE_REPLY_BYTES:
@@ -167,7 +169,7 @@ class Context:
 
     @contextmanager
     def whole_replies(self) -> Iterator[None]:
-        """Within it, every reply is plain bytes."""
+        """Make handlers return plain bytes, never a `LongReply` or `LongRead`, within the `with` block."""
         before = self.long_replies, self.allows_long_reads
         self.long_replies, self.allows_long_reads = -1, False
         try:
@@ -176,9 +178,9 @@ class Context:
             self.long_replies, self.allows_long_reads = before
 
     def check_reply_size(self, size: int) -> None:
-        """Raise CommandError if values that a command may repeat, as MGET does, have too many bytes together.
+        """Raise CommandError if a reply that can repeat stored values, such as MGET's, is too large.
 
-        A reply that has each value once may be as large as the data.
+        Other replies need no such limit, because the size of the stored data bounds them.
         """
         if size > REPEATED_BYTES_MAX and (not self.write or self.semantics >= semantics.RELEASE_0_2):
             raise CommandError(REPLY_TOO_LARGE)
@@ -186,7 +188,7 @@ class Context:
 
     @property
     def random(self) -> SplitMix64:
-        """Random numbers: one sequence for all commands of an entry, a continuing one for reads."""
+        """The random generator, which is seeded from the log entry for writes and is local for reads."""
         if not self.write:
             return self._read_random
         if self._entry_random is None:
@@ -195,7 +197,7 @@ class Context:
 
     @property
     def has_used_random(self) -> bool:
-        """Whether a command of this entry has asked for random numbers."""
+        """Whether any command in the current log entry has used random numbers."""
         return self._entry_random is not None
 
     def slot_of(self, key: bytes) -> int:

@@ -1,8 +1,8 @@
-"""What a data type registers: all that code for keys of any type needs to know about it.
+"""The interface through which generic commands work with each data type.
 
-A type is a folder whose `table.py` has its `DataType`.  `redraft.commands.generic.data_types` lists them.
-Engines, snapshots, migration, RENAME, COPY, expiry and MEMORY USAGE need nothing of it: the first byte of a
-record tells them whether there are members (`redraft.storage.engine.value_record`).
+A data type is a package whose `table.py` defines a `DataType`, which `redraft.commands.generic.data_types`
+registers.  Engines, snapshots, migration, RENAME, COPY, expiry and MEMORY USAGE do not use this interface,
+because a record's first byte tells them whether it has members (`redraft.storage.engine.value_record`).
 """
 
 from __future__ import annotations
@@ -17,72 +17,88 @@ from redraft.commands.rdb.payload import PayloadReader
 from redraft.commands.semantics import OLDEST
 
 StoreValue = Callable[[Context, bytes], None]
-"""Stores a parsed value: (context, key).  An existing key is replaced."""
+"""A function of (context, key) that stores an already parsed value, replacing any existing value."""
 PART: Final = MARK + b" part"
-"""With this option, which only redraft's tools send, RESTORE adds to a value (`DataType.parse_part`)."""
+"""An internal RESTORE option with which redraft's tools add to an existing value (`DataType.parse_part`)."""
 
 
 class KeyDifference(NamedTuple):
-    """What has happened to a stored key; `name` is that of clients."""
+    """A key's records before and after a write.  `key` is the stored form, and `name` is what clients see."""
 
     key: bytes
     name: bytes
     old: bytes | None
     new: bytes | None
     old_members: Mapping[bytes, bytes | None]
-    """The earlier values of the members that were written."""
+    """Maps the names of the written members to their previous values, or to None if they are new."""
     for_redraft: bool = False
-    """The commands are for a redraft cluster, which can take what those of Redis 7.0 can't express."""
+    """Whether the change is replicated to a redraft cluster, which accepts more commands than Redis 7.0."""
 
     def commands(self, *commands: tuple[bytes, Words]) -> list[Words]:
-        """Return commands on the key, given their names and arguments; those without any are left out."""
+        """Build commands on the key from (name, arguments) pairs, skipping pairs without arguments."""
         return [[verb, self.name, *arguments] for verb, arguments in commands if arguments]
 
 
 ChangedMembers = dict[bytes, bytes | None]
-"""The new values of the members that differ, in the order of their names; None: deleted."""
+"""Maps the names of changed members, in order, to their new values, or to None if they were deleted."""
 
 
 class DataType(NamedTuple):
-    """One type of values."""
+    """The description of a data type: its commands, keyspace events and serialization."""
 
     name: bytes
-    """The reply of TYPE."""
+    """The name that the TYPE command returns."""
     title: str
-    """Of its section in docs/reference/commands.md."""
+    """The heading of the type's section in docs/reference/commands.md."""
     letters: tuple[int, ...]
-    """The first bytes of its records' bodies."""
+    """The tag bytes that identify this type at the start of a record's body."""
     commands: tuple[Command, ...]
     encoding: Callable[[bytes], bytes]
-    """Returns the reply of OBJECT ENCODING for a body."""
+    """A function that returns the OBJECT ENCODING name for a record's body."""
     event_class: str
-    """The letter of its events in `notify_keyspace_events`."""
+    """The letter that enables the type's events in `notify_keyspace_events`."""
     events: bytes
-    """Their names, separated by spaces."""
+    """The names of the type's keyspace events, separated by spaces."""
     dump: Callable[[Context, bytes], bytes]
-    """Returns the RDB type and value of a key."""
+    """A function that serializes a key's value in RDB format, starting with the type byte."""
     parse: Callable[[int, PayloadReader], StoreValue]
-    """Reads a value of one of `rdb_types` to its end; raises FormatError, or LimitError for a valid one.
+    """A function that parses a whole RDB value of one of `rdb_types`.
 
-    It must take whatever `dump` returns, so no limit on the work of one command may apply to it.
+    It raises FormatError for an invalid value, and LimitError for a valid value that exceeds a limit.  It
+    must accept anything that `dump` returns, so per-command work limits must not apply to it.
     """
     rdb_types: tuple[int, ...]
-    """As `PayloadReader.value_type` returns them; a new type has a `rdb.module_value.module_type`."""
+    """The RDB types that `parse` accepts, as returned by `PayloadReader.value_type`.
+
+    A new data type uses `rdb.module_value.module_type`.
+    """
     newer_rdb_types: tuple[int, ...] = ()
-    """Those of them that RESTORE refuses before `semantics.RELEASE_0_3`."""
+    """The RDB types that RESTORE rejects before semantics version `RELEASE_0_3`."""
     semantics: int = OLDEST
-    """The version from which on RESTORE takes the type at all."""
+    """The first semantics version in which RESTORE accepts this data type."""
     dumped_bytes: Callable[[bytes], int] | None = None
-    """Returns about the size of a record's uncompressed payload, if that may be far more than is stored."""
+    """A function that estimates a record's uncompressed DUMP size, for types that store far less."""
     added_by: bytes = b""
-    """The command with which an import adds `elements` in batches; without it, it sends RESTORE."""
+    """The command with which an import adds elements in batches, such as SADD.  Empty means RESTORE."""
     elements: Callable[[int, PayloadReader], Iterable[tuple[bytes, ...]]] | None = None
-    """Reads a value as that command's arguments for each element; raises FormatError."""
+    """A function that parses an RDB value into `added_by`'s arguments for each element.
+
+    Raises FormatError.
+    """
     import_commands: Callable[[int, PayloadReader, bytes], Iterable[Words]] | None = None
-    """Instead of those two: reads a value as the commands that create a missing key; raises FormatError."""
+    """A function that converts an RDB value into commands that create the key.
+
+    It replaces `added_by` and `elements`, and raises FormatError.
+    """
     parse_part: Callable[[int, PayloadReader], StoreValue] | None = None
-    """Reads a payload that is added to a key's value, if neither one payload nor commands can carry all."""
+    """A parser for partial payloads, for values that neither one RESTORE nor plain commands can transfer."""
     comparable: Callable[[int, PayloadReader], object] | None = None
-    """Reads a value for comparison, if equal ones may have different payloads; raises FormatError."""
+    """A function that parses an RDB value into a canonical form, if equal values can differ in payload.
+
+    Raises FormatError.
+    """
     edits: Callable[[Context, KeyDifference, ChangedMembers], list[Words] | None] | None = None
-    """Returns the commands that change the members on a Redis replica; None: it gets the value whole."""
+    """A function that returns the commands that apply member changes on a Redis replica.
+
+    If the function or its result is None, the whole value is sent.
+    """

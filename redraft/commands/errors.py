@@ -1,7 +1,7 @@
-"""Errors for clients: the texts that several modules use, Redis's to the letter, and this server's own.
+"""The error messages that several modules share: exact copies of Redis's, and redraft's own.
 
-A text begins with its error code (`ERR`, `WRONGTYPE`), without the leading `-` and the line end;
-`redraft.base.resp.error` makes it a reply.
+A message begins with its error code, such as `ERR` or `WRONGTYPE`.  `redraft.base.resp.error` adds the
+leading `-` and the line ending.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import Final
 from redraft.accel import scan
 
 PREVIEW_BYTES_MAX: Final = 128
-"""How much of a client's own words an error quotes."""
+"""The maximum number of bytes of a client's arguments that an error message quotes."""
 
-# ---- Redis's ----
+# ---- Redis's errors ----
 
 SYNTAX: Final = b"ERR syntax error"
 WRONG_TYPE: Final = b"WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -47,7 +47,7 @@ NOT_IN_TRANSACTION: Final = b"ERR Command not allowed inside a transaction"
 BIG_INLINE: Final = b"ERR Protocol error: too big inline request"
 UNBALANCED_QUOTES: Final = b"ERR Protocol error: unbalanced quotes in request"
 
-# ---- this server's ----
+# ---- redraft's own errors ----
 
 INTERNAL_ERROR: Final = b"ERR internal error"
 TRANSACTION_TOO_LARGE: Final = b"ERR The transaction is too large; use several, or a pipeline without MULTI"
@@ -80,7 +80,7 @@ NO_QUORUM: Final = b"TIMEOUT no answer from a quorum in time; outcome unknown"
 PARTLY_EXECUTED: Final = b"TIMEOUT not all groups have executed the command; outcome unknown"
 
 NOT_EXECUTED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM")
-"""The codes of errors that say that a command was not executed, and can be retried."""
+"""The error codes that guarantee that a command was not executed and is safe to retry."""
 
 
 def locked_for_group(group: int) -> bytes:
@@ -92,12 +92,12 @@ def locked_for_group(group: int) -> bytes:
 
 
 def wrong_arity(name: bytes) -> bytes:
-    """Return the text for too few or too many arguments; a subcommand's name is `container|name`."""
+    """Return the error for a wrong number of arguments.  A subcommand's name is `container|name`."""
     return b"ERR wrong number of arguments for '%b' command" % name
 
 
 def unknown_command(words: Sequence[bytes]) -> bytes:
-    """Return the text for a command that does not exist; it quotes the first arguments."""
+    """Return the error for an unknown command, which quotes its first arguments."""
     quoted = b""
     for word in words[1:]:
         if len(quoted) >= PREVIEW_BYTES_MAX:
@@ -107,7 +107,7 @@ def unknown_command(words: Sequence[bytes]) -> bytes:
 
 
 def not_upgraded(name: bytes) -> bytes:
-    """Return the text for a command that nodes of an older release can't execute."""
+    """Return the error for a command that is unavailable until all nodes have been upgraded."""
     return (
         b"ERR %b works once the upgrade of the cluster is complete: all nodes must have run the new release "
         b"for upgrade-delay-ms. Not executed" % name.upper()
@@ -115,12 +115,11 @@ def not_upgraded(name: bytes) -> bytes:
 
 
 def unknown_subcommand(container: bytes, subcommand: bytes) -> bytes:
-    """Return the text for a subcommand that does not exist."""
     return b"ERR unknown subcommand '%b'. Try %b HELP." % (_preview(subcommand), container.upper())
 
 
 def subcommand_syntax(container: bytes, subcommand: bytes) -> bytes:
-    """Return the text for a subcommand with arguments that it does not take."""
+    """Return the error for a subcommand with invalid arguments."""
     return b"ERR unknown subcommand or wrong number of arguments for '%b'. Try %b HELP." % (
         _preview(subcommand),
         container.upper(),
@@ -128,34 +127,33 @@ def subcommand_syntax(container: bytes, subcommand: bytes) -> bytes:
 
 
 def _preview(word: bytes, size: int = PREVIEW_BYTES_MAX) -> bytes:
-    """Return the beginning of a word, up to the first NUL, as C's strings end there."""
+    """Truncate an argument for an error message, stopping at the first NUL as Redis's C strings do."""
     return word[:size].partition(b"\0")[0]
 
 
 def invalid_expire_time(name: bytes) -> bytes:
-    """Return the text for an expiry that is out of range."""
     return b"ERR invalid expire time in '%b' command" % name
 
 
 def moved(slot: int, address: str) -> bytes:
-    """Return the text of Redis Cluster's redirect to the node that serves a slot."""
+    """Return the MOVED error that redirects a cluster client to the node that serves a slot."""
     return b"MOVED %d %b" % (slot, address.encode())
 
 
 def exec_aborted(reason: bytes) -> bytes:
-    """Return the text for an EXEC that was refused with an error of its own; `reason` is that error."""
+    """Return the error for an EXEC that was itself rejected with the error `reason`."""
     return b"EXECABORT Transaction discarded because of: " + reason.removeprefix(b"ERR ")
 
 
 def not_while_subscribed(name: bytes) -> bytes:
-    """Return the text for a command that a RESP2 connection with subscriptions may not send."""
+    """Return the error for a command that is not allowed on a subscribed RESP2 connection."""
     allowed = b"(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
     text = b"ERR Can't execute '%b': only %b" % (name, allowed)
     return exec_aborted(text) if name == b"exec" else text
 
 
 def several_groups(name: bytes) -> bytes:
-    """Return the text for a command on the whole keyspace in a transaction that can't have it."""
+    """Return the error for a whole-keyspace command in a transaction that cannot span all groups."""
     return b"CROSSSLOT '%b' is about the keys of all groups, and this transaction can't be" % name
 
 
@@ -168,7 +166,7 @@ _PROTOCOL: Final = {
 
 
 def protocol_error(status: int, offending: int) -> bytes:
-    """Return the text for what ended a scan of requests; the connection is closed after it."""
+    """Return the error for a malformed RESP request, after which the connection is closed."""
     if status == scan.BAD_TYPE:
         return b"ERR Protocol error: expected '$', got '%c'" % offending
     return b"ERR Protocol error: %b" % _PROTOCOL[status]

@@ -1,16 +1,16 @@
-"""Where a request's keys are: COMMAND's key specifications, as data.
+"""Key specifications, which say which arguments of a request are keys, as in COMMAND INFO.
 
-    (first, last, step)          the native scan finds these itself
+    (first, last, step)          fixed positions, which the request scanner in C finds by itself
     single_key(position)         one key
-    counted_keys(position)       their number is at the position, they follow it: LMPOP, ZUNION
-    keys_after(word)             after a keyword: one key, all remaining words, or half of them: XREAD
-    computed_keys(function)      a function finds them: SORT's STORE
+    counted_keys(position)       a count followed by that many keys: LMPOP, ZUNION
+    keys_after(word)             after a keyword, one key, all remaining words, or half of them: XREAD
+    computed_keys(function)      keys that a function finds: SORT's STORE
 
-A command may have several specifications, each with the flags of its keys.  Commands with keys that the
-native scan cannot find have the flag `movablekeys`; the router and COMMAND GETKEYS find their keys in Python.
+A command may have several specifications, each with its own flags.  If the scanner cannot find a command's
+keys, the command has the flag `movablekeys`, and the router and COMMAND GETKEYS find them in Python.
 
-A handler must refuse a request in which one of its specifications finds no keys: such a request may have been
-sent to any group.
+A handler must reject a request in which one of its specifications fails to find the keys, because such a
+request may have been routed to any group.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from msgspec import Struct
 from redraft.commands.arguments import parse_integer
 
 KeyFinder = Callable[[Sequence[bytes]], Sequence[int]]
-"""[name, argument, ...] -> the positions of keys."""
+"""A function that returns the positions of the keys in a request."""
 
 FlagFinder = Callable[[Sequence[bytes]], str]
-"""[name, argument, ...] -> flags separated by spaces."""
+"""A function that returns the space-separated key flags for a request."""
 
 KeyPositions = Sequence[int] | None
-"""None if the request is invalid."""
+"""The positions of a request's keys, or None if the request is invalid."""
 
 
 class KeySpec(Struct, frozen=True, kw_only=True):
-    """One key specification; use the functions below to make one.
+    """A rule for finding some of a command's keys.  Create instances with this module's functions.
 
-    `find_flags` gives the flags of a request's keys if they depend on its arguments (`variable_flags`).
+    `find_flags` computes the keys' flags if they depend on the arguments (Redis's `variable_flags`).
     """
 
     flags: tuple[str, ...]
     find_flags: FlagFinder | None = None
 
     def flags_of(self, words: Sequence[bytes]) -> tuple[str, ...]:
-        """Return the flags of the keys in a request."""
+        """Return the access flags, such as RW, that apply to the keys in this request."""
         return self.flags if self.find_flags is None else tuple(self.find_flags(words).split())
 
     def positions(self, words: Sequence[bytes]) -> KeyPositions:
@@ -49,19 +49,18 @@ class KeySpec(Struct, frozen=True, kw_only=True):
         raise NotImplementedError
 
     def possible_positions(self, words: Sequence[bytes]) -> Sequence[int]:
-        """Return the positions of all words that the handler may take for these keys, for access control."""
+        """Return the positions of all arguments that the handler might treat as keys, for ACL checks."""
         return self.positions(words) or ()
 
 
 class RangeSpec(KeySpec, frozen=True, kw_only=True):
-    """Every `step`-th position from `first` to `last`; a negative `last` counts from the end."""
+    """Keys at every `step`-th position from `first` to `last`.  A negative `last` counts from the end."""
 
     first: int
     last: int
     step: int
 
     def positions(self, words: Sequence[bytes]) -> KeyPositions:
-        """See `KeySpec.positions`."""
         last = self.last if self.last >= 0 else len(words) + self.last
         return range(self.first, min(last + 1, len(words)), self.step)
 
@@ -73,7 +72,6 @@ class KeynumSpec(KeySpec, frozen=True, kw_only=True):
     step: int
 
     def positions(self, words: Sequence[bytes]) -> KeyPositions:
-        """See `KeySpec.positions`."""
         number = parse_integer(words[self.at])
         if number is None or not 0 < number * self.step < len(words) - self.at:
             return None
@@ -81,9 +79,9 @@ class KeynumSpec(KeySpec, frozen=True, kw_only=True):
 
 
 class KeywordSpec(KeySpec, frozen=True, kw_only=True):
-    """Keys after the first `word` (upper case) from position `start` on.
+    """Keys that follow the first occurrence of the upper-case keyword `word` at or after `start`.
 
-    `share` is 0 for one key, 1 for all remaining words, 2 for the first half of them.
+    `share` is 0 for one key, 1 for all remaining arguments, and 2 for the first half of them.
     """
 
     word: bytes
@@ -91,7 +89,6 @@ class KeywordSpec(KeySpec, frozen=True, kw_only=True):
     share: int
 
     def positions(self, words: Sequence[bytes]) -> KeyPositions:
-        """See `KeySpec.positions`; without the keyword there are no keys."""
         for at in range(self.start, len(words) - 1):
             if words[at].upper() == self.word:
                 left = len(words) - at - 1
@@ -99,7 +96,7 @@ class KeywordSpec(KeySpec, frozen=True, kw_only=True):
         return ()
 
     def possible_positions(self, words: Sequence[bytes]) -> Sequence[int]:
-        """See `KeySpec.possible_positions`; a keyword with one key may be repeated, and the last one wins."""
+        """Include the key after every occurrence of the keyword, because the handler uses the last one."""
         if self.share:
             return self.positions(words) or ()
         return [at + 1 for at in range(self.start, len(words) - 1) if words[at].upper() == self.word]
@@ -111,14 +108,13 @@ class ComputedSpec(KeySpec, frozen=True, kw_only=True):
     search: KeyFinder
 
     def positions(self, words: Sequence[bytes]) -> KeyPositions:
-        """See `KeySpec.positions`."""
         return self.search(words)
 
 
 def range_specs(keys: tuple[int, int, int], key_flags: str) -> tuple[KeySpec, ...]:
-    """Return the specifications for (first, last, step).
+    """Convert (first, last, step) to key specifications.
 
-    Flags separated by `/` belong to one key each, as for RENAME.
+    If `key_flags` has several parts separated by `/`, as for RENAME, each part describes one key.
     """
     first, last, step = keys
     flags = [tuple(words.split()) for words in key_flags.split("/")] if key_flags else [("RW",)]
@@ -137,7 +133,7 @@ def single_key(position: int, flags: str, find_flags: FlagFinder | None = None) 
 
 
 def counted_keys(position: int, flags: str, step: int = 1) -> KeySpec:
-    """Return the specification of keys that follow their number, which is at a position."""
+    """Return the specification of keys that follow a `numkeys` argument at `position`."""
     return KeynumSpec(flags=tuple(flags.split()), at=position, step=step)
 
 

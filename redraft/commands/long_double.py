@@ -1,9 +1,9 @@
-"""INCRBYFLOAT's arithmetic: x86's 80-bit extended precision, computed with integers.
+"""Emulates x86's 80-bit floating point with integers, for INCRBYFLOAT and related commands.
 
-Redis uses C's `long double`, which depends on the processor, but all replicas must store the same value.  So
-a number is exact here: a mantissa of up to 64 bits times a power of two.  Results are rounded to nearest,
-ties to even, as an x87 unit does, and formatted like `printf("%.17Lf")` without trailing zeros
-(docs/reference/commands-differences.md).  Tests compare with Redis on x86.
+Redis uses C's `long double`, whose precision depends on the processor, but all our replicas must store the
+same value.  A number is therefore represented as a mantissa of up to 64 bits times a power of two.  Results
+are rounded to nearest, ties to even, as on an x87 unit, and formatted like `printf("%.17Lf")` without
+trailing zeros (docs/reference/commands-differences.md).  The tests compare the results with Redis on x86.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from typing import Final, NamedTuple
 
 MANTISSA_BITS: Final = 64
 EXPONENT_MIN: Final = -16445
-"""Exponent of the smallest denormal number."""
+"""The binary exponent of the smallest denormal number."""
 EXPONENT_MAX: Final = 16384 - MANTISSA_BITS
-"""Exponent of the largest numbers."""
+"""The binary exponent of the largest finite number, with an integer mantissa."""
 
 TEXT_BYTES_MAX: Final = 5 * 1024 - 1
 """Redis reads and writes numbers in a buffer of 5 KiB."""
 
 DIGITS: Final = 17
 _EXPONENT_10_MAX: Final = 4933 + TEXT_BYTES_MAX
-"""With a larger exponent no text of this length can be in range."""
+"""The decimal exponent beyond which no number of at most TEXT_BYTES_MAX characters is in range."""
 _EXPONENT_2_MAX: Final = 16445 + 4 * TEXT_BYTES_MAX
 
 
 class LongDouble(NamedTuple):
-    """The number mantissa * 2**exponent; an infinite one has the sign of its mantissa."""
+    """The number `mantissa * 2**exponent`, or an infinity with the sign of `mantissa`."""
 
     mantissa: int
     exponent: int
@@ -44,9 +44,9 @@ _INFINITE = re.compile(rb"([+-]?)inf(?:inity)?\Z", re.IGNORECASE)
 
 
 def parse(text: bytes) -> LongDouble | None:
-    """Return the number that `strtold` reads in all of `text`; None if Redis refuses it.
+    """Parse all of `text` as `strtold` does, or return None if Redis would reject it.
 
-    It refuses white space, NaN, and numbers that are too large or round to zero.
+    Redis rejects white space, NaN, and numbers that overflow or round to zero.
     """
     if not text or len(text) > TEXT_BYTES_MAX:
         return None
@@ -80,12 +80,11 @@ def add(left: LongDouble, right: LongDouble) -> LongDouble | None:
 
 
 def negated(number: LongDouble) -> LongDouble:
-    """Return the number with the other sign."""
     return number._replace(mantissa=-number.mantissa)
 
 
 def is_less(left: LongDouble, right: LongDouble) -> bool:
-    """Compare two numbers, which may be infinite."""
+    """Return whether `left < right`.  Either may be infinite."""
     if left.infinite or right.infinite:
         return left.mantissa * left.infinite < right.mantissa * right.infinite
     exponent = min(left.exponent, right.exponent)
@@ -103,7 +102,7 @@ def format_decimal(number: LongDouble) -> bytes:
 
 
 def _natural(digits: bytes, base: int) -> int:
-    """Return the number that the digits represent.  Python limits the length that `int` accepts."""
+    """Convert digits to an integer, working around Python's limit on the length that `int` accepts."""
     if base == 16:
         return int(digits, 16)
     number = 0
@@ -123,7 +122,7 @@ def _decimal(number: int) -> bytes:
 
 
 def _exponent(text: bytes | None) -> int:
-    """Return the exponent; one with very many digits is only very large."""
+    """Parse a number's optional exponent, clamping its magnitude to 10**9."""
     if text is None:
         return 0
     digits = text.lstrip(b"+-").lstrip(b"0") or b"0"
@@ -145,13 +144,13 @@ def _round(numerator: int, denominator: int) -> LongDouble:
     if size == 0:
         return LongDouble(0, 0)
     exponent = size.bit_length() - denominator.bit_length() - MANTISSA_BITS
-    for guess in (exponent, exponent + 1):  # the first guess may give one bit too many
+    for guess in (exponent, exponent + 1):  # The first guess may yield one mantissa bit too many.
         exponent = max(guess, EXPONENT_MIN)
         mantissa = _divide(size << max(-exponent, 0), denominator << max(exponent, 0))
         if mantissa.bit_length() <= MANTISSA_BITS:
             break
     else:
-        mantissa, exponent = mantissa >> 1, exponent + 1  # rounded up to a power of two
+        mantissa, exponent = mantissa >> 1, exponent + 1  # Rounding carried into the next power of two.
     if exponent > EXPONENT_MAX:
         return LongDouble(sign, 0, infinite=True)
     return LongDouble(sign * mantissa, exponent)

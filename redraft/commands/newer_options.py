@@ -1,7 +1,8 @@
-"""Options that a command has gained in a later release than its own.
+"""Detects options that were added to a command in a later release than the command itself.
 
-An entry of an older semantics version fails on them as that release does, with an error that says nothing
-about upgrades.  So the client's node looks for them first, and refuses the command until all nodes know them.
+In a log entry with an older semantics version, such an option fails as it did in that release, with an error
+that does not mention upgrades.  The client's node therefore checks for these options first, and rejects the
+command with a clear error until all nodes support them.
 """
 
 from __future__ import annotations
@@ -12,25 +13,28 @@ from typing import NamedTuple
 from redraft.commands.semantics import RELEASE_0_3
 
 OptionFinder = Callable[[Sequence[bytes]], Iterable[bytes]]
-"""[name, argument, ...] -> the words that stand where an option may; their number has not been checked."""
+"""A function that yields a request's arguments in option positions.  It must tolerate a wrong arity."""
 
 
 class NewerOptions(NamedTuple):
-    """For `Command.newer_options`."""
+    """The options of a command that require a later semantics version than the command does."""
 
     names: bytes
-    """In lower case, separated by spaces."""
+    """The names of the options, in lower case and separated by spaces."""
     find: OptionFinder
     semantics: int = RELEASE_0_3
 
     def first_in(self, words: Sequence[bytes]) -> bytes | None:
-        """Return the first of them that a request uses; a key or a value of the same name is no option."""
+        """Return the first newer option in a request, ignoring keys and values that have the same name."""
         names = self.names.split()
         return next((word for word in self.find(words) if word.lower() in names), None)
 
 
 def options_from(first: int, with_argument: bytes = b"") -> OptionFinder:
-    """Return the finder of options that go from a position to the end; some are followed by an argument."""
+    """Return a function that finds a request's options from position `first` onward.
+
+    `with_argument` lists the options that are followed by an argument.
+    """
     skipping = frozenset(with_argument.split())
 
     def find(words: Sequence[bytes]) -> Iterator[bytes]:

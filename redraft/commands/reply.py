@@ -1,6 +1,7 @@
-"""Replies in RESP2 and RESP3, Redis's protocol, as the handlers of commands write them.
+"""Encodes replies in RESP2 and RESP3 for command handlers.
 
-Functions that take `proto` (2 or 3) differ between the two.  Errors are in `redraft.commands.errors`.
+Where the two protocols differ, a function has a `proto` argument of 2 or 3.  Error messages are in
+`redraft.commands.errors`.
 """
 
 from __future__ import annotations
@@ -18,66 +19,67 @@ ZERO: Final = b":0\r\n"
 ONE: Final = b":1\r\n"
 EMPTY_BULK: Final = b"$0\r\n\r\n"
 NIL: Final = (b"", b"", b"$-1\r\n", b"_\r\n")
-"""A missing value, by protocol."""
+"""The null reply, indexed by RESP version."""
 NULL_ARRAY: Final = (b"", b"", b"*-1\r\n", b"_\r\n")
-"""A missing array, by protocol."""
+"""The null array reply, indexed by RESP version."""
 REFUSED: Final = b"!moved\r\n"
-"""In place of a reply: the group has refused the command, as it does not serve its slots now.
+"""The internal reply to a command whose slots the group does not currently serve.
 
-Clients never get it; the node that submitted the command redirects it (`redraft.server.execution.redirects`).
+Clients never see it, because the submitting node redirects the command (`server.execution.redirects`).
 """
 POSTPONED: Final = b"!later\r\n"
-"""In place of a reply: not executed yet, as the replies before it are large (`Context.reply_bytes_left`).
+"""The internal reply to a command that was skipped because earlier replies in its batch were too large.
 
-The node that submitted the command submits it again when its client has read those.
+The submitting node resends the command once its client has read those replies.
 """
 PLACEHOLDER: Final = REFUSED[0]
-"""The first byte of both."""
+"""The first byte of the internal replies REFUSED and POSTPONED."""
 
 
 def integer(number: int) -> bytes:
-    """Return an integer."""
     return b":%d\r\n" % number
 
 
 def bulk(payload: bytes) -> bytes:
-    """Return a bulk string."""
     return b"$%d\r\n%b\r\n" % (len(payload), payload)
 
 
 def simple(text: bytes) -> bytes:
-    """Return a simple string, which is one line."""
+    """Encode a RESP simple string, which must not contain a line break."""
     return b"+%b\r\n" % text
 
 
 def double(proto: int, number: float, *, shortest: bool = True) -> bytes:
-    """Return a double; handlers use `Context.double`, which knows the semantics version."""
+    """Encode a double.  Handlers should use `Context.double`, which respects the semantics version."""
     text = double_text(number, shortest)
     return b"$%d\r\n%b\r\n" % (len(text), text) if proto == 2 else b",%b\r\n" % text
 
 
 def array_head(count: int) -> bytes:
-    """Return what precedes the items of an array."""
+    """Encode the header of a RESP array with `count` elements."""
     return b"*%d\r\n" % count
 
 
 def set_head(proto: int, count: int) -> bytes:
-    """Return what precedes the items of a set."""
+    """Encode the header of a RESP3 set, or of the equivalent RESP2 array."""
     return b"%b%d\r\n" % (b"*" if proto == 2 else b"~", count)
 
 
 def mapping_head(proto: int, count: int) -> bytes:
-    """Return what precedes the names and values of a map."""
+    """Encode the header of a RESP3 map with `count` pairs, or of the equivalent RESP2 array."""
     return b"*%d\r\n" % (2 * count) if proto == 2 else b"%%%d\r\n" % count
 
 
 def array(items: Sequence[bytes]) -> bytes:
-    """Return an array of replies."""
+    """Combine already encoded replies into a RESP array."""
     return b"".join((b"*%d\r\n" % len(items), *items))
 
 
 def encode_pieces(values: Sequence[bytes], skips: tuple[int, ...] = (0,)) -> list[bytes]:
-    """Return what `encode_bulks` does, without copying long values: they are pieces of their own."""
+    """Encode bulk strings as a list of fragments, in which long values are not copied.
+
+    `skips` gives the number of leading bytes to drop from each value, and is applied cyclically.
+    """
     if max(map(len, values), default=0) < UNCOPIED_BYTES:
         return [encode_bulks(values, skips)]
     pieces: list[bytes] = []
@@ -112,17 +114,17 @@ def encode_scored(
 
 
 def bulk_array(values: Sequence[bytes], skip: int = 0) -> bytes:
-    """Return an array of bulk strings, faster than `array` of `bulk`; the first `skip` bytes are left out."""
+    """Encode an array of bulk strings in one pass, dropping the first `skip` bytes of each."""
     return b"*%d\r\n" % len(values) + encode_bulks(values, (skip,))
 
 
 def bulk_members(proto: int, values: Sequence[bytes], skip: int = 0) -> bytes:
-    """Return a set of bulk strings in RESP3, an array in RESP2; the first `skip` bytes are left out."""
+    """Encode bulk strings as a RESP3 set or RESP2 array, dropping the first `skip` bytes of each."""
     return set_head(proto, len(values)) + encode_bulks(values, (skip,))
 
 
 def bulk_mapping(proto: int, names: Sequence[bytes], values: Sequence[bytes], skip: int = 0) -> bytes:
-    """Return a map of bulk strings in RESP3, a flat array in RESP2; `skip` bytes of names are left out."""
+    """Encode bulk strings as a RESP3 map or flat RESP2 array, dropping `skip` bytes from each name."""
     parts = [b""] * (2 * len(names))
     parts[::2], parts[1::2] = names, values
     return mapping_head(proto, len(names)) + encode_bulks(parts, (skip, 0))
@@ -137,10 +139,10 @@ def mapping(proto: int, pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def help_text(command: bytes, lines: Iterable[bytes]) -> bytes:
-    """Return the reply to `<command> HELP`; `lines` describe all subcommands but HELP itself.
+    """Build the reply to `<command> HELP`.  `lines` describes every subcommand except HELP.
 
-    Groups execute some of these commands, possibly in entries, where all replicas must give the same reply.
-    So a changed text needs a new version in `redraft.commands.semantics`.
+    Some HELP commands can run in log entries, where all replicas must give the same reply.  Changing their
+    text therefore requires a new version in `redraft.commands.semantics`.
     """
     return array([
         simple(b"%b <subcommand> [<arg> [value] [opt] ...]. Subcommands are:" % command),

@@ -1,13 +1,13 @@
-"""Semantics versions: how replicas carry out the commands of a log entry.  Each release has one.
+"""Semantics versions, which make all replicas apply a log entry identically across upgrades.
 
-Every entry carries the version by which each replica applies it, today and after any upgrade.  So a change of
-what a command does, or replies, in an entry is conditional on the version of the release that brings it:
+Each release has one version, and every log entry records the version with which it must be applied.  Any
+change to a command's effect or reply must be conditional on the release that introduces it:
 
     if ctx.semantics >= semantics.RELEASE_0_3: ...
 
-The code for older versions stays as long as such entries may stand in a log.  A cluster begins to use a
-version when all its nodes know it (`redraft.node.control.semantics_upgrade`), so the same condition guards
-new messages between nodes.
+The code for an old version must remain as long as logs may contain its entries.  A cluster switches to a
+version once all its nodes support it (`redraft.node.control.semantics_upgrade`), so the same condition also
+guards new messages between nodes.
 """
 
 from __future__ import annotations
@@ -20,6 +20,6 @@ RELEASE_0_3: Final = 6
 RELEASE_0_4: Final = 7
 
 RELEASED: Final = (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4)
-"""All versions.  No release has used the numbers in between."""
+"""All semantics versions, oldest first.  No release used the numbers in between."""
 OLDEST: Final = RELEASED[0]
 NEWEST: Final = RELEASED[-1]

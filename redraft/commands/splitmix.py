@@ -10,7 +10,7 @@ _MASK = 2**64 - 1
 
 
 class SplitMix64:
-    """A 64-bit generator (Steele, Lea and Flood 2014)."""
+    """A 64-bit pseudorandom number generator (Steele, Lea and Flood 2014)."""
 
     __slots__ = ("state",)
 
@@ -18,7 +18,7 @@ class SplitMix64:
         self.state = seed & _MASK
 
     def next(self) -> int:
-        """Return the next 64 bits."""
+        """Return 64 pseudorandom bits."""
         self.state = (self.state + 0x9E3779B97F4A7C15) & _MASK
         mixed = self.state
         mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK

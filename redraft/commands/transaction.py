@@ -1,20 +1,20 @@
-"""Transactions as one group executes them: EXEC with all queued commands, and the indexes for WATCH.
+"""Executes MULTI/EXEC transactions and WATCH within a single group.
 
-The node handles clients' MULTI, EXEC and WATCH (`redraft.server.execution.queued_commands`).  It sends to a
-group
+The client's node handles MULTI and queues the commands (`redraft.server.execution.queued_commands`).  It
+sends these internal requests to the group:
 
-    WATCH key [key ...]                                      -> the index as of which the keys are watched
+    WATCH key [key ...]                                      -> the log index at which the watch begins
     EXEC segments { count protocol requests } { index key }  -> the replies, or Null
 
-A segment is a run of `count` raw requests that were queued one after the other.  Between two segments the
-client queued a command that the node executes itself.  The reply for one segment is that of Redis's EXEC; for
-several segments it is an array with one bulk string each, which holds the segment's replies.  `index` is the
-reply to WATCH for `key`.  A protocol with a leading zero marks reads that the node makes for its own purposes
-or repeats: they are no hits or misses.  Release 0.2 reads the same number, and counts them.
+A *segment* is `count` consecutive raw requests.  Segments are separated by the queued commands that the node
+executes itself.  With one segment, the reply is the same as for Redis's EXEC.  With several, it is an array
+with one bulk string of replies per segment.  `index` is what WATCH returned for `key`.  A leading zero in
+`protocol` marks internal or repeated reads, which do not count as keyspace hits or misses.  Release 0.2
+ignores the zero and counts them.
 
-A transaction is one entry, or one read of the applied state, so no other command runs in between.  If a
-command fails, only that command is undone.  EXEC never misses a change of a watched key, and within the
-limits of `redraft.storage.keyspace.recent_writes` it reports no other.
+A transaction is a single log entry or a single read of the applied state, so no other command can interleave
+with it.  If a command fails, only that command is undone.  EXEC never misses a change to a watched key, and
+within the limits of `redraft.storage.keyspace.recent_writes` it never reports a false conflict.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
 from redraft.commands.reply import NULL_ARRAY, array, array_head, bulk, integer
 
 Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[bytes]]
-"""`redraft.replica.state.execute.execute_served`."""
+"""A function that executes raw requests and returns their replies, like `execute_served`."""
 
 Segment = tuple[int, int, bytes]
-"""The number of requests, the protocol of their replies, and the requests' bytes."""
+"""A run of queued commands: their count, the RESP version of their replies, and their raw bytes."""
 
 
 def encode_exec(
     segments: Sequence[Segment], watched: Sequence[tuple[bytes, int]], uncounted: Container[int] = ()
 ) -> list[bytes]:
-    """Return the words of an EXEC for a group; `uncounted` has positions of segments."""
+    """Build the internal EXEC request.  `uncounted` indexes the segments that count no hits or misses."""
     words = [b"EXEC", b"%d" % len(segments)]
     for at, (count, proto, requests) in enumerate(segments):
         words += (b"%d" % count, (b"0%d" if at in uncounted else b"%d") % proto, requests)
@@ -49,29 +49,30 @@ def encode_exec(
 
 
 def watch(ctx: Context, args: list[bytes]) -> bytes:
-    """WATCH key [key ...]: a read; expired keys are removed first, by an entry.
+    """WATCH key [key ...]: return the current log index.
 
-    In an entry it removes them itself, and has no other effect.  Reads use that (`read_expiry`).
+    As a read, WATCH first has expired keys removed by a log entry.  Inside an entry, its only effect is to
+    remove them, which `redraft.node.requests.expiry` relies on.
     """
     keyspace = ctx.keyspace
     for key in args[1:]:
         keyspace.find(ctx.slot_of(key), key)
-    return integer(keyspace.index - ctx.write)  # later changes of the current entry count as changes
+    return integer(keyspace.index - ctx.write)  # Later writes in the current entry must count as changes.
 
 
 def segments_of(words: Sequence[bytes]) -> list[Segment]:
-    """Return the segments of an EXEC for a group."""
+    """Extract the runs of queued commands from an internal EXEC request."""
     ends = _segments_end(words)
     return [(int(words[at]), int(words[at + 1]), words[at + 2]) for at in range(2, ends, 3)]
 
 
 def watched_keys(words: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the watched keys of an EXEC for a group."""
+    """Extract the watched keys from an internal EXEC request."""
     return words[_segments_end(words) + 1 :: 2]
 
 
 def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
-    """Execute an EXEC for a group; `execute` runs the requests of a segment."""
+    """Execute an internal EXEC request, calling `execute` for each run of queued commands."""
     proto = ctx.proto
     watched = watched_of(words)
     if watched and has_changed(ctx, watched):
@@ -94,9 +95,9 @@ def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> b
 def resume_transaction(
     ctx: Context, begun: bytes, counted_bytes: int, rest: Segment, execute: Execute
 ) -> bytes:
-    """Execute the rest of a transaction that C has begun (`native/engine/transactions.c`); return its reply.
+    """Finish a transaction that was started in C (`native/engine/transactions.c`), and return its reply.
 
-    `begun` is the reply so far, of which `counted_bytes` count towards the limit.
+    `begun` is the reply so far, of which `counted_bytes` count toward the reply size limit.
     """
     count, proto, requests = rest
     left, ctx.reply_bytes_left = ctx.reply_bytes_left, replies_bytes_max(ctx) - counted_bytes
@@ -120,7 +121,7 @@ def _joined(ctx: Context, head: bytes, replies: list[bytes]) -> bytes:
 
 @contextmanager
 def without_counting(ctx: Context) -> Iterator[None]:
-    """Let reads be no hits or misses, and have no `keymiss` events."""
+    """Exclude the reads in a `with` block from hit and miss statistics and `keymiss` events."""
     keyspace = ctx.keyspace
     lookups = keyspace.hits, keyspace.misses
     missed = keyspace.changes.missed if keyspace.changes is not None else None
@@ -134,16 +135,16 @@ def without_counting(ctx: Context) -> Iterator[None]:
 
 
 def watched_of(words: Sequence[bytes]) -> list[tuple[bytes, int]]:
-    """Return the watched keys of an EXEC for a group, each with its index."""
+    """Extract (key, log index of its WATCH) for each watched key of an internal EXEC request."""
     return [(words[at + 1], int(words[at])) for at in range(_segments_end(words), len(words), 2)]
 
 
 def has_changed(ctx: Context, watched: Sequence[tuple[bytes, int]]) -> bool:
-    """Whether one of the keys has changed after its index."""
+    """Return whether any watched key has changed since the log index at which it was watched."""
     keyspace = ctx.keyspace
     located = [(key_slot(key), key, index) for key, index in watched]
     for slot, key, _index in located:
-        keyspace.find(slot, key)  # removes an expired key, which counts as a change
+        keyspace.find(slot, key)  # This removes the key if it has expired, which counts as a change.
     if keyspace.writing:
         keyspace.commit_command()
     keyspace.free_dropped()

@@ -1,4 +1,4 @@
-"""The names that rules may use: categories, commands and subcommands, from the command table."""
+"""The categories, commands and subcommands that ACL rules may name, derived from the command table."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from redraft.commands.table.unsupported import reason_for
 
 _OTHER_CATEGORIES: Final = frozenset(b"@array @cms @cuckoo @tdigest @timeseries @topk".split())
 _MODULE_PREFIXES: Final = tuple(module.prefix for module in modules(NEWEST))
-"""The originals of the built-in modules have internal commands too."""
+"""Rules may name any command with a module's prefix, because Redis's modules also have internal commands."""
 
 
 def is_absent(name: bytes) -> bool:
-    """Whether only other servers have this command or `@category`.
+    """Return whether a command or `@category` exists in Redis or Valkey but not in redraft.
 
-    Rules may name these, so that the ACL files of Redis and Valkey can be loaded.
+    Rules may use such names, so that the ACL files of those servers can be loaded.
     """
     if name in ROWS:
         return False
@@ -29,7 +29,8 @@ def _members_by_category() -> dict[bytes, list[bytes]]:
         b"keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast "
         b"slow blocking dangerous connection transaction scripting redraft"
     )
-    members: dict[bytes, list[bytes]] = {name: [] for name in names.split()}  # for the order of ACL CAT
+    # The categories are inserted in the order in which ACL CAT lists them.
+    members: dict[bytes, list[bytes]] = {name: [] for name in names.split()}
     for row in ROWS.values():
         for category in row.categories:
             members.setdefault(category.encode(), []).append(row.name)
@@ -40,7 +41,7 @@ CATEGORIES: Final = _members_by_category()
 
 
 def commands_of(name: bytes) -> list[bytes]:
-    """Return what `@category`, a command or a subcommand stands for; nothing for another name."""
+    """Expand a `@category`, command or subcommand to command names; an unknown name gives an empty list."""
     if name.startswith(b"@"):
         return CATEGORIES.get(name[1:], [])
     row = ROWS.get(name)

@@ -1,4 +1,4 @@
-"""ACL LOG: a node's latest failed logins and refused commands; repetitions are counted, not listed."""
+"""ACL LOG: a node's recent failed logins and denied commands, with repeated events merged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ COMPARED_ENTRIES: Final = 10
 
 
 class Event(NamedTuple):
-    """What was refused, under the names that ACL LOG shows."""
+    """A failed login or denied command, with the field names of ACL LOG."""
 
     reason: str
     context: str
@@ -22,7 +22,7 @@ class Event(NamedTuple):
 
 
 class LogEntry(Struct):
-    """An event with its repetitions; times are Unix times."""
+    """An entry of ACL LOG, which counts the repetitions of one event.  Its times are Unix times."""
 
     entry_id: int
     event: Event
@@ -33,7 +33,7 @@ class LogEntry(Struct):
 
 
 class DenialLog:
-    """`entries` has the newest first; `totals` counts all events by reason."""
+    """A node's ACL LOG.  `entries` is ordered newest first, and `totals` counts all events by reason."""
 
     def __init__(self) -> None:
         self.entries: deque[LogEntry] = deque()
@@ -41,7 +41,7 @@ class DenialLog:
         self._next_id = 0
 
     def add(self, event: Event, client_info: str, now_ms: int, length_max: int) -> None:
-        """Record an event."""
+        """Record an event, merging it into a recent entry for an equal event if there is one."""
         self.totals[event.reason] += 1
         for entry in islice(self.entries, COMPARED_ENTRIES):
             if entry.event == event and now_ms - entry.updated_ms <= REPEATED_WITHIN_MS:

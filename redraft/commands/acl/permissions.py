@@ -1,9 +1,8 @@
-"""Whether a user may execute a command: `User.check`.
+"""Checks whether a user's ACL rules allow a request.
 
-One selector must allow the command, all its keys and all its channels.  Keys and how they are used come from
-the key specifications of the command table.
-
-Must not know: connections, groups, what is stored.
+A single selector must allow the command, all its keys and all its channels.  The key specifications in the
+command table say which arguments are keys and how they are accessed.  A check never depends on connections,
+groups or stored data.
 """
 
 from __future__ import annotations
@@ -27,36 +26,42 @@ from redraft.commands.table.unsupported import missing_command
 from redraft.topology.users import EVERYTHING, READ, WRITE, SelectorRecord, UserRecord
 
 PERMIT_SELECTORS_MAX: Final = 4
-"""Only a user's first selectors are in its `permits`: each takes a millisecond to prepare."""
+"""The number of a user's selectors that are compiled for the fast path, at about a millisecond each."""
 _OPEN_ENDED: Final = re.compile(rb"(?:[^\\\[]|\\.)*\*", re.DOTALL)
-"""A pattern that ends in a wildcard and matches a prefix also matches every key with that prefix."""
+"""Recognizes globs that end in `*`.
+
+If such a glob matches a prefix, it matches every key with that prefix.
+"""
 
 
 class Reason(IntEnum):
-    """What is not allowed.  If no selector allows a command, the highest reason is reported, as in Redis."""
+    """The part of a request that an ACL denies.
+
+    If all selectors deny a request, the highest reason is reported, as in Redis.
+    """
 
     COMMAND = 1
     KEY = 2
     CHANNEL = 3
     SORT_PATTERN = 4
-    """BY or GET, by a user who may not read all keys.  For Redis that is an error of the execution."""
+    """SORT with BY or GET from a user who may not read all keys.  Redis reports this as ERR, not NOPERM."""
 
 
 class Denial(NamedTuple):
-    """Why a command is refused: `subject` is its name, or the word at `position`."""
+    """The reason for denying a request.  `subject` is the command's name or the argument at `position`."""
 
     reason: Reason
     position: int
     subject: bytes
 
     def explain(self, user: bytes) -> bytes:
-        """Return the sentence of ACL DRYRUN."""
+        """Return the explanation that ACL DRYRUN gives for this denial."""
         verb = b"run" if self.reason is Reason.COMMAND else b"access"
         noun = self.reason.name.lower().encode()
         return b"User %b has no permissions to %b the '%b' %b" % (user, verb, self.subject, noun)
 
     def error(self, user: bytes) -> bytes:
-        """Return the text of the error reply."""
+        """Return the error message that the client receives for this ACL denial."""
         if self.reason is Reason.SORT_PATTERN:
             return b"ERR %b option of SORT denied due to insufficient ACL permissions." % self.subject.upper()
         if self.reason is Reason.COMMAND:
@@ -65,7 +70,7 @@ class Denial(NamedTuple):
 
 
 class User:
-    """A user's record, prepared for checks."""
+    """An ACL user whose rules are compiled for checking requests."""
 
     def __init__(self, record: UserRecord) -> None:
         self.record = record
@@ -79,7 +84,10 @@ class User:
 
     @cached_property
     def permits(self) -> tuple[Permit, ...]:
-        """For the fast path, by the id of a command: some of what `check` allows, and nothing else."""
+        """The permissions that the fast path checks, indexed by command ID.
+
+        They allow a subset of what `check` allows.
+        """
         selectors = self._selectors[:PERMIT_SELECTORS_MAX]
         return tuple(
             tuple(patterns for each in selectors if (patterns := each.patterns_for(command)) != ())
@@ -87,13 +95,16 @@ class User:
         )
 
     def accepts(self, password: bytes) -> bool:
-        """Whether the user can log in with a password."""
+        """Return whether the user can log in with this password."""
         record, hashed = self.record, hash_password(password)
         matches = any(hmac.compare_digest(hashed, each) for each in record.password_hashes)
         return record.enabled and (record.nopass or matches)
 
     def check(self, words: Sequence[bytes]) -> Denial | None:
-        """Return why the user may not execute a command, or None; raises CommandError if it is malformed."""
+        """Return why a request is denied, or None if it is allowed.
+
+        Raises CommandError if the request is malformed.
+        """
         command = command_of(words)
         denials = []
         for selector in self._selectors:
@@ -104,19 +115,19 @@ class User:
         return max(denials)
 
     def may_use_prefixes(self, words: Sequence[bytes], prefixes: Sequence[bytes], access: int) -> bool:
-        """Whether one selector allows a command, and an access to every key that has one of some prefixes."""
+        """Return whether one selector allows both the request and `access` to all keys under `prefixes`."""
         return self.may_do_everything or any(
             each.check(command_of(words), words) is None and each.covers(prefixes, access)
             for each in self._selectors
         )
 
     def may_receive(self, name: bytes, *, is_pattern: bool) -> bool:
-        """Whether the user may keep a subscription."""
+        """Return whether the user may stay subscribed to a channel or pattern."""
         return any(each.allows_channel(name, is_pattern=is_pattern) for each in self._selectors)
 
 
 def command_of(words: Sequence[bytes]) -> Command:
-    """Return the command or subcommand that a client calls; raises CommandError if it is malformed."""
+    """Return a request's command or subcommand.  Raises CommandError if the request is malformed."""
     command = COMMANDS_BY_NAME.get(words[0].lower())
     if command is None:
         raise CommandError(missing_command(words))
@@ -185,9 +196,10 @@ class _Selector:
         )
 
     def patterns_for(self, command: Command) -> tuple[bytes, ...] | None:
-        """Return patterns that allow a command if each of its keys matches one, or its only channel does.
+        """Return the patterns with which the fast path can authorize a command.
 
-        None allows it with any arguments.  With none at all, only `check` can tell.
+        A request is allowed if each of its keys, or its only channel, matches one of the patterns.  None
+        means that any arguments are allowed, and an empty tuple that the full `check` must decide.
         """
         record = self._record
         if not self._commands.issuperset(row.name for row in (command, *command.subcommands)):
@@ -211,7 +223,7 @@ class _Selector:
         return self._patterns_by_access[needed]
 
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
-        """A pattern is allowed only if the rules have the very same."""
+        """Return whether a channel is allowed.  A subscription pattern must appear literally in the rules."""
         if self._record.all_channels:
             return True
         return name in self._record.channels if is_pattern else any(match(name) for match in self._channels)
@@ -228,6 +240,9 @@ def _keys(command: Command, words: Sequence[bytes]) -> Iterator[tuple[int, int]]
 
 @cache
 def _access(flags: tuple[str, ...]) -> int:
-    """0 for a command that tells only of a key's existence or size: any matching pattern allows that."""
+    """Return the READ and WRITE permissions that the flags of a key specification require.
+
+    The result is 0 if the command reveals only a key's existence or size, which any matching pattern allows.
+    """
     writes = not {"insert", "update", "delete"}.isdisjoint(flags)
     return (READ if "access" in flags else 0) | (WRITE if writes else 0)

@@ -1,10 +1,10 @@
-"""The rules of ACL SETUSER: how they change a user's record, and how a record is written as rules.
+"""Applies the rules of ACL SETUSER to a user's record, and formats a record as rules.
 
     user      on off nopass resetpass >password <password #hash !hash reset clearselectors (selector)
     selector  ~keys %R~keys %W~keys allkeys resetkeys  &channels allchannels resetchannels
               +command -command +command|sub +command|first-argument +@category allcommands nocommands
 
-Errors have the words of Redis 7.2.
+The error messages match Redis 7.2.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _SELECTOR_WORDS: Final[dict[bytes, dict[str, Any]]] = {
     b"resetkeys": {"all_keys": False, "keys": ()},
     b"allchannels": {"all_channels": True, "channels": ()},
     b"resetchannels": {"all_channels": False, "channels": ()},
-    b"alldbs": {},  # Valkey's word for what every user may here
+    b"alldbs": {},  # This Valkey rule has no effect, because every user may use all databases.
     b"allcommands": {"all_commands": True, "commands": ()},
     b"nocommands": {"all_commands": False, "commands": ()},
 }
@@ -61,7 +61,11 @@ _ALIASES: Final = {
 
 
 class RuleError(CommandError):
-    """A wrong rule, the `number`th.  Only `reply` quotes it, as it may hold a password."""
+    """An invalid ACL rule.
+
+    The rule may contain a password, so only the reply to the client quotes it.  The exception's message gives
+    the rule's number instead.
+    """
 
     def __init__(self, text: bytes, number: int, reason: str) -> None:
         super().__init__(text)
@@ -69,12 +73,11 @@ class RuleError(CommandError):
 
 
 def hash_password(password: bytes) -> bytes:
-    """Return what is stored of a password."""
     return hashlib.sha256(password).hexdigest().encode()
 
 
 def new_user(name: bytes) -> UserRecord:
-    """Return a user who is off and may do nothing; raises CommandError for a name that no user may have."""
+    """Return a disabled user with no permissions.  Raises CommandError for an invalid or reserved name."""
     if _BLANK.search(name):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
     if name == LOCAL_USER:
@@ -83,12 +86,12 @@ def new_user(name: bytes) -> UserRecord:
 
 
 def with_password(user: UserRecord, password: bytes) -> UserRecord:
-    """Return a user with just this password, or who needs none if it is empty (`requirepass`)."""
+    """Return the user with this as the only password, as `requirepass` does; empty means `nopass`."""
     return apply_rules(user, [b"resetpass", b">" + password if password else b"nopass"])
 
 
 def apply_rules(user: UserRecord, words: Sequence[bytes]) -> UserRecord:
-    """Return a user after rules; raises CommandError."""
+    """Return a copy of the user with the rules applied.  Raises CommandError for an invalid rule."""
     if sum(1 + word.count(b" ") for word in words) > ACL_RULES_MAX:
         raise CommandError(f"ERR At most {ACL_RULES_MAX} rules can be given at once")
     for number, rule in list(_join_selectors(words)):
@@ -101,7 +104,7 @@ def apply_rules(user: UserRecord, words: Sequence[bytes]) -> UserRecord:
 
 
 def _join_selectors(words: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield the rules with the numbers of their first words; a selector may span several."""
+    """Yield each rule with the position of its first word, joining the words of a parenthesized selector."""
     rest = enumerate(words, start=1)
     for number, word in rest:
         parts = [word]
@@ -180,7 +183,7 @@ def _add_key_pattern(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
 
 
 def _add_command_rule(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
-    """Add a rule, and drop the earlier ones on the same name and its subcommands, which it overrides."""
+    """Add a command rule, dropping the rules that it overrides for that name and its subcommands."""
     name = rule[1:]
     if not (is_absent(name) or (name[1:] in CATEGORIES if name.startswith(b"@") else name in ROWS)):
         _check_first_argument(rule)
@@ -189,7 +192,7 @@ def _add_command_rule(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
 
 
 def _check_first_argument(rule: bytes) -> None:
-    """Raise ValueError unless a rule is like `+select|0`."""
+    """Raise ValueError unless the rule allows a command with a given first argument, as `+select|0` does."""
     name, _, argument = rule[1:].rpartition(b"|")
     if rule.startswith(b"-") or not (name in ROWS or is_absent(name)):
         raise ValueError(_UNKNOWN)
@@ -205,7 +208,7 @@ def _check_first_argument(rule: bytes) -> None:
 
 
 def flags_of(user: UserRecord) -> list[bytes]:
-    """Return the rules that are a user's flags."""
+    """Return a user's flags, such as `on` and `nopass`, as ACL rules."""
     return [
         b"on" if user.enabled else b"off",
         *([b"nopass"] if user.nopass else []),
@@ -216,7 +219,7 @@ def flags_of(user: UserRecord) -> list[bytes]:
 def rules_by_subject(selector: SelectorRecord) -> dict[str, bytes]:
     """Return a selector's rules as ACL GETUSER shows them."""
     keys = [_ACCESS_SIGN[access] + pattern for pattern, access in selector.keys]
-    if len(keys) > 1:  # `~*` would be read as `allkeys`, which no pattern may follow
+    if len(keys) > 1:  # `~*` would be parsed as `allkeys`, after which no other pattern is allowed.
         keys = [b"%RW~*" if rule == b"~*" else rule for rule in keys]
     return {
         "commands": b" ".join((b"+@all" if selector.all_commands else b"-@all", *selector.commands)),
@@ -231,7 +234,7 @@ def describe(user: UserRecord) -> bytes:
 
 
 def rules_of(user: UserRecord) -> list[bytes]:
-    """Return the rules that make this user of a new one.  Each further selector is one rule."""
+    """Return the rules that recreate a user.  Each additional selector is one parenthesized rule."""
     root, *others = map(_describe_selector, user.selectors)
     hashes = [b"#" + each for each in user.password_hashes]
     return [*flags_of(user), *hashes, *root.split(b" "), *(b"(%b)" % each for each in others)]

@@ -1,8 +1,8 @@
-"""Slows down the guessing of passwords: after failed logins, the next one from that address has to wait.
+"""Slows down password guessing by delaying logins from an address after repeated failures.
 
-The wait comes before the password is looked at, and is shared by all connections of the address.  So neither
-hanging up nor more connections make guessing faster.  The first few user names of an address are counted
-separately, so that one program with an outdated password does not hold up its neighbours.
+The delay comes before the password is checked, and all connections from the address share it, so neither
+reconnecting nor opening more connections speeds up guessing.  The first few user names from an address are
+counted separately, so that one program with an outdated password does not delay others on its host.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ class _Failures(NamedTuple):
 
 
 class LoginThrottle:
-    """The recent failures at one node."""
+    """A node's recent login failures, by client address and user name."""
 
     def __init__(self) -> None:
         self._by_address: OrderedDict[str, dict[int | None, _Failures]] = OrderedDict()
 
     def next_try_ms(self, address: str, name: bytes) -> float:
-        """Return from when on a password may be checked."""
+        """Return the earliest time at which a password from this address may be checked for this user."""
         names = self._by_address.get(address, {})
         failures = names.get(_key(names, name), _Failures())
         return failures.last_ms + failures.delay_ms
 
     def failed(self, address: str, name: bytes, now_ms: float) -> int:
-        """Count a failure; return how many there have been lately."""
+        """Record a failed login, and return the number of recent failures for the address and user."""
         names = self._by_address[address] = {
             key: failures
             for key, failures in self._by_address.pop(address, {}).items()
@@ -56,5 +56,8 @@ class LoginThrottle:
 
 
 def _key(names: dict[int | None, _Failures], name: bytes) -> int | None:
-    """A name's hash, as names may be long; None for all names beyond the first few."""
+    """Return the key under which a user name's failures are counted.
+
+    The key is a hash, because names may be long.  All names after the first few share the key None.
+    """
     return hash(name) if hash(name) in names or len(names) < LOGIN_NAMES_MAX else None

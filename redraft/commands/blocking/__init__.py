@@ -1,1 +1,1 @@
-"""Blocking commands and the conditions that they wait for."""
+"""Blocking commands and the conditions that they wait for.  Start with `wait_conditions`."""

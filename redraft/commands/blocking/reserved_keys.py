@@ -1,12 +1,13 @@
-"""Keys whose elements are reserved for blocked clients; `redraft.node.blocking.reservations` has the rule.
+"""Reserves elements for blocked clients, so that later requests cannot take them first.
 
-An entry names the keys for which clients wait (`redraft.replica.wait_queue`).  While such a key has something
-for them, a request that names it is refused, unless it only pushes there.  Woken clients have priority, and
-so has whoever has waited for RESERVED_MS_MAX:
+A log entry names the keys on which clients are blocked (`redraft.replica.wait_queue`).  While such a key
+contains an element for those clients, requests on the key are rejected unless they only push to it.  Woken
+clients are exempt, as are requests that have waited for RESERVED_MS_MAX.  They are preceded by:
 
-    REDRAFT OVERTAKE count ""    -> OK; no reservation holds for the next `count` requests of its run
+    REDRAFT OVERTAKE count ""    -> OK; the next `count` requests of the run ignore reservations
 
-This is no replicated state: each entry has its own reservations.  Reads go by those of the last entry.
+Reservations are not part of the replicated state: each entry carries its own, and reads use those of the
+latest entry.  `redraft.node.blocking.reservations` explains the fairness rule that they enforce.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ if TYPE_CHECKING:
 
 PRIORITY: Final = b"OVERTAKE"
 RESERVED_MS_MAX: Final = 250.0
-"""How long an element is kept for a woken client, and how long a command waits for such clients."""
+"""The longest time that an element stays reserved for a woken client, delaying other commands."""
 RESERVED_KEYS_MAX: Final = 1024
 RESERVED_BYTES_MAX: Final = 256 * 1024
-"""Of the keys in one entry."""
+"""The maximum total length of the reserved keys in one log entry."""
 
 
 def encode_priority(count: int) -> bytes:
-    """Return the request that lets the next `count` requests pass."""
+    """Encode the request that exempts the next `count` requests from reservations."""
     return encode_request([b"REDRAFT", PRIORITY, b"%d" % count, b""])
 
 
 def priority(_ctx: Context, _words: list[bytes]) -> bytes:
-    """Reply to that request; `redraft.replica.state.slot_guard` gives it its effect."""
+    """Reply to REDRAFT OVERTAKE, which `redraft.replica.state.slot_guard` implements."""
     return OK
 
 
@@ -49,12 +50,12 @@ def observed_keys(command: Command, words: Sequence[bytes]) -> Iterator[bytes]:
 
 
 class ReservedKeys:
-    """The reservations of one entry."""
+    """The keys that one log entry reserves for blocked clients."""
 
     __slots__ = ("_by_key", "_reader", "conditions", "slots")
 
     def __init__(self, reader: Context, conditions: Sequence[WaitCondition]) -> None:
-        """`reader` is a context for reads that nobody else uses."""
+        """`reader` must be a read-only context that is not shared with other code."""
         self._reader = reader
         self.conditions = conditions
         self._by_key: dict[bytes, list[WaitCondition]] = {}
@@ -66,11 +67,11 @@ class ReservedKeys:
         return key in self._by_key
 
     def holds_any(self, keys: Iterable[bytes]) -> bool:
-        """Whether one of these keys has something for a blocked client now."""
+        """Return whether any of the keys currently contains an element that a blocked client waits for."""
         return any(self.is_met(condition) for key in keys for condition in self._by_key.get(key, ()))
 
     def is_met(self, condition: WaitCondition) -> bool:
-        """Whether there is something for a condition; this changes nothing, so no key expires."""
+        """Return whether a wait condition is met, without side effects such as expiring the key."""
         keyspace = self._reader.keyspace
         before = keyspace.now_ms, keyspace.writing, keyspace.budget
         keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(condition.key)

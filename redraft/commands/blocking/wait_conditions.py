@@ -1,14 +1,13 @@
-"""What a blocked request waits for, and whether it is there.
+"""Describes what a blocked request waits for, and checks whether it has arrived.
 
     BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH   an element of a list
     BZPOPMIN, BZPOPMAX, BZMPOP                 a member of a sorted set
-    XREAD ... BLOCK                            an entry of a stream after an ID; for `+`, any entry
-    XREADGROUP ... BLOCK                       an entry not delivered to the consumer group yet;
-                                               with CLAIM also a pending one that is idle for long enough
+    XREAD ... BLOCK                            a stream entry after an ID; for `+`, any entry
+    XREADGROUP ... BLOCK                       an entry not yet delivered to the consumer group;
+                                               with CLAIM, also a pending entry that is idle long enough
 
-A blocked request is executed like any other: once at first, and again when its condition may be met.  The
-reply is one of `NULL_REPLIES` as long as it is not.  Nodes keep the queues of blocked clients; nothing here
-knows them.
+Handlers never block.  A blocking request is executed when it arrives, and again whenever its condition may
+have been met, until its reply is not in `NULL_REPLIES`.  The queues of blocked clients are kept elsewhere.
 """
 
 from __future__ import annotations
@@ -34,27 +33,30 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 
 _DESTINATION: Final = b"to "
-"""A BLMOVE to another group waits as a BLPOP that is never executed: its timeout is this, then that key."""
+"""The prefix that marks a destination key stored in place of a timeout.
+
+A BLMOVE to another group waits in the form of such a BLPOP, which is never executed.
+"""
 NULL_REPLIES: Final = frozenset((*NIL[2:], *NULL_ARRAY[2:]))
-"""Replies of a blocking command that has found nothing."""
+"""The replies with which a blocking command reports that nothing is available yet."""
 
 UNLIMITED: Final = sys.maxsize
-"""More requests than can be blocked."""
+"""A count that exceeds any possible number of blocked requests."""
 
 
 class WaitCondition(NamedTuple):
-    """What a request waits for at one key; requests with equal conditions are served in order."""
+    """The event that a request waits for on one key.  Requests with equal conditions are served in order."""
 
     key: bytes
     value_type: int
     after: bytes = b""
-    """For XREAD: the ID after which an entry is needed."""
+    """The stream ID after which XREAD waits for an entry."""
     group: bytes | None = None
-    """For XREADGROUP: the consumer group that needs an entry."""
+    """The consumer group for which XREADGROUP waits for an entry."""
 
 
 class BlockingCommand:
-    """The words of a valid blocking request, and what follows from them."""
+    """A valid blocking request, with its keys and wait conditions."""
 
     __slots__ = (
         "blocks",
@@ -76,7 +78,10 @@ class BlockingCommand:
         self.blocks = blocks = row.blocks
         self.destination: bytes | None = None
         self.claim_idle_ms: int | None = None
-        """Of XREADGROUP's CLAIM.  It is in no condition: only new entries are reserved."""
+        """The idle time of XREADGROUP's CLAIM option.
+
+        It is not part of the wait conditions, because only new entries are reserved.
+        """
         self.reads_streams = blocks.timeout_at is None
         if blocks.timeout_at is None:
             request = parse_read(words, 0)
@@ -105,19 +110,19 @@ class BlockingCommand:
             elif words[blocks.timeout_at].startswith(_DESTINATION):
                 self.destination = words[-1].removeprefix(_DESTINATION)
         self.keys = keys
-        """Those that it names as keys, in order; `slots` has the slot of each."""
+        """The request's keys, in order."""
         self.slots = list(map(key_slot, keys))
         self.conditions = list(dict.fromkeys(conditions))
-        """It can be served when one of them is met."""
+        """The request can be served as soon as any of these conditions is met."""
         self.written: Sequence[bytes] = ()
-        """The keys that it may change."""
+        """The keys that the request may modify."""
         if row.kind is CommandKind.WRITE:
             self.written = keys if self.destination is None or blocks.moves else [*keys, self.destination]
 
     def with_keys(self, numbers: Sequence[int]) -> BlockingCommand:
-        """Return a request with only some of the keys, of which the first has the number 0."""
+        """Return a copy of the request that waits only on the keys with the given zero-based indexes."""
         words, count, keys = self.words, len(self.keys), [self.keys[at] for at in numbers]
-        if self.blocks.moves:  # the source's group must not mind that it has no destination
+        if self.blocks.moves:  # Hide the destination key, which the source's group does not own.
             return BlockingCommand([b"BLPOP", words[1], _DESTINATION + words[2]])
         if self.reads_streams:
             return BlockingCommand([*words[: -2 * count], *keys, *(words[at - count] for at in numbers)])
@@ -126,7 +131,7 @@ class BlockingCommand:
         return BlockingCommand([words[0], *keys, words[-1]])
 
     def last_id_positions(self) -> list[tuple[bytes, int]]:
-        """Return the keys of an XREAD whose ID is `$`, the last entry now, each with the ID's position."""
+        """Return (key, position of its ID argument) for each stream that an XREAD reads from `$`."""
         if self.written:
             return []
         return [(key, at) for at, key in enumerate(self.keys, -len(self.keys)) if self.words[at] == b"$"]
@@ -147,10 +152,10 @@ def block_timeout_ms(words: Sequence[bytes]) -> int | None:
 
 
 def parse_blocking(words: list[bytes]) -> tuple[BlockingCommand, int] | None:
-    """Return a client's request with its timeout.
+    """Parse a blocking request, and return it with its timeout in milliseconds.
 
-    Returns None if it does not block or is invalid.  It is then executed like any other, and the group
-    replies with the error.
+    Returns None if the request does not block or is invalid.  It is then executed as an ordinary command, and
+    its group reports any error.
     """
     blocks, timeout_ms = COMMANDS_BY_NAME[words[0].lower()].blocks, block_timeout_ms(words)
     if blocks is None or timeout_ms is None:
@@ -162,14 +167,14 @@ def parse_blocking(words: list[bytes]) -> tuple[BlockingCommand, int] | None:
     except CommandError:
         return None
     if command.reads_streams and command.written and set(words[-len(command.keys) :]) != {b">"}:
-        return None  # XREADGROUP of pending entries always has a reply
+        return None  # An XREADGROUP that reads pending entries never blocks.
     return command, timeout_ms
 
 
 def count_available(ctx: Context, condition: WaitCondition) -> int:
-    """Return how many requests with this condition could be served now; `ctx` must be one for reads."""
+    """Return how many requests with this condition could be served now.  `ctx` must be read-only."""
     if condition.group is None and ctx.keyspace.engine.get(ctx.slot, condition.key) is None:
-        return 0  # the usual case, at less cost
+        return 0  # This is a shortcut for the common case of a missing key.
     try:
         if condition.value_type == LIST:
             elements = find_list(ctx, condition.key)
@@ -178,12 +183,15 @@ def count_available(ctx: Context, condition: WaitCondition) -> int:
             members = sorted_set.find(ctx, condition.key)
             return members.member_count if members is not None else 0
         return _count_in_stream(Stream.find(ctx, condition.key), condition)
-    except CommandError:  # the key has another type
+    except CommandError:  # The key has the wrong type.
         return UNLIMITED if condition.group is not None else 0
 
 
 def idle_since_ms(ctx: Context, condition: WaitCondition) -> float:
-    """Return since when the entry that a CLAIM would take first is idle; `ctx` must be one for reads."""
+    """Return when the first entry that CLAIM would take became idle, or infinity if there is none.
+
+    `ctx` must be read-only.
+    """
     assert condition.group is not None
     try:
         stream = Stream.find(ctx, condition.key)
@@ -198,7 +206,7 @@ def _count_in_stream(stream: Stream | None, condition: WaitCondition) -> int:
         return UNLIMITED if stream is not None and _has_entry(stream, condition.after) else 0
     group = find_group(stream, condition.group) if stream is not None else None
     if stream is None or group is None:
-        return UNLIMITED  # all get the error that the group does not exist
+        return UNLIMITED  # Wake every waiter, to report that the consumer group does not exist.
     return int(_has_entry(stream, group.last_id))
 
 

@@ -1,4 +1,4 @@
-"""The list of all data types, and how to find the type of a record, a payload or an event."""
+"""The registry of data types, indexed by record tag, RDB type and keyspace event."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from redraft.storage.engine.value_record import BODY_AT, EXPIRING
 DATA_TYPES: Final[list[DataType]] = []
 BY_RDB_TYPE: Final[dict[int, DataType]] = {}
 MODULE_OF_COMMAND: Final[dict[bytes, str]] = {}
-"""For each command that Redis has only with a module, this is the name of that module's type."""
+"""Maps each command that Redis provides only through a module to the name of the module's data type."""
 _BY_LETTER: Final[dict[int, DataType]] = {}
 
 CLASS_OF: Final = {b"expired": "x", b"evicted": "e", b"keymiss": "m", b"new": "n"} | dict.fromkeys(
     b"del expire persist rename_from rename_to move_from move_to copy_to restore".split(), "g"
 )
-"""The letter in `notify_keyspace_events`, by event; each type adds its own."""
+"""Maps each keyspace event to its letter in `notify_keyspace_events`.  `register` adds each type's events."""
 
 
 def register(data_type: DataType) -> None:
-    """Add a type; the command table takes its rows when it is imported."""
+    """Register a data type.  This must happen before the command table is imported."""
     assert not {EXPIRING, *_BY_LETTER}.intersection(data_type.letters), "a letter is taken"
     assert BY_RDB_TYPE.keys().isdisjoint(data_type.rdb_types), "an RDB type is taken"
     DATA_TYPES.append(data_type)
@@ -41,7 +41,7 @@ def register(data_type: DataType) -> None:
 
 
 def data_type_of(record: bytes) -> DataType:
-    """Return the type of a record, or of a body."""
+    """Return the data type of a record or of a record's body."""
     return _BY_LETTER[record[BODY_AT] if record[0] == EXPIRING else record[0]]
 
 

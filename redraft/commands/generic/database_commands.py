@@ -1,6 +1,7 @@
-"""The keys of one database, and the commands that change all of them: FLUSHALL, FLUSHDB and SWAPDB.
+"""Lists the keys of one database, and implements FLUSHALL, FLUSHDB and SWAPDB.
 
-A slot is emptied in constant time.  Where databases share a slot, and for SWAPDB, each key is written.
+Emptying a whole slot takes constant time.  SWAPDB, and FLUSHDB in a slot that contains keys of several
+databases, have to write each key.
 """
 
 from __future__ import annotations
@@ -29,25 +30,25 @@ from redraft.commands.strings.uploads import is_upload
 from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
 
 VISITS_PER_WRITE: Final = 19
-"""Writing a key takes about as long as visiting so many members."""
+"""The cost of writing one key, measured in visited members."""
 _HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
-"""The first bytes of uploads and of prefixes."""
+"""The first bytes of stored keys that database 0 may have to hide: uploads and other databases' keys."""
 
 
 def keys_in(database: int, keys: Iterable[bytes]) -> Iterator[bytes]:
-    """Return those of some stored keys that clients see in a database."""
+    """Filter stored keys down to the keys that clients see in a database."""
     if prefix := prefix_of(database):
         return (key for key in keys if key.startswith(prefix))
     return (key for key in keys if key[:1] not in _HIDDEN_STARTS or not (is_upload(key) or has_prefix(key)))
 
 
 def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes]:
-    """Return a database's stored keys in a slot, which must not change meanwhile."""
+    """Iterate over a database's stored keys in a slot.  The slot must not change during the iteration."""
     return keys_in(database, map(itemgetter(0), keyspace.engine.items(slot)))
 
 
 def slots_with_keys(ctx: Context, database: int) -> Iterator[tuple[int, int]]:
-    """Return the covered slots in which a database has keys, ascending, with their number."""
+    """Yield (slot, key count), in order, for each of the command's slots in which a database has keys."""
     size_of, counts = ctx.keyspace.engine.slot_size, ctx.keyspace.databases
     sizes = ((slot, size) for slot in ctx.covered_slots if (size := size_of(slot)))
     if not database and not counts.keys:
@@ -56,7 +57,7 @@ def slots_with_keys(ctx: Context, database: int) -> Iterator[tuple[int, int]]:
 
 
 def check_flush_mode(args: list[bytes]) -> None:
-    """Raise CommandError unless there is ASYNC, SYNC or nothing."""
+    """Raise CommandError unless a flush command's only argument, if any, is ASYNC or SYNC."""
     if len(args) > 2 or (len(args) == 2 and args[1].lower() not in {b"async", b"sync"}):
         raise CommandError(SYNTAX)
 
@@ -89,7 +90,7 @@ def flushdb(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def swapped_databases(args: list[bytes]) -> dict[int, int]:
-    """Return for each database of a SWAPDB the other one; raises CommandError."""
+    """Parse SWAPDB into a mapping from each database to the other.  Raises CommandError."""
     first, second = map(parse_integer, args[1:])
     if first is None or second is None:
         raise CommandError(b"ERR invalid %b DB index" % (b"first" if first is None else b"second"))
@@ -115,7 +116,7 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def check_size(ctx: Context, words: list[bytes]) -> None:
-    """Raise CommandError for a FLUSHDB or SWAPDB that is too slow, or writes more than engines can hold."""
+    """Raise CommandError if a FLUSHDB or SWAPDB would take too long or rewrite too many bytes."""
     if ctx.is_decided:
         return
     ctx.keyspace.budget.visit(visits_of(ctx, words))
@@ -127,7 +128,7 @@ def check_size(ctx: Context, words: list[bytes]) -> None:
 
 
 def visits_of(ctx: Context, words: list[bytes]) -> int:
-    """Return the steps of a FLUSHDB or SWAPDB, which looks at all keys of a slot, whatever their database."""
+    """Return the cost of a FLUSHDB or SWAPDB, which examines every database's keys in the affected slots."""
     size_of, name = ctx.keyspace.engine.slot_size, words[0].lower()
     slots: list[tuple[int, int]] = []
     if name == b"flushdb" and ctx.keyspace.databases.keys:

@@ -1,7 +1,8 @@
-"""The servers that get keys from a cluster, and how a payload must be written for each.
+"""Converts DUMP payloads to the formats that other servers can read.
 
-DUMP writes what Redis 8.8 reads.  Redis and Valkey have different formats for hashes with expiring fields,
-and neither reads the other's.  All get streams in the format of Redis 7.0: Redis does not tell its version.
+DUMP produces the format of Redis 8.8.  Redis and Valkey have mutually incompatible formats for hashes with
+expiring fields.  Streams are always sent in the format of Redis 7.0, because Redis does not announce its
+version.
 """
 
 from __future__ import annotations
@@ -15,16 +16,16 @@ from redraft.commands.streams import stream_payload
 
 
 class Dialect(StrEnum):
-    """A family of servers."""
+    """A family of servers that read the same RDB formats."""
 
     REDIS_7 = auto()
-    """Those that have no expiring fields, or can't be told from them."""
+    """Servers that are not known to support expiring hash fields."""
     REDIS = auto()
     VALKEY = auto()
 
 
 def in_dialect(payload: bytes, dialect: Dialect) -> bytes | None:
-    """Return a payload of DUMP as such a server reads it; None if it can't have the value."""
+    """Convert a DUMP payload to a dialect, or return None if the dialect cannot represent the value."""
     if payload[0] in stream_payload.NEWER_TYPES:
         return add_footer(stream_payload.for_redis_7(payload[:-FOOTER_BYTES]))
     if payload[0] != hash_payload.TIMED or dialect is Dialect.REDIS:

@@ -1,6 +1,6 @@
-"""DUMP and RESTORE: keys in Redis's serialization.
+"""DUMP and RESTORE, which serialize keys in Redis's RDB format.
 
-`redraft.commands.rdb.payload` has the parts that all types share, each data type has its values.
+`redraft.commands.rdb.payload` implements the shared framing, and each data type serializes its own values.
 RESTORE parses the whole payload before it writes anything.
 """
 
@@ -39,7 +39,7 @@ from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
 SPARSE_BYTES_MAX: Final = VALUE_BYTES_MAX // 4
-"""A value that is too large for an uncompressed payload is still dumped if it stores no more than this."""
+"""DUMP accepts a sparse value that is too large uncompressed if it occupies at most this many bytes."""
 
 
 def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreValue:
@@ -51,7 +51,7 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
     reader = PayloadReader(contents, takes_newer=takes_newer)
     reader.is_before_0_4 = ctx.semantics < semantics.RELEASE_0_4
     reader.budget = None if reader.is_before_0_4 else ctx.keyspace.budget
-    ctx.keyspace.budget.spend(1)  # a request that has spent its budget loads no further value
+    ctx.keyspace.budget.spend(1)  # Fail before parsing if the request has already used up its budget.
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
     try:
         type_ = reader.value_type(reader.byte())
@@ -90,14 +90,14 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def payload_of(ctx: Context, key: bytes, record: bytes) -> bytes:
-    """Return the payload of a key, given its record."""
+    """Return the DUMP payload of a key, given its record."""
     return add_footer(data_type_of(record).dump(ctx, key))
 
 
 def restore(ctx: Context, args: list[bytes]) -> bytes:
     """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency].
 
-    A node may add MARK and the events of the commands that it has executed on a copy of the key.
+    A node that has executed commands on a copy of the key may append MARK and their keyspace events.
     """
     seen: set[bytes] = set()
     rest = iter(args[4:])
@@ -132,6 +132,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
         if time_ms > INT64_MAX:
             raise CommandError(invalid_expire_time(b"restore"))
     store(ctx, key)
-    if time_ms and (record := ctx.keyspace.engine.get(slot, key)) is not None:  # or all fields have expired
+    # The key is missing if it was a hash whose fields have all expired.
+    if time_ms and (record := ctx.keyspace.engine.get(slot, key)) is not None:
         ctx.keyspace.put(slot, key, with_key_deadline(record, time_ms))
     return OK

@@ -25,7 +25,7 @@ def delete(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def exists(ctx: Context, args: list[bytes]) -> bytes:
-    """EXISTS key [key ...] and TOUCH: the client's node records the use of keys."""
+    """EXISTS key [key ...], and also TOUCH, because the client's node records key accesses itself."""
     if has_many_keys(args) and (read := read_many_keys(ctx, args[1:], _count_keys)) is not None:
         return read
     return integer(sum(ctx.keyspace.find(ctx.slot_of(key), key) is not None for key in args[1:]))
@@ -48,7 +48,7 @@ def type_(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _rename(ctx: Context, args: list[bytes], *, overwrite: bool) -> bool:
-    """Rename a key, keeping its deadline; return whether the destination could be written."""
+    """Rename a key, keeping its expiry time.  Return False if the destination may not be overwritten."""
     old_slot, new_slot = ctx.slot_of(args[1]), ctx.slot_of(args[2])
     record = ctx.keyspace.find(old_slot, args[1])
     if record is None:
@@ -68,7 +68,7 @@ def rename(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def renamenx(ctx: Context, args: list[bytes]) -> bytes:
-    """RENAMENX key newkey; between databases it is what a node makes of MOVE."""
+    """RENAMENX key newkey.  Nodes also rewrite MOVE as a RENAMENX between databases."""
     is_move = database_of(args[1]) != database_of(args[2])
     if is_move and ctx.keyspace.find(ctx.slot_of(args[1]), args[1]) is None:
         return ZERO
@@ -76,12 +76,18 @@ def renamenx(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def move(_ctx: Context, args: list[bytes]) -> bytes:
-    """MOVE key db: only an invalid one comes here, so that its error has its place in a transaction."""
+    """Report the error of an invalid MOVE, at the right position in a transaction's replies.
+
+    A valid MOVE has already been rewritten as RENAMENX.
+    """
     raise CommandError(SAME_OBJECTS if arguments.int32(args[2]) == database_of(args[1]) else DB_OUT_OF_RANGE)
 
 
 def copy(ctx: Context, args: list[bytes]) -> bytes:
-    """COPY source destination [DB destination-db] [REPLACE]: the node has replaced a valid DB by a prefix."""
+    """COPY source destination [DB destination-db] [REPLACE].
+
+    The client's node has already converted a valid DB option into a prefix of the destination key.
+    """
     replace = False
     for option, argument in arguments.options(args[3:], b"db", b"replace"):
         if option == b"replace":

@@ -1,7 +1,8 @@
-"""KEYS as a long read (`redraft.commands.collections.long_read`): the keys of one moment, listed in slices.
+"""Executes KEYS in slices, while still listing the keys of a single point in time.
 
-The listing sees every write, and notes whether each key that it has not passed yet existed at the start.
-When slots are emptied or change their owner, it has to start again (`MembersGoneError`).
+The listing is a long read (`redraft.commands.collections.long_read`).  It observes every write ahead of its
+position, and records whether the key existed at the start.  If slots are flushed or change owner, it raises
+`MembersGoneError` and the command restarts.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from redraft.storage.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
 
 KEYS_PER_SLOT: Final = 16
-"""To begin with a slot takes about as long as to list so many keys."""
+"""The overhead of starting to list a slot, measured in listed keys."""
 
 
 def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: bytes) -> Slices:
-    """Make the reply with the matching keys that a database has now in some slots, which are ascending."""
+    """Build the reply to KEYS for a database, yielding between slices.  `slots` must be sorted."""
     pieces: list[bytes] = []
     count = 0
     with _Listing(keyspace, slots) as listing:
@@ -45,18 +46,16 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
 
 
 class _Listing(SlicedReader):
-    """Lists the keys of some slots."""
-
     slots: range
-    """The slots that the listing has not passed."""
+    """The slots that have not been completely listed yet."""
 
     def __init__(self, keyspace: Keyspace, slots: list[int]) -> None:
         super().__init__(keyspace, range(slots[0] if slots else SLOTS, SLOTS))
         self._listed = slots
         self._at = self._position = 0
-        """The index of the slot, and the scan position, from which it goes on."""
+        """The index of the current slot, and the scan position at which the listing resumes."""
         self._existed: dict[int, dict[bytes, bool]] = {}
-        """By slot: whether the keys existed at the start that were written before it has passed them."""
+        """Maps each slot to the keys written ahead of the scan, and whether each existed at the start."""
 
     def on_write(self, journal: Journal) -> None:
         for slot, key, old in journal:
@@ -66,7 +65,7 @@ class _Listing(SlicedReader):
                 self._existed.setdefault(slot, {}).setdefault(key, old is not None)
 
     def read(self) -> list[bytes]:
-        """Return the next keys; perhaps none although there are more."""
+        """Return the next slice of keys, which may be empty before the end."""
         keyspace = self._keyspace
         self._check_slots()
         found: list[bytes] = []
@@ -81,10 +80,10 @@ class _Listing(SlicedReader):
         return found
 
     def _scan(self) -> list[tuple[int, list[bytes], int]]:
-        """Return the slots of the next slice, each with its keys and the position after them."""
+        """Scan the next slice, and return (slot, keys, next position) for each slot in it."""
         keyspace, engine = self._keyspace, self._keyspace.engine
         left = SLICE_MEMBERS
-        if engine.on_disk:  # it reads the records too
+        if engine.on_disk:  # A disk engine reads the values along with the keys.
             left = max(1, min(left, SLICE_BYTES * keyspace.key_count // (keyspace.data_bytes + 1)))
         starts = list(self._starts(left))
         engine.load_slots(starts, left + 1)

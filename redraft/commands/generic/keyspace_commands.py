@@ -1,12 +1,12 @@
-"""Commands on the whole keyspace, executed by one group for the slots that it serves.
+"""Commands on the whole keyspace, which each group executes for the slots that it serves.
 
-Nodes send them as REDRAFT SLOTS, which says for which slots, and ask other groups for the rest.  In a
-transaction they cover all slots that the group serves.  For another database than 0 they have its prefix as
-an additional last word (`redraft.base.databases`).
+A node wraps such a command in REDRAFT SLOTS, which names the slots that the group is to cover.  In a
+transaction, the command covers all the group's slots.  For a database other than 0, the database's key prefix
+is appended as an extra argument (`redraft.base.databases`).
 
-A SCAN cursor is slot << 48 | position.  It is the same on every engine and replica, so it survives a
-failover. A group continues through the slots that it owns.  At the first slot of another group the cursor
-goes back to the client, whose next call goes to that group.
+A SCAN cursor is `slot << 48 | position`.  It is the same on every engine and replica, so it survives a
+failover.  A group scans consecutive slots until it reaches one that it does not own.  It then returns the
+cursor, and the client's next call is routed to that slot's group.
 """
 
 from __future__ import annotations
@@ -50,17 +50,20 @@ CURSOR_POSITION_BITS: Final = 48
 COMMITS: Final = b"commits"
 SLOT_STATS: Final = b"slot-stats"
 SLOT_FIGURES: Final = struct.Struct("<Hqq")
-"""A slot, its keys in all databases, and their bytes; -1 while those of an older store are still counted."""
+"""The encoding of a slot's number, key count over all databases, and size in bytes.
+
+The size is -1 while it is still being computed for a store from an older release.
+"""
 
 
 def parse_cursor(text: bytes, version: int = semantics.NEWEST) -> tuple[int, int]:
-    """Return (slot, position) of a cursor; slot 16384 is the end.  Raises CommandError."""
+    """Parse a SCAN cursor into (slot, position), where slot 16384 means the end.  Raises CommandError."""
     cursor = arguments.cursor(text, version)
     return min(cursor >> CURSOR_POSITION_BITS, SLOTS), cursor & ((1 << CURSOR_POSITION_BITS) - 1)
 
 
 def format_cursor(slot: int, position: int) -> bytes:
-    """Return a cursor; after the last slot it is 0, the end."""
+    """Encode a SCAN cursor, which is 0 after the last slot."""
     return b"%d" % (slot << CURSOR_POSITION_BITS | position) if slot < SLOTS else b"0"
 
 
@@ -76,7 +79,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     first = index = bisect_left(owned, slot)
     while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and len(stored) < limit:
         if slot in keyspace.transactions.locked:
-            break  # the next call waits for the transaction
+            break  # The next call will wait for the transaction that has locked the slot.
         if not (size := engine.slot_size(slot)) or not keyspace.databases.in_slot(database, slot, size):
             slot, position, index = slot + 1, 0, index + 1
             continue
@@ -113,9 +116,9 @@ def _is_wanted(ctx: Context, slot: int, key: bytes, type_wanted: bytes | None) -
 
 
 def slots(ctx: Context, args: list[bytes]) -> bytes:
-    """REDRAFT SLOTS slots command [argument ...]: execute a command for these slots only.
+    """REDRAFT SLOTS slots command [argument ...]: execute a command for the given slots only.
 
-    `redraft.replica.state.slot_guard` has checked that they are all served.
+    `redraft.replica.state.slot_guard` has already checked that the group serves all these slots.
     """
     handler = _HANDLERS.get(args[3].lower())
     if handler is None:
@@ -149,13 +152,17 @@ def keys(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _stored_keys(ctx: Context, database: int, slot: int) -> Iterable[bytes]:
-    """Return the keys of a slot; sorted in an entry (EXEC), as all replicas must reply the same."""
+    """Return a slot's keys.  In a log entry they are sorted, so that all replicas give the same reply."""
     found = keys_of_slot(ctx.keyspace, database, slot)
     return sorted(found) if ctx.write else found
 
 
 def randomkey(ctx: Context, args: list[bytes]) -> bytes:
-    """RANDOMKEY: where the choice is an upload, which is counted, the key that follows it, in a circle."""
+    """RANDOMKEY.
+
+    Key counts include the hidden keys of unfinished uploads.  If the random index falls on such a key, the
+    next visible key is returned, wrapping around at the end.
+    """
     database, args = split_database(args)
     expire_all(ctx.keyspace)
     count = _count(ctx, database)
@@ -174,11 +181,11 @@ def randomkey(ctx: Context, args: list[bytes]) -> bytes:
             if key is not None:
                 return bulk(name_of(key))
         chosen = max(0, chosen - size)
-    return NIL[ctx.proto]  # there are only uploads
+    return NIL[ctx.proto]  # The only keys are unfinished uploads.
 
 
 def _keys_near(ctx: Context, slot: int) -> list[bytes]:
-    """Return the keys after a random scan position of a large slot, in a circle."""
+    """Return the `WINDOW` keys that follow a random position in a large slot, wrapping around at the end."""
     scan = ctx.keyspace.engine.scan
     keys = scan(slot, ctx.random.below(POSITION_END), WINDOW)[0]
     if len(keys) < WINDOW:
@@ -213,18 +220,18 @@ def cluster(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def digest(ctx: Context, _args: list[bytes]) -> bytes:
-    """REDRAFT DIGEST, as an entry: every replica computes a digest of its state after this entry."""
+    """REDRAFT DIGEST: make every replica compute a digest of its state after this log entry."""
     ctx.keyspace.digest_requested = True
     return integer(ctx.keyspace.index)
 
 
 def commits(ctx: Context, _args: list[bytes]) -> bytes:
-    """COMMITS, for nodes only: how many transactions over several groups this one has executed."""
+    """COMMITS (internal): return the number of cross-group transactions that this group has executed."""
     return integer(ctx.keyspace.transactions.commits)
 
 
 def slot_stats(ctx: Context, _args: list[bytes]) -> bytes:
-    """SLOT-STATS, for nodes only, and never in an entry: an array of one string with `SLOT_FIGURES`."""
+    """SLOT-STATS (internal, never logged): return every slot's `SLOT_FIGURES` in a one-string array."""
     size_of, weights = ctx.keyspace.engine.slot_size, ctx.keyspace.weights
     figures = [
         SLOT_FIGURES.pack(slot, size_of(slot), weights.sizes[slot] if weights.known else -1)

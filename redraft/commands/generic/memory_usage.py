@@ -1,7 +1,7 @@
-"""MEMORY: the memory that a key takes.
+"""The MEMORY command, which reports how much memory a key uses.
 
-The size of a key is what the keyspace counts for it, and what `maxmemory` limits: exact for the bytes of
-names and values, an estimate for the overhead.  So MEMORY USAGE has nothing to sample.
+The reported size is the one that counts toward `maxmemory`: the exact length of names and values, plus an
+estimated overhead.  The keyspace keeps it up to date, so MEMORY USAGE does not need to sample.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The options of MIGRATE, which decide where its keys are."""
+"""Parses the options of MIGRATE to find which arguments are keys and passwords."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def migrate_options(words: Sequence[bytes]) -> Iterator[tuple[bytes, range]]:
 
 
 def migrated_keys(words: Sequence[bytes]) -> Sequence[int]:
-    """Return the positions of the keys."""
+    """Return the positions of the keys in a MIGRATE request."""
     return dict(migrate_options(words)).get(b"keys", (3,))
 
 
 def password_positions(words: Sequence[bytes]) -> Sequence[int]:
-    """Return the positions of what may be a password."""
+    """Return the positions of the MIGRATE arguments that may contain passwords."""
     return [at for name, positions in migrate_options(words) if name != b"keys" for at in positions]

@@ -1,8 +1,8 @@
-"""OBJECT: how Redis would store a value.
+"""The OBJECT command, which reports how Redis would store a value.
 
-redraft stores values differently, but clients and their tests use these answers.  Uses of keys are not
-replicated, so nodes keep OBJECT IDLETIME and OBJECT FREQ out of entries.  In the entries of older releases,
-the idle time is 0.
+redraft stores values differently, but clients and their tests rely on Redis's answers.  Access statistics are
+not replicated, so nodes keep OBJECT IDLETIME and OBJECT FREQ out of the log.  In entries written by older
+releases, the idle time is 0.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""SORT and SORT_RO: the sorted elements of a list, a set or a sorted set.
+"""SORT and SORT_RO, which sort the elements of a list, set or sorted set.
 
-The result is the same on every replica.  Elements that compare as equal are sorted by their bytes, and an
-unsorted set is in the order of SMEMBERS.  The patterns of BY and GET lead to other keys.  A group can read
-its own keys only, so the whole command is refused if a pattern leads elsewhere.  On the client port it is
-executed on a workspace then (`redraft.transactions.optimistic`).
+The result is the same on every replica: ties are broken by comparing bytes, and an unsorted set is returned
+in SMEMBERS order.  The patterns of BY and GET refer to other keys.  A group can read only its own keys, so it
+rejects the command if a pattern refers to another group.  On the client port, such a command runs as an
+optimistic transaction instead (`redraft.transactions.optimistic`).
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ from redraft.storage.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
 _ITSELF: Final = b"#"
 _SPACE: Final = b" \t\n\v\f\r"
 _WEIGHT_MIN: Final = 2.0**-1022
-"""Smaller numbers are invalid weights, because C's `strtod` reports an error for them."""
+"""The smallest nonzero magnitude of a sort weight, below which C's `strtod` reports an underflow."""
 
 _PLAIN_BYTES_MAX: Final = 100
-"""A decimal number of this length is neither infinite nor too small for a weight."""
+"""A decimal number of up to this many characters cannot overflow or underflow a double."""
 
 _TWO_WORDS: Final = frozenset((b"by", b"get", b"store"))
 
@@ -63,7 +63,7 @@ class _Options(Struct):
 
     @property
     def unsorted(self) -> bool:
-        """Whether BY contains no `*`, which means not to sort."""
+        """Whether sorting is disabled by a BY pattern without a `*`."""
         return self.by is not None and b"*" not in self.by
 
 
@@ -96,7 +96,7 @@ def pattern_option_position(words: Sequence[bytes]) -> int:
 
 
 def patterns_leave_slot(words: Sequence[bytes]) -> bool:
-    """Whether the patterns of a SORT may lead to keys of other slots than the sorted key's."""
+    """Return whether SORT's BY or GET patterns may refer to keys outside the sorted key's slot."""
     try:
         options = _parse(list(words[2:]), may_store=True)
     except CommandError:
@@ -109,7 +109,7 @@ def patterns_leave_slot(words: Sequence[bytes]) -> bool:
 
 
 def _slot_of_pattern(pattern: bytes) -> int | None:
-    """Return the slot of all keys that a pattern leads to; None if that depends on the elements."""
+    """Return the slot that a pattern's hash tag selects, or None if the slot depends on the element."""
     prefix = pattern.partition(b"*")[0]
     _, _, tag = prefix.partition(b"{")
     return key_slot(prefix) if tag.find(b"}") > 0 else None
@@ -159,7 +159,7 @@ def _elements(ctx: Context, key: bytes, value_type: int) -> list[bytes]:
 
 
 def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]:
-    """Return the requested elements in the requested order."""
+    """Return a key's elements, sorted and limited according to SORT's options."""
     record = ctx.keyspace.find(ctx.slot_of(key), key)
     value_type = type_of(record) if record is not None else LIST
     if value_type not in {LIST, SET, ZSET}:
@@ -175,7 +175,8 @@ def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]
         )
     elements = _elements(ctx, key, value_type) if record is not None else []
     if options.unsorted and value_type == SET and (options.store is not None or ctx.in_script):
-        options.alpha, options.by = True, None  # such a result must not depend on the order of a set
+        # A result that is stored or used by a script must not depend on the set's internal order.
+        options.alpha, options.by = True, None
     if not options.unsorted:
         elements = _sorted(ctx, elements, options)
     elif options.descending and value_type in {LIST, ZSET}:
@@ -201,7 +202,7 @@ def _sorted(ctx: Context, elements: list[bytes], options: _Options) -> list[byte
 
 
 def _are_plain_numbers(elements: list[bytes]) -> bool:
-    """Whether all elements are decimal numbers, and elements with equal numbers are equal."""
+    """Return whether all elements are plain decimals, with no two spellings of the same number."""
     if (
         b"".join(elements).translate(None, b"0123456789.-")
         or max(map(len, elements), default=0) > _PLAIN_BYTES_MAX
@@ -214,7 +215,7 @@ def _are_plain_numbers(elements: list[bytes]) -> bool:
 
 
 def _score(weight: bytes | None) -> float:
-    text = weight.partition(b"\0")[0] if weight else b""  # C strings end at a zero byte
+    text = weight.partition(b"\0")[0] if weight else b""  # Redis parses the weight as a C string.
     number = parse_score(text.lstrip(_SPACE)) if text else 0.0
     if number is None or 0 < abs(number) < _WEIGHT_MIN:
         raise CommandError(b"ERR One or more scores can't be converted into double")
@@ -227,7 +228,7 @@ def _score(weight: bytes | None) -> float:
 def _resolve_pattern(
     ctx: Context, pattern: bytes, elements: list[bytes], option: bytes, database: int
 ) -> Sequence[bytes | None]:
-    """Return the value that a pattern leads to for each element, None if there is none."""
+    """Look up a BY or GET pattern for each element.  A missing value is None."""
     if pattern == _ITSELF:
         return elements
     prefix, star, suffix = pattern.partition(b"*")

@@ -1,1 +1,1 @@
-"""HyperLogLogs: the commands, and the encodings of the registers."""
+"""HyperLogLogs, which are stored as strings in Redis's format.  Start with `sketch`."""

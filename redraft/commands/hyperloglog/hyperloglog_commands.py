@@ -13,15 +13,18 @@ from redraft.commands.strings.string_value import is_raw
 from redraft.storage.engine.value_record import edited_body, with_body_of
 
 OPENED_SKETCH_BYTES: Final = 32 * 1024
-"""A sketch takes about this much memory while it is merged."""
+"""The approximate memory that one HyperLogLog occupies while it is being merged."""
 SKETCH_VISITS: Final = 10
-"""Reading the registers of a sketch takes as long as visiting so many members of a collection."""
+"""The cost of reading a HyperLogLog's registers, measured in visited collection members."""
 
 _NOT_A_SKETCH: Final = b"WRONGTYPE Key is not a valid HyperLogLog string value."
 
 
 def _find(ctx: Context, key: bytes) -> tuple[bytes, Sketch] | None:
-    """Return (record, sketch) of a key, None without the key; raises CommandError for other strings."""
+    """Return a key's record and HyperLogLog, or None if it is missing.
+
+    Raises CommandError for other values.
+    """
     found = find_string(ctx, key)
     if found is None:
         return None
@@ -68,7 +71,7 @@ def pfadd(ctx: Context, args: list[bytes]) -> bytes:
 def pfcount(ctx: Context, args: list[bytes]) -> bytes:
     """PFCOUNT key [key ...].
 
-    In an entry, the estimate for a single key is stored in its sketch.  A read cannot store it.
+    When executed in a log entry, PFCOUNT of one key caches the estimate in the value.  A plain read cannot.
     """
     found = [each for each in _find_all(ctx, args[1:]) if each is not None]
     if not found:

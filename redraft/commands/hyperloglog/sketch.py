@@ -31,7 +31,7 @@ _EMPTY: Final = _MAGIC + bytes((_SPARSE,)) + bytes(11) + hyperloglog.EMPTY
 
 
 def is_sketch(data: bytes) -> bool:
-    """Whether a string looks like a sketch; its runs may still be corrupt."""
+    """Return whether a string has a valid HyperLogLog header.  Its registers may still be corrupt."""
     if len(data) < HEADER_BYTES or data[:_ENCODING_AT] != _MAGIC:
         return False
     encoding = data[_ENCODING_AT]
@@ -55,22 +55,21 @@ class Sketch:
 
     @property
     def is_dense(self) -> bool:
-        """Whether the encoding is dense."""
         return self._header[_ENCODING_AT] == _DENSE
 
     @property
     def cached(self) -> int | None:
-        """The stored estimate, None if it is out of date."""
+        """The cardinality estimate cached in the header, or None if it is stale."""
         if self._header[_STALE_AT] & _STALE:
             return None
         return int.from_bytes(self._header[_CACHED_AT:], "little")
 
     def cache(self, elements: int) -> None:
-        """Store an estimate."""
+        """Cache a cardinality estimate in the header."""
         self._header[_CACHED_AT:] = elements.to_bytes(8, "little")
 
     def values(self, others: bytes = _ZEROS) -> bytes:
-        """Return the registers, one byte each; of each the larger value, if others are given."""
+        """Return the element-wise maximum of the registers and `others`, with one byte per register."""
         return hyperloglog.merge_registers(others, self._registers, dense=self.is_dense)
 
     def add(self, elements: Sequence[bytes], sparse_bytes: int) -> bool:
@@ -98,7 +97,6 @@ class Sketch:
         self.invalidate_cache()
 
     def invalidate_cache(self) -> None:
-        """Mark the stored estimate as out of date."""
         self._header[_STALE_AT] |= _STALE
 
     def _become_dense(self, values: bytes) -> None:
@@ -107,7 +105,7 @@ class Sketch:
 
 
 def _values_of(sketches: Sequence[Sketch]) -> bytes:
-    """Return the largest value of each register."""
+    """Return the element-wise maximum of several HyperLogLogs' registers."""
     values = _ZEROS
     for sketch in sketches:
         values = sketch.values(values)
@@ -115,13 +113,13 @@ def _values_of(sketches: Sequence[Sketch]) -> bytes:
 
 
 def count(sketches: Sequence[Sketch]) -> int:
-    """Return the estimated number of distinct elements of all sketches together."""
+    """Estimate the cardinality of the union of several HyperLogLogs."""
     elements = estimate(hyperloglog.histogram(_values_of(sketches)))
-    if elements > INT64_MAX:  # impossible for registers that come from elements
+    if elements > INT64_MAX:  # Adding real elements cannot produce such registers.
         raise CorruptError
     return int(elements)
 
 
 def _room(sparse_bytes: int) -> int:
-    """Return the bytes for sparse registers, which never need more than one each."""
+    """Return the size limit of the sparse encoding, which needs at most one byte per register."""
     return max(0, min(sparse_bytes - HEADER_BYTES, REGISTERS))

@@ -1,1 +1,1 @@
-"""What all types share of Redis's serialization, for DUMP, RESTORE and RDB files."""
+"""The parts of Redis's RDB serialization that all data types share.  Start with `payload`."""

@@ -37,9 +37,9 @@ from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 ELEMENTS_MAX: Final = 16 * MIB
-"""Of a listpack or ziplist, and of a list that RESTORE gets in such parts (`semantics.RELEASE_0_3`).
+"""The maximum number of elements in a listpack, a ziplist or a restored quicklist, since release 0.3.
 
-An element of two bytes needs some fifty once it is read, and LZF packs forty of them into a byte.
+A two-byte element takes about fifty bytes once decoded, and LZF can compress forty elements into one byte.
 """
 
 _END: Final = 0xFF
@@ -55,13 +55,13 @@ def _number(raw: bytes) -> bytes:
 
 
 def declared_elements(data: bytes, *, is_ziplist: bool) -> int:
-    """Return how many elements a valid listpack or ziplist has at most, by its header."""
+    """Return an upper bound on the element count of a valid listpack or ziplist, based on its header."""
     counted = int.from_bytes(data[8:10] if is_ziplist else data[4:6], "little")
     return len(data) // 2 if counted == _UNCOUNTED else counted
 
 
 def check_count(elements: int) -> None:
-    """Raise LimitError if a payload packs too many elements."""
+    """Raise LimitError if a compactly encoded value has too many elements."""
     if elements > ELEMENTS_MAX:
         raise LimitError(f"A listpack, a ziplist or a list of them is limited to {ELEMENTS_MAX} elements")
 
@@ -93,7 +93,7 @@ def read_listpack(data: bytes, payload: PayloadReader) -> list[bytes]:
 
 
 def _listpack_element(reader: PayloadReader, first: int) -> tuple[int, bytes]:
-    """Return the size of an element in bytes, and its value."""
+    """Decode a listpack element, and return its encoded size and its value."""
     if first < 0x80:
         return 1, b"%d" % first
     if first < 0xC0:
@@ -115,7 +115,7 @@ def _listpack_element(reader: PayloadReader, first: int) -> tuple[int, bytes]:
 
 
 def write_listpack(elements: list[bytes]) -> bytes:
-    """Return a listpack; integers are encoded as such."""
+    """Encode elements as a listpack, using the integer encodings where possible."""
     body = encode_elements(elements)
     count = min(len(elements), _UNCOUNTED)
     size = _HEADER_BYTES + len(body) + 1
@@ -149,7 +149,7 @@ def read_ziplist(data: bytes, payload: PayloadReader) -> list[bytes]:
 
 
 def _ziplist_entry(reader: PayloadReader) -> tuple[int, bytes]:
-    """Return the size of an entry without its first field, and its value."""
+    """Decode a ziplist entry, and return its size (without the previous-entry field) and its value."""
     first = reader.byte()
     if first < 0x40:
         return 1 + first, reader.take(first)
@@ -182,9 +182,9 @@ def read_intset(data: bytes) -> list[bytes]:
 
 
 def pairs(elements: list[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the elements as pairs.
+    """Group a flat list into (name, value) pairs.
 
-    There must be at least one, and their first elements must be distinct.
+    Raises FormatError if the list is empty, has an odd length or repeats a name.
     """
     if not elements or len(elements) % 2:
         raise FormatError
@@ -193,7 +193,7 @@ def pairs(elements: list[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def distinct(elements: list[bytes]) -> list[bytes]:
-    """Return the elements, which must be distinct; there must be at least one."""
+    """Return the elements unchanged, or raise FormatError if there are none or any is repeated."""
     if not elements or len(set(elements)) != len(elements):
         raise FormatError
     return elements

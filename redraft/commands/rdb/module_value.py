@@ -1,12 +1,12 @@
-"""The values of Redis's modules in payloads and RDB files, such as JSON documents and Bloom filters.
+"""The RDB format of Redis module values, such as JSON documents and Bloom filters.
 
     value  = 7 length(id) field* length(0)
-    id     = the name of the module's type, nine characters of 6 bits; then 10 bits: its encoding's version
+    id     = the module type's name, as nine 6-bit characters, then a 10-bit encoding version
     field  = length(1 or 2) length                  an integer
            | length(3) 4 bytes | length(4) 8 bytes  a float or a double, little endian
            | length(5) string
 
-What the fields mean is up to each type, but any reader can skip them.  Invalid data raises FormatError.
+Each type defines the meaning of its fields, but any reader can skip them.  Invalid data raises FormatError.
 """
 
 from __future__ import annotations
@@ -21,34 +21,34 @@ from redraft.commands.rdb.payload import MODULE_VALUE, FormatError, PayloadReade
 _ALPHABET: Final = (string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_").encode()
 _VERSION_BITS: Final = 10
 _SHIFTS: Final = range(58, _VERSION_BITS - 1, -6)
-"""Of the characters in an id."""
+"""The bit offsets of the name's nine characters in a module type ID."""
 _END, _SIGNED, _UNSIGNED, _FLOAT, _DOUBLE, _STRING = range(6)
 _NUMBERS: Final = {_FLOAT: struct.Struct("<f"), _DOUBLE: struct.Struct("<d")}
 
 
 def module_type(name: bytes, version: int) -> int:
-    """Return the RDB type, as `PayloadReader.value_type` does, for a version of a module's encoding."""
+    """Return the number that `PayloadReader.value_type` reports for a module type and encoding version."""
     identity = sum(_ALPHABET.index(each) << shift for each, shift in zip(name, _SHIFTS, strict=True))
     return (identity | version) << 8 | MODULE_VALUE
 
 
 def is_of_module(type_: int) -> bool:
-    """Whether an RDB type is one that `module_type` returns."""
+    """Return whether an RDB type belongs to a Redis module."""
     return type_ & 0xFF == MODULE_VALUE
 
 
 def name_of(type_: int) -> str:
-    """Return the name in a module's RDB type."""
+    """Extract the type name, such as `ReJSON-RL`, from a module's RDB type."""
     return bytes(_ALPHABET[type_ >> 8 >> shift & 63] for shift in _SHIFTS).decode()
 
 
 def version_of(type_: int) -> int:
-    """Return the version in a module's RDB type."""
+    """Extract the encoding version from a module's RDB type."""
     return (type_ >> 8) % (1 << _VERSION_BITS)
 
 
 def module_value(type_: int, *fields: float | bytes | SparseString) -> bytes:
-    """Return the type and value that consist of unsigned integers, doubles and strings."""
+    """Serialize a module value whose fields are unsigned integers, doubles and strings."""
     parts = [MODULE_VALUE.to_bytes(), encode_length(type_ >> 8)]
     for field in fields:
         if isinstance(field, bytes):
@@ -63,37 +63,36 @@ def module_value(type_: int, *fields: float | bytes | SparseString) -> bytes:
 
 
 class ModuleReader:
-    """Reads the fields after the id; each must be of the kind that is asked for."""
+    """Reads the fields of a module value, raising FormatError if a field has an unexpected type."""
 
     def __init__(self, reader: PayloadReader) -> None:
         self._reader = reader
 
     def unsigned(self) -> int:
-        """Return an integer of 64 bits."""
+        """Read an unsigned 64-bit integer field."""
         self._expect(_UNSIGNED)
         return self._reader.length()
 
     def double(self) -> float:
-        """Return a double, which may be NaN."""
+        """Read a double field, which may be NaN."""
         self._expect(_DOUBLE)
         return float(self._reader.fields(_NUMBERS[_DOUBLE])[0])
 
     def string(self) -> bytes:
-        """Return a string."""
         self._expect(_STRING)
         return self._reader.string()
 
     def sparse_string(self, size: int, part_bytes: int) -> SparseString:
-        """Return a string as `PayloadReader.sparse_string` does."""
+        """Read a string field of known size, keeping only the parts that are not all zeros."""
         self._expect(_STRING)
         return self._reader.sparse_string(size, part_bytes)
 
     def end(self) -> None:
-        """Read the end of the value."""
+        """Consume the marker that ends a module value."""
         self._expect(_END)
 
     def skip(self) -> None:
-        """Go past all other fields and the end."""
+        """Skip the module value's remaining fields and its end marker."""
         reader = self._reader
         while (kind := reader.length()) != _END:
             if kind in {_SIGNED, _UNSIGNED}:

@@ -1,8 +1,8 @@
-"""The frame of DUMP payloads, and the encoding of lengths and strings in them.
+"""The framing of DUMP payloads, and the RDB encoding of lengths and strings.
 
     payload  = type value version crc
-    type     = 1 byte; the format of the value: see the module of each type
-    version  = 2 bytes, little endian; versions above VERSION_MAX are refused
+    type     = 1 byte that selects the value's format, which each data type's module documents
+    version  = 2 bytes, little endian; versions above VERSION_MAX are rejected
     crc      = 8 bytes, little endian: CRC-64/Jones of everything before it
 
     string   = length bytes | integer | compressed
@@ -10,8 +10,8 @@
     integer  = 0xC0, 0xC1 or 0xC2 and 1, 2 or 4 bytes, little endian, signed
     compressed = 0xC3 length(compressed) length(uncompressed) LZF data
 
-A `PayloadReader` never reads beyond its data.  Invalid data raises FormatError.  Strings are written
-uncompressed (`redraft.accel.payload`), but for a `SparseString`.  Nothing here knows keys or types of values.
+A `PayloadReader` never reads beyond its data, and raises FormatError for invalid data.  Strings are written
+uncompressed (`redraft.accel.payload`), except for a `SparseString`.
 """
 
 from __future__ import annotations
@@ -28,28 +28,31 @@ from redraft.base.limits import KIB, VALUE_BYTES_MAX
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 
 VERSION: Final = 10
-"""The version that is written, unless the type needs a newer one: Redis 7.0's."""
+"""The RDB version of Redis 7.0, which DUMP writes unless the value's type requires a newer version."""
 
 VERSION_7_2: Final = 11
-"""The newest that a cluster takes before `semantics.RELEASE_0_3`."""
+"""The newest RDB version that RESTORE accepts before `semantics.RELEASE_0_3`."""
 
 VERSION_VALKEY_9: Final = 80
-"""From this version on, the types that Redis 7.2 lacks are numbered by Valkey, and not as by Redis."""
+"""The first RDB version in which types newer than Redis 7.2 use Valkey's numbers instead of Redis's."""
 
 VERSION_MAX: Final = VERSION_VALKEY_9
-"""Redis 8.8 has 14.  Newer versions only add types, and an unknown type is refused."""
+"""The newest accepted RDB version.
+
+Redis 8.8 uses 14, but later versions only add types, and an unknown type is rejected anyway.
+"""
 
 OF_VALKEY: Final = 1 << 8
-"""Marks a type that Valkey has numbered."""
+"""A flag that distinguishes Valkey's RDB types from Redis's types with the same number."""
 _FIRST_TYPE_AFTER_7_2: Final = 22
 _VERSION_OF_TYPE: Final = {22: VERSION_VALKEY_9, 24: 12, 26: 13, 27: 14}
-"""Of the types that are written, by their first byte."""
+"""Maps each newer RDB type that redraft writes to the RDB version that it requires."""
 
 UNPACKED_BYTES_MAX: Final = VALUE_BYTES_MAX
-"""Limit for the size of a payload's contents after decompression."""
+"""The maximum size of a payload's contents after decompression."""
 
 MODULE_VALUE: Final = 7
-"""The type of the values of all modules; each begins with a length that identifies its own type."""
+"""The RDB type byte that all module values share.  It is followed by the ID of the module's type."""
 
 _HELD_BYTES_PER_STEP: Final = 4
 _BLOCK_BYTES: Final = 64 * KIB
@@ -76,20 +79,20 @@ class LimitError(FormatError):
 
 
 class SparseString(NamedTuple):
-    """A string of zeros but for some parts, which is written without being put together."""
+    """A string that is mostly zeros, and can be serialized without being assembled in memory."""
 
     size: int
     parts: list[tuple[int, bytes]]
-    """In order, with their offsets."""
+    """The nonzero parts of the string, as (offset, bytes) in ascending order."""
 
     def encode(self) -> bytes:
-        """Return it as a compressed string."""
+        """Encode the string as an LZF-compressed RDB string."""
         packed = compress_sparse(self.parts, self.size)
         return b"".join((_LZF.to_bytes(), encode_length(len(packed)), encode_length(self.size), packed))
 
 
 class PayloadReader:
-    """Reads the parts of a payload; all methods raise FormatError."""
+    """A cursor over RDB data.  Its methods raise FormatError if the data is invalid or truncated."""
 
     __slots__ = ("_at", "_data", "_held", "_room", "budget", "is_before_0_4", "is_of_valkey", "takes_newer")
 
@@ -99,24 +102,23 @@ class PayloadReader:
         self.takes_newer = takes_newer
         """Whether the rules of `semantics.RELEASE_0_3` apply: newer encodings, and stricter checks."""
         self.is_before_0_4 = False
-        """Whether it reads for an entry that is older than `semantics.RELEASE_0_4`."""
+        """Whether the payload is being parsed for a log entry older than `semantics.RELEASE_0_4`."""
         self.is_of_valkey = False
-        """Whether the payload or file has VERSION_VALKEY_9 or a later one."""
+        """Whether the data uses the RDB type numbers of Valkey 9 and later."""
         self._data = data
         self._at = 0
         self._room = room
         self._held = 0
         self.budget: Budget | None = None
-        """The budget of the RESTORE that it reads for."""
+        """The budget of the RESTORE request that is parsing this payload, or None for no limit."""
 
     @property
     def offset(self) -> int:
-        """How many bytes were read; more than there are after an attempt to read beyond the end."""
+        """The read position, which lies beyond the end of the data after a truncated read."""
         return self._at
 
     @property
     def is_at_end(self) -> bool:
-        """Whether all was read."""
         return self._at == len(self._data)
 
     def take(self, size: int) -> bytes:
@@ -127,7 +129,6 @@ class PayloadReader:
         return self._data[start : self._at]
 
     def byte(self) -> int:
-        """Return the next byte."""
         self._at += 1
         try:
             return self._data[self._at - 1]
@@ -135,7 +136,10 @@ class PayloadReader:
             raise FormatError from None
 
     def value_type(self, type_byte: int) -> int:
-        """Return the type of the value that follows; for a module's, its id is read and goes above 8 bits."""
+        """Return the full RDB type for a type byte.
+
+        A module's ID is read and placed above the low 8 bits.
+        """
         if type_byte == MODULE_VALUE:
             return self.length() << 8 | MODULE_VALUE
         return (
@@ -143,15 +147,15 @@ class PayloadReader:
         )
 
     def fields(self, layout: struct.Struct) -> tuple[Any, ...]:
-        """Return the fields that `layout` describes."""
+        """Read and unpack one fixed-size struct."""
         return layout.unpack(self.take(layout.size))
 
     def length(self) -> int:
-        """Return a length, which can be any 64-bit number."""
+        """Read an integer in RDB's length encoding, which covers all unsigned 64-bit values."""
         return self._length(self.byte())
 
     def count(self) -> int:
-        """Return a length that must not be 0."""
+        """Read a nonzero element count, and charge the memory budget for that many elements."""
         number = self.length()
         if not number:
             raise FormatError
@@ -159,7 +163,7 @@ class PayloadReader:
         return number
 
     def string(self) -> bytes:
-        """Return a string in any of its encodings."""
+        """Read an RDB string, which may be plain, an integer or compressed."""
         first = self.byte()
         if first in _INTEGERS:
             (number,) = self.fields(_INTEGERS[first])
@@ -167,7 +171,8 @@ class PayloadReader:
         if first != _LZF:
             return self.take(self._length(first))
         packed, size = self.length(), self.length()
-        if size > GROWTH_MAX * packed:  # This is damage, and must not be reported as a limit.
+        # LZF cannot expand this much, so report corruption instead of a limit.
+        if size > GROWTH_MAX * packed:
             raise FormatError
         self.reserve(size)
         value = decompress(self.take(packed), size)
@@ -176,9 +181,9 @@ class PayloadReader:
         return value
 
     def sparse_string(self, size: int, part_bytes: int) -> SparseString:
-        """Return a string that must have a size, without ever holding or counting its parts of zeros."""
+        """Read a string of exactly `size` bytes, neither keeping nor charging for its all-zero parts."""
         is_packed = self._data[self._at : self._at + 1] == _LZF.to_bytes()
-        in_blocks = is_packed and not self.is_before_0_4  # Older entries count the zeros too.
+        in_blocks = is_packed and not self.is_before_0_4  # Older log entries are charged for the zeros too.
         parts, start, zeros = [], 0, bytes(part_bytes)
         for block in self._unpacked_blocks(size, part_bytes) if in_blocks else [self.string()]:
             for at in range(0, len(block), part_bytes) if block != bytes(len(block)) else ():
@@ -193,7 +198,7 @@ class PayloadReader:
         return SparseString(size, parts)
 
     def _unpacked_blocks(self, size: int, part_bytes: int) -> Iterator[bytes]:
-        """Yield a compressed string in blocks, of which all but the last consist of whole parts."""
+        """Decompress a string in blocks, all but the last of which are multiples of `part_bytes`."""
         _, packed, declared = self.byte(), self.length(), self.length()
         if declared != size:
             raise FormatError
@@ -208,7 +213,7 @@ class PayloadReader:
         yield rest
 
     def skip_string(self) -> None:
-        """Go past a string without copying or decompressing it."""
+        """Skip a string without copying or decompressing it."""
         first = self.byte()
         if first in _INTEGERS:
             size = _INTEGERS[first].size
@@ -221,9 +226,9 @@ class PayloadReader:
             raise FormatError
 
     def hold(self, size: int) -> None:
-        """Ask the budget for `size` more bytes; raises CommandError.
+        """Charge the request's memory budget for `size` more bytes, or raise CommandError.
 
-        The work counts against the commands that follow, but never keeps a value from being loaded.
+        The corresponding work is charged too, but it can only make later commands fail.
         """
         if self.budget is not None:
             self._held += size
@@ -231,7 +236,7 @@ class PayloadReader:
             self.budget.steps_left -= size // _HELD_BYTES_PER_STEP
 
     def reserve(self, size: int) -> None:
-        """Count bytes that the value needs in addition to those in the payload."""
+        """Account for decompressed bytes, and raise LimitError if the payload expands too much."""
         self.hold(2 * size)
         self._room -= size
         if self._room < 0:
@@ -248,19 +253,22 @@ class PayloadReader:
 
 
 def version_in(payload: bytes) -> int:
-    """Return the version in a footer."""
+    """Return the RDB version in a DUMP payload's footer."""
     return int(_FOOTER.unpack_from(payload, len(payload) - _FOOTER.size)[0])
 
 
 def add_footer(contents: bytes, version: int = 0) -> bytes:
-    """Return the payload of a type and its value; by default in the oldest version that has the type."""
+    """Append the RDB version and checksum to a value.
+
+    Version 0 selects the oldest that supports its type.
+    """
     version = version or (_VERSION_OF_TYPE.get(contents[0], VERSION) if contents else VERSION)
     versioned = contents + version.to_bytes(2, "little")
     return versioned + crc64(versioned).to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def verify_footer(payload: bytes, version_max: int = VERSION_MAX) -> bytes | None:
-    """Return the type and value of a payload, None if its version or checksum is wrong."""
+    """Return a payload without its footer, or None if its version or checksum is wrong."""
     if len(payload) < _FOOTER.size:
         return None
     version, checksum = _FOOTER.unpack_from(payload, len(payload) - _FOOTER.size)

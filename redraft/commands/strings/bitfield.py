@@ -28,7 +28,7 @@ _WIDTH_MAX: Final = {b"i": 64, b"u": 63}
 
 
 class Field(NamedTuple):
-    """An integer type: signed or unsigned, and its width in bits."""
+    """The type of a BITFIELD integer: its signedness and its width in bits."""
 
     signed: bool
     width: int
@@ -38,7 +38,7 @@ class Field(NamedTuple):
         return raw - (1 << self.width) if self.signed and raw >> (self.width - 1) else raw
 
     def encode(self, number: int) -> int:
-        """Return the bits of an integer; of one that is out of range, the lowest bits."""
+        """Return an integer's two's complement bits, truncated to the field's width."""
         return number & ((1 << self.width) - 1)
 
     def clamp(self, number: int) -> int:
@@ -48,7 +48,7 @@ class Field(NamedTuple):
 
 
 class _Operation(NamedTuple):
-    """One GET, SET or INCRBY."""
+    """One GET, SET or INCRBY operation of a BITFIELD request."""
 
     name: bytes
     field: Field
@@ -65,7 +65,7 @@ class _Operation(NamedTuple):
         """Return the new value of the field, None if OVERFLOW FAIL prevents the write."""
         if self.name == b"incrby":
             new = old + self.number
-        else:  # unsigned fields take the number as an unsigned 64-bit integer
+        else:  # For an unsigned field, the argument is cast to an unsigned 64-bit integer.
             new = self.number if self.field.signed else self.number % (1 << 64)
         if self.overflow == b"wrap":
             return self.field.decode(self.field.encode(new))
@@ -79,7 +79,7 @@ def _field(text: bytes) -> Field:
 
 
 def _field_offset(text: bytes, width: int) -> int:
-    """Return an offset in bits; after `#` it counts fields of this width."""
+    """Parse a BITFIELD offset into bits.  With a `#` prefix, the offset is a multiple of `width`."""
     if text[:1] != b"#":
         return bit_offset(text)
     index = arguments.in_range(text[1:], BAD_OFFSET)
@@ -87,7 +87,7 @@ def _field_offset(text: bytes, width: int) -> int:
 
 
 def _operations(words: list[bytes]) -> list[_Operation]:
-    """Parse the operations of a request; raises CommandError."""
+    """Parse the operations of a BITFIELD request.  Raises CommandError."""
     operations = []
     overflow = b"wrap"
     at = 0
@@ -118,13 +118,13 @@ def _operation(name: bytes, words: list[bytes], overflow: bytes) -> _Operation:
 
 
 def _read(data: bytes | bytearray, operation: _Operation, base: int = 0) -> int:
-    """Return the value of a field; `data` starts at byte `base` of the string."""
+    """Read a BITFIELD integer from `data`, which starts at byte `base` of the string."""
     field = operation.field
     return field.decode(read_field(data, operation.offset - base * 8, field.width))
 
 
 def _execute(data: bytearray, operation: _Operation, base: int) -> int | None:
-    """Execute one operation; return its result."""
+    """Execute one BITFIELD operation and return its result, or None if OVERFLOW FAIL prevents it."""
     old = _read(data, operation, base)
     if operation.name == b"get":
         return old

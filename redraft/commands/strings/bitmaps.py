@@ -22,13 +22,13 @@ BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = b"ERR bit is not an integer or out of range"
 _NOTHING: Final = memoryview(b"")
 _WITH_OTHERS: Final = (b"diff", b"diff1", b"andor")
-"""Operations of BITOP that set the first source against the others."""
+"""The BITOP operations that compare the first source with the union of the other sources."""
 NEWER_OPERATIONS: Final = (*_WITH_OTHERS, b"one")
-"""Those of `semantics.RELEASE_0_3`."""
+"""The BITOP operations that require `semantics.RELEASE_0_3`."""
 
 
 def bit_offset(text: bytes) -> int:
-    """Return a bit offset; raises CommandError if no string can have it."""
+    """Parse a bit offset.  Raises CommandError if it lies outside the longest possible string."""
     return arguments.in_range(text, BAD_OFFSET, 0, 8 * VALUE_BYTES_MAX - 1)
 
 
@@ -63,7 +63,7 @@ def _scale(unit: bytes) -> int:
 
 
 def _range(start: int, end: int, scale: int, size: int) -> tuple[int, int]:
-    """Return the first and last bit of a range in a string of `size` bytes; crossed if it is empty."""
+    """Resolve a range in a string of `size` bytes to its first and last bit.  If empty, first > last."""
     total = size * 8 // scale
     start = max(start + total, 0) if start < 0 else start
     end = max(end + total, 0) if end < 0 else end
@@ -80,7 +80,10 @@ def _parse_range(words: list[bytes]) -> tuple[int, int, int]:
 
 
 def _older_count_range(words: list[bytes]) -> tuple[int, int, int]:
-    """Before `RELEASE_0_3`, BITCOUNT needs both numbers, and ignores the unit if they are crossed."""
+    """Parse BITCOUNT's range under the rules before release 0.3.
+
+    Both bounds are required, and the unit is ignored if they are negative and reversed.
+    """
     if len(words) not in {0, 2, 3}:
         raise CommandError(SYNTAX)
     start, end, _ = _parse_range(words[:2])
@@ -90,15 +93,15 @@ def _older_count_range(words: list[bytes]) -> tuple[int, int, int]:
 def bitcount(ctx: Context, args: list[bytes]) -> bytes:
     """BITCOUNT key [start [end [BYTE|BIT]]]."""
     parsed = None
-    if ctx.semantics >= semantics.RELEASE_0_3:  # older entries look at the key first
+    if ctx.semantics >= semantics.RELEASE_0_3:  # Older semantics look up the key before parsing the range.
         if len(args) == 5:
-            _parse_range(args[2:4])  # unlike BITPOS, it complains of the end before the unit
+            _parse_range(args[2:4])  # Unlike BITPOS, BITCOUNT validates the end before the unit.
         parsed = _parse_range(args[2:])
     found = find_value(ctx, args[1])
     if found is None:
         return ZERO
     start, end, scale = parsed or _older_count_range(args[2:])
-    if end < start < 0:  # as in Redis, checked before the range is limited to the string
+    if end < start < 0:  # As in Redis, check this before clamping the range to the string.
         return ZERO
     first, last = _range(start, end, scale, len(found))
     return integer(
@@ -110,7 +113,7 @@ def bitcount(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _views(string: StringValue, first: int, last: int) -> Iterator[tuple[int, memoryview]]:
-    """Yield the parts of a string with the bits from `first` to `last`, and the position of each."""
+    """Yield (bit offset, view) for each chunk of a string that overlaps bits `first` to `last`."""
     if first <= last:
         base = first & ~7
         for view in string.views(first >> 3, (last >> 3) + 1):
@@ -123,7 +126,8 @@ def bitpos(ctx: Context, args: list[bytes]) -> bytes:
     bit = arguments.integer(args[2])
     if bit not in {0, 1}:
         raise CommandError(b"ERR The bit argument must be 1 or 0.")
-    parsed = _parse_range(args[3:]) if ctx.semantics >= semantics.RELEASE_0_3 else None  # as for BITCOUNT
+    # Older semantics look up the key before parsing the range.
+    parsed = _parse_range(args[3:]) if ctx.semantics >= semantics.RELEASE_0_3 else None
     found = find_value(ctx, args[1])
     if found is None:
         return integer(-bit)
@@ -133,7 +137,7 @@ def bitpos(ctx: Context, args: list[bytes]) -> bytes:
         if position >= 0:
             return integer(base + position)
     if bit == 0 and first <= last and len(args) < 5:
-        return integer(len(found) * 8)  # without an end, the string is followed by zeros
+        return integer(len(found) * 8)  # Without an explicit end, the string counts as padded with zeros.
     return integer(-1)
 
 
@@ -167,7 +171,7 @@ def bitop(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _whole(string: StringValue | None) -> memoryview:
-    """Return all bytes of a string; only a long one is copied."""
+    """Return a view of a whole string, which is copied only if it is stored in pieces."""
     if string is None:
         return _NOTHING
     return string.value if isinstance(string, FlatString) else memoryview(string.read(0, len(string)))

@@ -1,7 +1,7 @@
-"""Operations on the bits of strings: count, find, combine, and read integers of any width.
+"""Counts, finds and combines the bits of strings, and reads and writes bit fields.
 
-Bit 0 is the most significant bit of the first byte.  Large strings are processed in chunks, each as one big
-integer, never bit by bit or byte by byte.  Nothing here knows commands, keys or replies.
+Bit 0 is the most significant bit of the first byte.  For speed, large strings are processed in chunks, each
+as one big integer, instead of byte by byte.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from itertools import pairwise
 from typing import Final
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Bytes converted to one integer; fits into a processor's cache."""
+"""The number of bytes that are processed as one big integer, chosen to fit in the CPU cache."""
 
 Combine = Callable[[int, Iterable[int]], int]
-"""Combines the chunk of the first string with those of the others, bitwise."""
+"""A bitwise function that combines a chunk of the first string with the other strings' chunks."""
 
 
 def _union(chunks: Iterable[int]) -> int:
@@ -40,7 +40,7 @@ COMBINATIONS: Final[dict[bytes, Combine]] = {
     b"andor": lambda first, others: first & _union(others),
     b"one": _in_exactly_one,
 }
-"""Operations of BITOP on several strings."""
+"""Maps the name of each BITOP operation except NOT to its function."""
 
 _INVERTED: Final = bytes(range(255, -1, -1))
 _BLANK: Final = {0: bytes(CHUNK_BYTES), 1: b"\xff" * CHUNK_BYTES}
@@ -85,14 +85,15 @@ def _find_byte_not(data: memoryview, blank: int, start: int, last: int) -> int:
     """Return the position of the first byte from `start` on that is not `blank`, `last` if there is none."""
     blanks = _BLANK[blank & 1]
     for at in range(start, last, CHUNK_BYTES):
-        chunk = bytes(data[at : min(at + CHUNK_BYTES, last)])  # bytes compare faster than views
+        # Comparing bytes is faster than comparing memoryviews.
+        chunk = bytes(data[at : min(at + CHUNK_BYTES, last)])
         if chunk != (blanks if len(chunk) == CHUNK_BYTES else blanks[: len(chunk)]):
             return at + len(chunk) - len(chunk.lstrip(blanks[:1]))
     return last
 
 
 def combine(combination: Combine, strings: Sequence[memoryview]) -> Iterator[bytes]:
-    """Yield the combination of the strings.  Shorter ones are extended with zeros."""
+    """Yield the bitwise combination of strings in chunks, padding shorter strings with zeros."""
     size = max(map(len, strings))
     for start, end in pairwise((*range(0, size, CHUNK_BYTES), size)):
         # In little endian, a short chunk is extended with zeros at its end.

@@ -26,7 +26,7 @@ _DIGEST_BYTES: Final = 16
 
 
 def holds(comparison: bytes, operand: bytes, string: StringValue | None) -> bool:
-    """Whether one of `COMPARISONS` is true; raises CommandError.  A missing key equals nothing."""
+    """Evaluate IFEQ, IFNE, IFDEQ or IFDNE, where a missing key is never equal.  Raises CommandError."""
     if string is None:
         is_equal = False
     elif comparison in {b"ifeq", b"ifne"}:
@@ -43,7 +43,7 @@ def _equals(string: StringValue, value: bytes) -> bool:
         return False
     at = 0
     for view in string.views(0, len(value)):
-        if not value.startswith(view, at):  # `==` would compare a view byte by byte
+        if not value.startswith(view, at):  # `==` on a memoryview would compare one byte at a time.
             return False
         at += len(view)
     return True
@@ -77,7 +77,7 @@ def _digest_in_slices(reader: MemberReader) -> Slices:
 
 
 def delex(ctx: Context, args: list[bytes]) -> bytes:
-    """DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]: without a condition, of any type."""
+    """DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest].  Only conditions require a string."""
     if len(args) not in {2, 4}:
         raise CommandError(wrong_arity(b"delex"))
     key, slot = args[1], ctx.slot_of(args[1])

@@ -1,7 +1,7 @@
-"""INCREX: adds an integer or a decimal number within bounds, and sets the key's expiry time with it.
+"""INCREX, which increments an integer or decimal within bounds and sets the key's expiry time.
 
-A sum beyond a bound changes nothing, not even the expiry time; with SATURATE the bound is stored instead.
-The reply is the number that the key has now, and what was added to it.
+If the sum is out of bounds, nothing changes, not even the expiry time, unless SATURATE stores the bound
+instead.  The reply contains the key's resulting value and the increment that was actually applied.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ _KIND_OF: Final = {
     **dict.fromkeys((*set_options.EXPIRY, b"persist"), b"expiry"),
     **{option: option for option in (b"lbound", b"ubound", b"saturate", b"enx")},
 }
-"""A request may have one option of each kind."""
+"""Maps each INCREX option to its kind.  Options of the same kind are mutually exclusive."""
 _WITHOUT_ARGUMENT: Final = frozenset((b"persist", b"saturate", b"enx"))
 _BOUNDS_CROSSED: Final = b"ERR LBOUND can't be greater than UBOUND"
 
 Options = dict[bytes, bytes]
-"""The arguments, by the names of the options in lower case."""
+"""Maps the lower-case name of each option in an INCREX request to its argument."""
 
 
 class _Outcome(NamedTuple):
-    """`body` is what to store, None if the sum is out of bounds."""
+    """The result of INCREX: the reply, and the record body to store, or None if out of bounds."""
 
     reply: bytes
     body: bytes | None
@@ -64,7 +64,10 @@ def increx(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _parse(words: list[bytes]) -> Options:
-    """Raises CommandError for the first word that is wrong; bounds and times are checked later."""
+    """Parse INCREX's options, raising CommandError at the first invalid one.
+
+    Bounds and expiry times are validated later.
+    """
     options: Options = {}
     kinds: set[bytes] = set()
     rest = iter(words)
@@ -85,7 +88,7 @@ def _parse(words: list[bytes]) -> Options:
 
 
 def _named_deadline_ms(ctx: Context, options: Options) -> int | None:
-    for unit in options.keys() & set_options.EXPIRY:  # one at most
+    for unit in options.keys() & set_options.EXPIRY:  # There is at most one expiry option.
         return set_options.deadline_ms(ctx, b"increx", unit, options[unit])
     if b"enx" in options:
         raise CommandError(b"ERR ENX flag requires an expiration")
@@ -108,7 +111,7 @@ def _bound(options: Options, name: bytes, parse: Callable[[bytes, bytes], Number
 
 
 class _IntegerAddition:
-    """In 64 bits."""
+    """The bounded addition of INCREX BYINT, in signed 64-bit integers."""
 
     def __init__(self, options: Options) -> None:
         self._increment = int(options.get(b"byint", b"1"))
@@ -129,7 +132,7 @@ class _IntegerAddition:
 
 
 class _DecimalAddition:
-    """In the arithmetic of INCRBYFLOAT."""
+    """The bounded addition of INCREX BYFLOAT, in the same extended precision as INCRBYFLOAT."""
 
     def __init__(self, options: Options) -> None:
         self._increment = _decimal(options[b"byfloat"], b"Increment")

@@ -18,10 +18,10 @@ from redraft.commands.reply import array, bulk, integer, mapping
 from redraft.commands.strings.string_commands import find_string
 
 CELLS_MAX: Final = 2**27
-"""Redis's limit: four bytes per cell within the default proto-max-bulk-len."""
+"""The maximum size of the LCS table.  In Redis, its 4-byte cells must fit the default proto-max-bulk-len."""
 
 BYTES_MAX: Final = 2**18
-"""Limit for both strings together.  It bounds the time for which other commands wait."""
+"""The maximum combined length of LCS's two strings, which bounds how long other commands wait."""
 
 _TOO_BIG: Final = b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
 
@@ -35,7 +35,7 @@ class Match(NamedTuple):
 
 
 def rows(first: bytes, second: bytes) -> list[int]:
-    """Return the rows of the table, including that of the empty prefix of `first`."""
+    """Return the rows of the LCS table as bit vectors, starting with the row for an empty prefix."""
     width = (1 << len(second)) - 1
     masks = dict.fromkeys(first, 0)
     for position, byte in enumerate(second):

@@ -1,12 +1,12 @@
-"""Long strings: stored in pieces, so that a command reads and writes only the pieces that it needs.
+"""Stores long strings in pieces, so that a command reads and writes only the pieces it needs.
 
-A long string is a collection.  Its members are named 0, 1, 2, … in 4 bytes, big-endian, and each has
-PIECE_BYTES of the string; only the last one may be shorter.  So its length follows from its record.  A string
-becomes long when an edit makes it longer than FLAT_BYTES_MAX, or when its value was uploaded in parts
-(`redraft.commands.strings.uploads`), and then stays long, as edits do not shorten strings.  There are longer
-flat records too: those that SET stores whole, and those of entries before `semantics.RELEASE_0_2`.
+A long string is a collection whose members are named 0, 1, 2, ... in 4 big-endian bytes.  Every piece but the
+last is PIECE_BYTES long, and the string's length can be computed from its record.
 
-The encoding of a long string is always "raw", as it is too long for the others.
+A string is converted to pieces when an edit makes it longer than FLAT_BYTES_MAX, or when it is uploaded in
+parts (`redraft.commands.strings.uploads`).  It is never converted back, because edits cannot shorten it.  A
+single record can still exceed FLAT_BYTES_MAX if SET stored it whole, or if it predates
+`semantics.RELEASE_0_2`.  The OBJECT ENCODING of a long string is always "raw".
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from redraft.storage.engine.value_record import body_of, deadline_of, with_deadl
 from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 PIECE_BYTES: Final = 64 * 1024
-"""An edit of one byte copies this much: some 10 µs."""
+"""The size of a long string's pieces.  Editing one byte copies a whole piece, which takes about 10 µs."""
 FLAT_BYTES_MAX: Final = PIECE_BYTES
-"""An edited string that is longer is stored in pieces: it is probably edited again."""
+"""The length above which an edited string is stored in pieces, because it will probably be edited again."""
 
 _NAME_BYTES: Final = 4
 _name: Final = struct.Struct(">I").pack
@@ -32,24 +32,27 @@ _ZEROS: Final = bytes(PIECE_BYTES)
 
 
 def piece_bounds(start: int, end: int) -> Bounds:
-    """Return the bounds of the names of the pieces that have a range of a string."""
+    """Return the range of member names whose pieces cover bytes [start, end) of a long string."""
     return _name(start // PIECE_BYTES), _name(-(-end // PIECE_BYTES))
 
 
 def piece_offset(name: bytes) -> int:
-    """Return where a piece begins in its string."""
+    """Return the byte offset in a long string at which the named piece begins."""
     return int.from_bytes(name) * PIECE_BYTES
 
 
 def _joined(pieces: Iterable[bytes | memoryview]) -> bytes:
-    """An engine may return copies of pieces: `bytes.join` would hold all of these beside the result."""
+    """Concatenate pieces one at a time.
+
+    An engine may return copies, and `bytes.join` would keep them all in memory along with the result.
+    """
     joined = BytesIO()
     joined.writelines(pieces)
     return joined.getvalue()
 
 
 class LongString(Collection):
-    """The long string of one key.  After `write`, call `save`."""
+    """A string that is stored in fixed-size pieces.  Call `save` after `write`."""
 
     __slots__ = ()
 
@@ -58,17 +61,17 @@ class LongString(Collection):
 
     @property
     def record(self) -> bytes:
-        """The key's record, after `save`."""
+        """The key's record as of the last `save`."""
         assert self._record is not None
         return self._record
 
     @property
     def is_raw(self) -> bool:
-        """Whether the encoding is "raw"."""
+        """Whether OBJECT ENCODING reports "raw", which is always the case for a long string."""
         return True
 
     def views(self, start: int, end: int) -> Iterator[memoryview]:
-        """Yield a range of the string, piece by piece; the string must have it."""
+        """Yield bytes [start, end) as one view per stored piece.  The range must lie within the string."""
         self._keyspace.budget.spend((end - start) // BYTES_PER_STEP // 2)
         for number in range(start // PIECE_BYTES, -(-end // PIECE_BYTES)):
             at = number * PIECE_BYTES
@@ -77,15 +80,16 @@ class LongString(Collection):
             yield memoryview(piece)[max(start - at, 0) : end - at]
 
     def read(self, start: int, end: int) -> bytes:
-        """Return a range of the string, which must have it."""
+        """Return bytes [start, end), which must lie within the string."""
         self._keyspace.budget.need(2 * (end - start))
         return _joined(self.views(start, end))
 
     def pieces(self, start: int, end: int) -> list[bytes]:
-        """Return a range of the string, which must have it and is not empty; whole pieces are not copied."""
+        """Return a valid, non-empty range of the string as a list, without copying whole pieces."""
         self._keyspace.budget.need(end - start)
         numbers = range(start // PIECE_BYTES, -(-end // PIECE_BYTES))
-        pieces = cast("list[bytes]", self.members.get_many(list(map(_name, numbers))))  # they are dense
+        # A long string has no missing pieces.
+        pieces = cast("list[bytes]", self.members.get_many(list(map(_name, numbers))))
         pieces[-1] = pieces[-1][: end - numbers[-1] * PIECE_BYTES]
         pieces[0] = pieces[0][start % PIECE_BYTES :]
         return pieces
@@ -123,7 +127,7 @@ class LongString(Collection):
             self.put_new(_name(at // PIECE_BYTES), _ZEROS[: end - at])
 
     def set_deadline(self, deadline_ms: int | None) -> None:
-        """Set when the key expires, after `save`."""
+        """Set or clear the key's expiry time.  The string must have been saved first."""
         if deadline_ms != deadline_of(self.record):
             body = body_of(self.record)
             self._record = with_deadline(body, deadline_ms) if deadline_ms is not None else body

@@ -1,7 +1,7 @@
-"""Replies with many megabytes of strings: read in slices, and sent in pieces instead of being joined.
+"""Builds replies with many megabytes of strings in slices, without concatenating them.
 
-Outside entries and transactions these are long reads (`redraft.commands.collections.long_read`) of the pieces
-of long strings, or of many keys on disk.
+Outside log entries and transactions, reading long strings or many keys on disk is spread over several turns
+of the event loop (`redraft.commands.collections.long_read`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from redraft.storage.engine.value_record import STRING
 
 
 class StringRange(NamedTuple):
-    """A bulk string of a reply that is still to be read; the string has this range."""
+    """A valid byte range of a long string, which will be read later as one bulk string of a reply."""
 
     key: bytes
     string: LongString
@@ -34,7 +34,7 @@ class StringRange(NamedTuple):
 
 
 def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
-    """Return the reply that consists of these parts, or the long read that makes it."""
+    """Build a reply from encoded fragments and unread string ranges, in slices if the ranges are large."""
     ranges = [part for part in parts if isinstance(part, StringRange)]
     if ctx.allows_long_reads and sum(part.end - part.start for part in ranges) > LONG_READ_BYTES:
         return long_read(ctx, _slices(ctx, parts))
@@ -44,7 +44,7 @@ def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
 
 
 def read_values(ctx: Context, reader: KeyReader) -> Slices:
-    """Make the reply to MGET: first of the records, then of the pieces of long strings."""
+    """Build MGET's reply in slices, reading the keys' records first and then any long strings."""
     nil, size = NIL[ctx.proto], 0
     parts: list[bytes | StringRange] = [array_head(len(reader.keys))]
     ranges: list[StringRange] = []
@@ -85,7 +85,7 @@ def _read_now(part: bytes | StringRange) -> bytes:
 def _slices(ctx: Context, parts: Sequence[bytes | StringRange]) -> Slices:
     pieces: list[bytes] = []
     with ExitStack() as stack:
-        readers = {  # all before the first slice, so that they show the same state
+        readers = {  # Open all readers before the first slice, so that they see the same state.
             at: stack.enter_context(
                 MemberReader(ctx, part.key, part.string, piece_bounds(part.start, part.end))
             )
@@ -106,6 +106,6 @@ def _read_range(reader: MemberReader, start: int, end: int) -> Generator[None, N
     while not reader.finished:
         for name, piece in zip(*reader.read(), strict=True):
             at = piece_offset(name)
-            pieces.append(piece[max(start - at, 0) : end - at])  # a whole piece is not copied
+            pieces.append(piece[max(start - at, 0) : end - at])  # Slicing a whole piece does not copy it.
         yield
     return [*pieces, b"\r\n"]

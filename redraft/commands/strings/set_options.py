@@ -18,29 +18,32 @@ WITH_ARGUMENT: Final = EXPIRY | COMPARISONS
 OF_GETEX: Final = EXPIRY | {b"persist"}
 OF_MSETEX: Final = EXPIRY | {b"keepttl", b"nx", b"xx"}
 OF_OLDER_SET: Final = OF_MSETEX | {b"get"}
-"""Before `semantics.RELEASE_0_3`."""
+"""The options that SET accepts before `semantics.RELEASE_0_3`."""
 OF_SET: Final = OF_OLDER_SET | COMPARISONS
 
 
 class Options(NamedTuple):
-    """Names are in lower case, and empty if the request has no option of the kind."""
+    """The parsed options of SET, GETEX or MSETEX.  Option names are in lower case, or empty if absent."""
 
     condition: bytes
-    """NX, XX, or one of `COMPARISONS`."""
+    """The condition for the write: NX, XX, IFEQ, IFNE, IFDEQ or IFDNE."""
     operand: bytes
-    """What that compares with."""
+    """The value or digest that the condition compares the key's value with."""
     expiry: bytes
-    """KEEPTTL, PERSIST, or one of `EXPIRY`."""
+    """The expiry option: EX, PX, EXAT, PXAT, KEEPTTL or PERSIST."""
     time: bytes
     get: bool
 
     def deadline_ms(self, ctx: Context, command: bytes) -> int | None:
-        """Return the deadline that they name; raises CommandError if it is out of range."""
+        """Return the requested expiry time, or None.  Raises CommandError if it is out of range."""
         return deadline_ms(ctx, command, self.expiry, self.time) if self.expiry in EXPIRY else None
 
 
 def parse(words: list[bytes], allowed: Collection[bytes]) -> Options:
-    """Parse options; raises CommandError.  An option may be repeated, but excludes the others of its kind."""
+    """Parse SET-style options, or raise CommandError.
+
+    An option may be repeated, but different conditions or different expiry options cannot be combined.
+    """
     condition = operand = expiry = time = b""
     get = False
     rest = iter(words)
@@ -63,7 +66,7 @@ def parse(words: list[bytes], allowed: Collection[bytes]) -> Options:
 
 
 def deadline_ms(ctx: Context, command: bytes, unit: bytes, argument: bytes) -> int:
-    """Return the deadline for EX, PX, EXAT or PXAT; raises CommandError if it is out of range."""
+    """Convert EX, PX, EXAT or PXAT to a time on the group's clock.  Raises CommandError if out of range."""
     time = arguments.integer(argument)
     if unit in {b"ex", b"exat"}:
         time *= 1000

@@ -42,10 +42,10 @@ from redraft.storage.engine.value_record import (
 
 
 def find_string(ctx: Context, key: bytes, bytes_max: int = VALUE_BYTES_MAX) -> tuple[bytes, bytes] | None:
-    """Return (record, payload) of a string, None without the key; raises CommandError for another type.
+    """Return a string's record and a copy of its value, or None if the key is missing.
 
-    It copies the payload: for numbers and other short strings.  One of more than `bytes_max` bytes is cut
-    after one more byte, which is enough to refuse it.
+    This is meant for numbers and other short strings.  The value is truncated to `bytes_max + 1` bytes, which
+    is enough to reject it as too long.  Raises CommandError for the wrong type.
     """
     found = find_value(ctx, key)
     return (found.record, found.read(0, min(len(found), bytes_max + 1))) if found is not None else None
@@ -67,7 +67,8 @@ def set_(ctx: Context, args: list[bytes]) -> bytes:
     """SET key value [NX|XX|IFEQ|IFNE value|IFDEQ|IFDNE digest] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]."""
     key, body = args[1], body_of_value(args[2])
     keyspace, slot = ctx.keyspace, ctx.slot_of(key)
-    if len(args) == 5 and (unit := args[3].lower()) in set_options.EXPIRY:  # fast path for the usual form
+    # This is a fast path for SET with only an expiry time.
+    if len(args) == 5 and (unit := args[3].lower()) in set_options.EXPIRY:
         keyspace.put(slot, key, with_deadline(body, set_options.deadline_ms(ctx, b"set", unit, args[4])))
         return OK
     is_newer = ctx.semantics >= semantics.RELEASE_0_3
@@ -82,14 +83,14 @@ def set_(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _is_allowed(ctx: Context, key: bytes, options: set_options.Options) -> bool:
-    """Whether a key meets the condition; raises CommandError."""
+    """Return whether a key meets a condition such as NX or IFEQ.  Raises CommandError."""
     if options.condition in comparisons.COMPARISONS:
         return comparisons.holds(options.condition, options.operand, find_value(ctx, key))
     return (ctx.keyspace.find(ctx.slot_of(key), key) is None) == (options.condition == b"nx")
 
 
 def _record(body: bytes, deadline_ms: int | None, kept: bytes | None) -> bytes:
-    """Return a record with a deadline, or else with that of the record `kept`."""
+    """Build a record that expires at `deadline_ms`, or else keeps the expiry time of the record `kept`."""
     if deadline_ms is not None:
         return with_deadline(body, deadline_ms)
     return with_body_of(kept, body) if kept is not None else body
@@ -154,7 +155,7 @@ def append(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _write_upload(ctx: Context, key: bytes, old: StringValue | None, at: int, upload: LongString) -> bytes:
-    """Write an uploaded argument into a string; pieces that fit as they are, are not copied."""
+    """Write an argument that was uploaded in parts into a string, reusing aligned pieces without copying."""
     if at + len(upload) > VALUE_BYTES_MAX:
         raise CommandError(TOO_LONG)
     return integer(overwrite_long(ctx, key, old, at, upload.pieces(0, len(upload))))
@@ -184,7 +185,7 @@ def setrange(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def check_setrange(words: Sequence[memoryview]) -> None:
-    """Refuse a SETRANGE whose result would be too long, whatever the key has."""
+    """Reject a SETRANGE whose result would be too long regardless of the key's current value."""
     if (arguments.parse_integer(bytes(words[2][:32])) or 0) + len(words[3]) > VALUE_BYTES_MAX:
         raise CommandError(TOO_LONG)
 
@@ -205,7 +206,7 @@ def getrange(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _add(ctx: Context, key: bytes, increment: int) -> bytes:
-    """Add to an integer; a missing key counts as 0."""
+    """Increment a key's integer value, treating a missing key as 0, and return the reply."""
     slot = ctx.slot_of(key)
     found = find_string(ctx, key, long_double.TEXT_BYTES_MAX)
     record, number = (found[0], arguments.integer(found[1])) if found is not None else (b":", 0)
@@ -256,7 +257,7 @@ def incrbyfloat(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def decimal_body(text: bytes) -> bytes:
-    """Return the body for the result of a decimal addition: its encoding is never "int"."""
+    """Return the record body for a floating-point sum, whose OBJECT ENCODING is never "int"."""
     return computed_body(text) if b"." not in text else string_body(text)
 
 
@@ -267,7 +268,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
     nil = NIL[ctx.proto]
     keyspace = ctx.keyspace
     replies: list[bytes] = []
-    unread: dict[int, StringRange] = {}  # by position in the reply
+    unread: dict[int, StringRange] = {}  # The long strings are keyed by their position in the reply.
     strings_size = copied = 0
     for slot, key in zip(ctx.slots_of(args[1:]), args[1:], strict=True):
         record = keyspace.find(slot, key)
@@ -280,7 +281,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
             string = string_of(keyspace, slot, key, record)
             if string is not None:
                 strings_size += len(string)
-                ctx.check_reply_size(strings_size)  # before the next one is read
+                ctx.check_reply_size(strings_size)  # Check the size before copying another string.
             if isinstance(string, LongString):
                 unread[len(replies)] = StringRange(key, string, 0, len(string))
                 replies.append(b"")
@@ -289,7 +290,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
     size = sum(map(len, replies))
     if unread:
         size += sum(part.end for part in unread.values())
-        if ctx.write:  # in an entry the limit is part of the semantics, to the byte
+        if ctx.write:  # In a log entry, every release must apply the limit to exactly the same size.
             size += sum(len(b"$%d\r\n\r\n" % part.end) for part in unread.values())
     ctx.check_reply_size(size)
     if unread or size > LONG_READ_BYTES:

@@ -1,4 +1,4 @@
-"""Strings in payloads: type 0, `string`."""
+"""Serializes strings as RDB type 0, which is a single RDB string."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ TYPES: Final = (0,)
 
 
 def write(ctx: Context, key: bytes) -> bytes:
-    """Return the type and value of a key."""
+    """Serialize a key's string as an RDB type byte and value."""
     string = find_value(ctx, key)
     assert string is not None
     return b"\0" + encode_string(string.read(0, len(string)))
 
 
 def read(_type: int, reader: PayloadReader) -> StoreValue:
-    """Parse a string; raises FormatError."""
+    """Parse a serialized string and return a function that stores it.  Raises FormatError."""
     body = string_body(reader.string())
     return lambda ctx, key: ctx.keyspace.put(ctx.slot_of(key), key, body)

@@ -1,4 +1,4 @@
-"""How commands find, read and edit strings, whether a record holds the whole string or it is in pieces."""
+"""Finds, reads and edits strings, whether they are stored in one record or in pieces."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ from redraft.storage.keyspace.keyspace import Keyspace
 
 _EMBEDDED_BYTES_MAX: Final = 44
 COPIED_BYTES_MAX: Final = 4 * MIB
-"""A longer string is not copied twice to set when it expires."""
+"""The length above which setting a string's expiry time converts it to pieces, to avoid later copies."""
 _NOTHING: Final = memoryview(b"")
 
 
 def is_raw(record: bytes) -> bool:
-    """Whether a string that its record holds has the encoding "raw"."""
+    """Return whether a string record was edited in place, which makes its OBJECT ENCODING "raw"."""
     return record[BODY_AT if record[0] == EXPIRING else 0] == EDITED
 
 
 class FlatString:
-    """A string that its record holds.  For reading it has the methods of `LongString`."""
+    """A string that is stored whole in its key's record, with the same read methods as `LongString`."""
 
     __slots__ = ("record", "value")
 
@@ -55,7 +55,7 @@ class FlatString:
 
     @property
     def is_raw(self) -> bool:
-        """Whether the encoding is "raw"."""
+        """Whether the string was edited in place, which makes its OBJECT ENCODING "raw"."""
         return is_raw(self.record)
 
     def views(self, start: int, end: int) -> Iterator[memoryview]:
@@ -63,11 +63,10 @@ class FlatString:
         yield self.value[start:end]
 
     def read(self, start: int, end: int) -> bytes:
-        """Return a range of the string."""
         return bytes(self.value[start:end])
 
     def reply(self) -> bytes:
-        """Return the reply to GET."""
+        """Return the whole string as a bulk string reply."""
         record, at = self.record, BODY_AT if self.record[0] == EXPIRING else 0
         return bulk(bytes(self.value)) if record[at] == INTEGER else record[record.index(b"$", at) :]
 
@@ -84,7 +83,7 @@ def string_of(keyspace: Keyspace, slot: int, key: bytes, record: bytes) -> Strin
 
 
 def find_value(ctx: Context, key: bytes) -> StringValue | None:
-    """Return the string of a key, None without the key; raises CommandError for another type."""
+    """Return a key's string, or None if the key is missing.  Raises CommandError for the wrong type."""
     slot = ctx.slot_of(key)
     record = ctx.keyspace.find(slot, key)
     if record is None:
@@ -96,7 +95,7 @@ def find_value(ctx: Context, key: bytes) -> StringValue | None:
 
 
 def overwrite(ctx: Context, key: bytes, old: StringValue | None, at: int, patch: bytes | bytearray) -> None:
-    """Write into the string of a key, which becomes "raw"; a gap before the patch is filled with zeros."""
+    """Write `patch` into a key's string at an offset, padding with zeros.  The encoding becomes "raw"."""
     size, end = len(old or b""), at + len(patch)
     is_long = max(size, end) > FLAT_BYTES_MAX and ctx.semantics >= semantics.RELEASE_0_2
     if is_long or isinstance(old, LongString):
@@ -110,7 +109,7 @@ def overwrite(ctx: Context, key: bytes, old: StringValue | None, at: int, patch:
 def overwrite_long(
     ctx: Context, key: bytes, old: StringValue | None, at: int, patch: Iterable[bytes | bytearray]
 ) -> int:
-    """Do what `overwrite` does, given that the result is a long string; return its length."""
+    """Write into a key's string at an offset, store the result in pieces, and return its length."""
     string = old if isinstance(old, LongString) else LongString.new(ctx, key, LONG_STRING)
     if isinstance(old, FlatString):
         string.write(0, old.value)
@@ -124,9 +123,9 @@ def overwrite_long(
 
 
 def set_deadline(ctx: Context, key: bytes, record: bytes, deadline_ms: int | None) -> None:
-    """Set when the key with this record expires; None: never.  The deadline is not over.
+    """Set a key's expiry time, or clear it if `deadline_ms` is None.
 
-    As the record is copied, a very long string is put into pieces: the next time it costs nothing.
+    This copies the record, so a very long string is converted to pieces, which makes later changes cheap.
     """
     value_type = record[BODY_AT if record[0] == EXPIRING else 0]
     is_long = len(record) > COPIED_BYTES_MAX and value_type in STRINGS
@@ -151,7 +150,7 @@ def store_raw(ctx: Context, key: bytes, pieces: Iterable[bytes], size: int) -> N
 
 
 def encoding(body: bytes) -> bytes:
-    """Return Redis's name for the encoding."""
+    """Return the OBJECT ENCODING that Redis would report for a string."""
     if body[0] in {EDITED, LONG_STRING}:
         return b"raw"
     value = payload(body)

@@ -1,4 +1,4 @@
-"""The data type string and its rows of the command table."""
+"""The string data type and its rows of the command table."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _options_of_set = options_from(3, b" ".join(set_options.WITH_ARGUMENT))
 
 
 def _set_flags(words: Sequence[bytes]) -> str:
-    """Return the flags of SET's key, which is returned only with GET."""
+    """Return the key flags for a SET request, which needs read access only with the GET option."""
     if any(word.lower() == b"get" for word in words[3:]):
         return _UPDATE
     return "OW update" if COMPARISONS.isdisjoint(map(bytes.lower, words[3:])) else "RW update"

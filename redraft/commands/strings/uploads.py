@@ -1,16 +1,16 @@
-"""Uploads: long arguments of a write, which reach the group in parts before the command itself.
+"""Uploads, which send a write's long arguments to its group in parts, ahead of the command.
 
-A node splits a command with long arguments (`redraft.node.requests.large_writes`), so that no entry of the
-log and no message holds one whole, and other clients' commands go in between.  It sends to the group
+A node splits up a command with long arguments (`redraft.node.requests.large_writes`), so that no log entry or
+message has to contain a whole argument, and other clients' commands can run in between.  It sends:
 
-    REDRAFT UPLOAD slot name offset bytes                                   a part of an argument
-    REDRAFT UPLOADED slot count { position name length } word ...           the command
-    REDRAFT UPLOADED slot count { position name length }                    nothing: the uploads are deleted
+    REDRAFT UPLOAD slot name offset bytes                                   one part of an argument
+    REDRAFT UPLOADED slot count { position name length } word ...           execute the command
+    REDRAFT UPLOADED slot count { position name length }                    discard the uploads
 
-The slot is that of all keys of the command.  Until then an upload is a long string under a key of its own in
-this slot, so migrations and snapshots have it.  The key expires when its node stops sending.  Commands on the
-whole keyspace do not show it (`is_upload`).  SET and the like take over the pieces of the upload; other
-commands get the argument in one piece.
+All the command's keys are in `slot`.  Until the command runs, each upload is a long string under a hidden key
+in that slot, so migrations and snapshots include it.  The key expires if its node stops sending, and commands
+such as KEYS omit it (`is_upload`).  Commands such as SET adopt the upload's pieces without copying, and other
+commands receive the reassembled argument.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from redraft.storage.engine.value_record import LONG_STRING, body_of, collection
 
 _PREFIX: Final = b"\0redraft upload "
 UPLOAD_MS: Final = 600_000
-"""An upload is deleted this long after one of its parts; it is renewed at half time."""
+"""The time to live of an unfinished upload.  A new part renews it once half of it has passed."""
 
 Execute = Callable[[Context, list[bytes]], bytes]
-"""Executes one command; a command that fails changes nothing."""
+"""A function that executes one command, and undoes its writes if it fails."""
 
 
 class Upload(NamedTuple):
-    """An argument of a command that was uploaded: its position in the command, its name and its length."""
+    """An argument that was uploaded in parts: its position in the command, its hidden key and its length."""
 
     position: int
     name: bytes
@@ -44,17 +44,17 @@ class Upload(NamedTuple):
 
 
 def upload_name(node_id: int, incarnation: int, number: int) -> bytes:
-    """Return the name of a node's upload: no other upload ever has it."""
+    """Return a key name for an upload that is unique across all nodes and restarts."""
     return b"%b%d %d %d" % (_PREFIX, node_id, incarnation, number)
 
 
 def is_upload(key: bytes) -> bool:
-    """Whether a key is an upload."""
+    """Return whether a key has the prefix of the hidden keys that store partly uploaded arguments."""
     return key.startswith(_PREFIX)
 
 
 def is_stored_upload(slot: int, key: bytes, record: bytes) -> bool:
-    """Whether a stored key is an upload, and not a client's key that merely has such a name."""
+    """Return whether a stored key really is an upload, and not a client's key with the same prefix."""
     if not is_upload(key):
         return False
     is_numbered = key.removeprefix(_PREFIX).replace(b" ", b"").isdigit()
@@ -63,18 +63,18 @@ def is_stored_upload(slot: int, key: bytes, record: bytes) -> bool:
 
 
 class UploadedValue(bytes):
-    """Stands for an uploaded value in the words of a command."""
+    """A placeholder in a command's arguments for a long value that was uploaded in advance."""
 
     string: LongString
 
 
 def body_of_value(value: bytes) -> bytes:
-    """Return the body of a record for a value that a command stores."""
+    """Return the record body that stores a string argument, reusing its pieces if it was uploaded."""
     return body_of(value.string.record) if type(value) is UploadedValue else string_body(value)
 
 
 def upload(ctx: Context, args: list[bytes]) -> bytes:
-    """REDRAFT UPLOAD slot name offset bytes: parts must come in order, or one might be missing unnoticed."""
+    """REDRAFT UPLOAD slot name offset bytes.  Parts must arrive in order, so that a gap is detected."""
     ctx.slot = int(args[2])
     string = LongString.open_(ctx, args[3], LONG_STRING)
     if int(args[4]) != len(string):
@@ -89,7 +89,7 @@ def upload(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def encode_uploaded(slot: int, uploads: list[Upload], words: list[bytes]) -> list[bytes]:
-    """Return the words of REDRAFT UPLOADED."""
+    """Build the REDRAFT UPLOADED request that executes `words` with its uploaded arguments."""
     fields = [field for each in uploads for field in (b"%d" % each.position, each.name, b"%d" % each.length)]
     return [b"REDRAFT", b"UPLOADED", b"%d" % slot, b"%d" % len(uploads), *fields, *words]
 
@@ -105,7 +105,7 @@ def uploaded(ctx: Context, args: list[bytes], execute: Execute, rows: Mapping[by
         try:
             is_whole = _insert(ctx, uploads, words, rows[words[0].lower()])
             reply = execute(ctx, words) if is_whole else error(UPLOAD_LOST)
-        except CommandError as refused:  # the budget has no room for the joined arguments
+        except CommandError as refused:  # The reassembled arguments exceed the memory budget.
             reply = refused.reply
     for each in uploads:
         _end(ctx, each.name, words[1] if words else each.name)
@@ -132,7 +132,7 @@ def _insert(ctx: Context, uploads: list[Upload], words: list[bytes], command: Co
 
 
 def _end(ctx: Context, name: bytes, key: bytes) -> None:
-    """Delete an upload; its pieces stay if `key` has taken them over."""
+    """Delete an upload's hidden key, keeping its pieces if `key` has adopted them as its value."""
     keyspace, slot = ctx.keyspace, ctx.slot
     record = keyspace.find(slot, name)
     if record is None:

@@ -1,7 +1,7 @@
-"""All commands, collected from the data types and from the tables of this package.
+"""Collects all commands from the data types and from the tables in this package.
 
-A command's id is its position in `COMMANDS`.  The native scan and the executor of one process use these ids;
-they are neither stored nor sent.
+A command's ID is its index in `COMMANDS`.  IDs are used only within one process, by the request scanner in C
+and the executor, and are never stored or sent.
 """
 
 from __future__ import annotations
@@ -36,33 +36,33 @@ COMMANDS: tuple[Command, ...] = (
     *SCRIPTING,
     *SEARCH,
 )
-"""Every command; containers include their subcommands."""
+"""All top-level commands.  Subcommands are nested in their containers."""
 
 COMMAND_IDS: dict[bytes, int] = {command.name: number for number, command in enumerate(COMMANDS)}
-"""Ids by lower-case name."""
+"""Maps lower-case command names to their indexes in `COMMANDS`."""
 
 COMMANDS_BY_NAME: dict[bytes, Command] = {command.name: command for command in COMMANDS}
-"""Commands by lower-case name."""
+"""Maps lower-case names to top-level commands."""
 
 ROWS: dict[bytes, Command] = {
     row.name: row for command in COMMANDS for row in (command, *command.subcommands)
 }
-"""Commands and subcommands by name."""
+"""Maps lower-case names to commands, and `container|name` to subcommands."""
 
 
 def ids_of(is_wanted: Callable[[Command], object]) -> frozenset[int]:
-    """Return the ids of the commands with some property."""
+    """Return the IDs of the commands that satisfy a predicate."""
     return frozenset(number for number, command in enumerate(COMMANDS) if is_wanted(command))
 
 
 MOVABLE_KEY_COMMANDS = ids_of(lambda command: command.has_movable_keys)
-"""Ids of the commands whose keys the native scan cannot find."""
+"""The IDs of the commands whose keys the request scanner in C cannot find."""
 
 BLOCKING_COMMANDS = ids_of(lambda command: command.is_blocking)
-"""Ids of the commands that can block their client."""
+"""The IDs of the commands that can block their client."""
 
 CONTAINERS = ids_of(lambda command: command.subcommands)
-"""Ids of the commands that have subcommands."""
+"""The IDs of the commands that have subcommands."""
 
 OBJECT = COMMAND_IDS[b"object"]
 
@@ -70,7 +70,7 @@ assert len(COMMAND_IDS) == len(COMMANDS), "a command is in the table twice"
 
 
 def find_row(words: Sequence[bytes]) -> Command | None:
-    """Return the command or subcommand that words call, however many they are."""
+    """Return a request's command or subcommand without checking its arity, or None if it is unknown."""
     command = COMMANDS_BY_NAME.get(words[0].lower())
     if command is not None and command.subcommands and len(words) > 1:
         return ROWS.get(b"%b|%b" % (command.name, words[1].lower()))
@@ -78,16 +78,16 @@ def find_row(words: Sequence[bytes]) -> Command | None:
 
 
 def reads_usage(number: int, request: bytes) -> bool:
-    """Whether a request for a command id asks when or how often a key was used, which no entry can tell."""
+    """Return whether a request is OBJECT FREQ or IDLETIME, which need statistics that are not replicated."""
     return number == OBJECT and b"".join(split_request(request)[1:2]).lower() in {b"freq", b"idletime"}
 
 
 def scan_table() -> list[tuple[bytes, int, int, int, int, int]]:
-    """Return the table for `accel.scan.configure`: (name, kind, arity, first, last, step) by id.
+    """Return the table for `accel.scan.configure`: (name, kind, arity, first, last, step) by command ID.
 
-    Commands on the whole keyspace, blocking commands, OBJECT and those that name databases have the kind
-    LOCAL here, so that the node handles them first. Commands in `MOVABLE_KEY_COMMANDS` have no keys here, so
-    that the node finds their keys.
+    Whole-keyspace commands, blocking commands with fixed keys, OBJECT and commands that name databases are
+    listed as LOCAL, so that the client's node handles them first.  `MOVABLE_KEY_COMMANDS` are listed without
+    keys, so that the node finds their keys in Python.
     """
     return [(command.name, _scan_kind(command), command.arity, *command.routing_keys) for command in COMMANDS]
 

@@ -1,4 +1,4 @@
-"""Table of the bitmap commands."""
+"""The command table's rows for the bitmap commands."""
 
 from __future__ import annotations
 
@@ -21,12 +21,15 @@ def _bitfield_flags(words: Sequence[bytes]) -> str:
 
 
 def _unless_saturating(done: Executed) -> Words | None:
-    """Saturating BITFIELD differs from Redis's at a type's edges (docs/reference/commands-differences.md)."""
+    """Replicate BITFIELD verbatim unless it uses SAT.
+
+    Saturation differs from Redis's at the limits of a type (docs/reference/commands-differences.md).
+    """
     return None if b"sat" in map(bytes.lower, done.words) else done.words
 
 
 def _unless_newer(done: Executed) -> Words | None:
-    """Of the servers that can be replicas, only Redis 8 has the newer operations of BITOP."""
+    """Replicate BITOP verbatim unless it uses an operation that only Redis 8 replicas would understand."""
     return None if done.words[1].lower() in bitmaps.NEWER_OPERATIONS else done.words
 
 

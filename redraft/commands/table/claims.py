@@ -1,7 +1,8 @@
-"""What a node says that it is: the versions and modules by which clients decide which commands to send.
+"""The Redis version and modules that a node reports, from which clients infer its features.
 
-A version is claimed if the table has its commands, apart from those in `redraft.commands.table.unsupported`,
-and only once the cluster executes them.  See docs/using/clients.md#server-version.
+A version is reported only if redraft has all its commands except those in
+`redraft.commands.table.unsupported`, and only once the whole cluster can execute them.  See
+docs/using/clients.md#server-version.
 """
 
 from __future__ import annotations
@@ -13,25 +14,25 @@ from redraft.commands.table.all_commands import COMMANDS
 
 
 class Versions(NamedTuple):
-    """The versions whose commands a cluster has."""
+    """The Redis and Valkey versions that a cluster reports being compatible with."""
 
     redis: str
     valkey: str
-    """Only scripts are told."""
+    """The Valkey version, which is reported only to Lua scripts."""
 
 
 class Module(NamedTuple):
-    """A module of Redis 8 that is built in here."""
+    """A Redis 8 module whose commands are built into redraft."""
 
     name: str
     prefix: bytes
-    """Of its commands."""
+    """The prefix of the module's command names, such as `json.`."""
     semantics: int = RELEASE_0_3
     version: int = 80400
 
     @property
     def commands(self) -> list[bytes]:
-        """Their names."""
+        """The names of the module's commands."""
         return [row.name for row in COMMANDS if row.name.startswith(self.prefix)]
 
 
@@ -40,10 +41,10 @@ _MODULES: Final = (Module("ReJSON", b"json."), Module("bf", b"bf."), Module("sea
 
 
 def versions(semantics: int) -> Versions:
-    """Return what a cluster with this semantics version claims."""
+    """Return the Redis and Valkey versions that a cluster reports at a semantics version."""
     return Versions("8.4.0", "9.1.0") if semantics >= RELEASE_0_3 else Versions("7.2.4", "7.2.4")
 
 
 def modules(semantics: int) -> tuple[Module, ...]:
-    """Return the modules that it lists."""
+    """Return the built-in modules that a cluster reports at a semantics version."""
     return tuple(module for module in _MODULES if semantics >= module.semantics)

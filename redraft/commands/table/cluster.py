@@ -1,4 +1,4 @@
-"""Table of Redis Cluster's commands, which nodes execute themselves."""
+"""The command table's rows for Redis Cluster's commands, which the client's node handles."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Table of the commands with which operators watch, save and stop a node."""
+"""The command table's rows for the commands that monitor, save and stop a node."""
 
 from __future__ import annotations
 

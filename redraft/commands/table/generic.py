@@ -1,4 +1,4 @@
-"""Table of the commands on keys of any type and on the whole keyspace."""
+"""The command table's rows for commands on keys of any type and on the whole keyspace."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def _after_db(words: Sequence[bytes]) -> list[int]:
 
 
 def _restore_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEvent]:
-    """With MARK it brings the events of another command."""
+    """Return RESTORE's keyspace events.  With MARK, its handler emits another command's events instead."""
     return [] if words[-2] == MARK else [(b"restore", key) for key in keys]
 
 

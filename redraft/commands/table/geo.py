@@ -1,4 +1,4 @@
-"""Table of the geospatial commands."""
+"""The command table's rows for the geospatial commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Table of the HyperLogLog commands."""
+"""The command table's rows for the HyperLogLog commands."""
 
 from __future__ import annotations
 

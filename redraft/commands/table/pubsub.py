@@ -1,4 +1,4 @@
-"""Table of the Pub/Sub commands, which nodes execute without a group."""
+"""The command table's rows for Pub/Sub, which nodes execute without involving a Raft group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Table of the commands for scripts and functions, which the client's node executes."""
+"""The command table's rows for scripts and functions, which the client's node executes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _run = partial(_scripting, arity=-3, complexity="Depends on the script")
 _read_write = partial(_run, flags=_RUN, key_specs=(counted_keys(2, "RW access update"),))
 _read_only = partial(
     _run, flags=f"readonly {_RUN}", key_specs=(counted_keys(2, "RO access"),), since="7.0.0",
-    categories="scripting slow",  # +@read allows no scripts
+    categories="scripting slow",  # The ACL rule +@read must not allow scripts.
 )  # fmt: skip
 _ARGUMENTS = "numkeys [key [key ...]] [arg [arg ...]]"
 _ALL_NODES = "request_policy:all_nodes response_policy:all_succeeded"

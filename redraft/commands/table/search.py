@@ -1,4 +1,4 @@
-"""Table of the search commands, which the client's node executes for the whole cluster."""
+"""The command table's rows for search, which the client's node executes for the whole cluster."""
 
 from __future__ import annotations
 

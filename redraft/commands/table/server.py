@@ -1,4 +1,4 @@
-"""Table of the commands on connections, transactions and the server, which nodes execute themselves."""
+"""The command table's rows for connection, transaction and server commands, which run locally."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ _BACKUP_START = WITH_ARGUMENTS._replace(once_per_backup=True)
 
 
 def _name_and_permissions(words: Sequence[bytes]) -> list[int]:
-    """Every rule with a password or its hash has one of four signs."""
+    """Return the positions of ACL SETUSER's loggable arguments.
+
+    Password rules contain `<`, `>`, `#` or `!`.
+    """
     return [at for at, word in enumerate(words) if re.fullmatch(rb"[^<>#!]*", word)]
 
 

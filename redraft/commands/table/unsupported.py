@@ -1,6 +1,7 @@
-"""The commands of Redis 8 and Valkey 9 that redraft does not have, with reasons: for errors, docs and ACLs.
+"""The commands of Redis 8 and Valkey 9 that redraft does not support, with the reasons.
 
-An error for one of them begins as for any unknown command, since clients probe for features by that text.
+Error messages, the documentation and ACLs all use this list.  The error for such a command begins like the
+error for any unknown command, because clients detect features by that text.
 """
 
 from __future__ import annotations
@@ -53,25 +54,25 @@ UNSUPPORTED: Final = (
     ("module|load module|loadex module|unload", "no modules can be loaded"),
     ("pfdebug pfselftest", "they test Redis itself"),
 )
-"""(names as in the command table, reason); `prefix.*` stands for all commands of a module."""
+"""Pairs of space-separated command names and why they are unsupported.  `prefix.*` covers a whole module."""
 
 _REASONS: Final = {name.encode(): reason for names, reason in UNSUPPORTED for name in names.split()}
 _NAME_BYTES_MAX: Final = max(map(len, _REASONS))
 
 
 def reason_for(name: bytes) -> str | None:
-    """Return why a command or `container|subcommand` is missing; None if no other server has it either."""
+    """Return why a command or `container|subcommand` is unsupported, or None if it is not listed."""
     name = name[: _NAME_BYTES_MAX + 1].lower()
     prefix, dot, _ = name.partition(b".")
     return _REASONS.get(name) or _REASONS.get(prefix + dot + b"*")
 
 
 def with_reason(text: bytes, name: bytes) -> bytes:
-    """Return the text of an error about an unknown command, and the reason if there is one."""
+    """Append to an unknown-command error the reason why the command is unsupported, if one is listed."""
     reason = reason_for(name)
     return text if reason is None else b"%b (%b)" % (text.rstrip(), reason.replace("`", "").encode())
 
 
 def missing_command(words: Sequence[bytes]) -> bytes:
-    """Return the text with which a node refuses a command that is not in the table."""
+    """Return the error for a command that is not in the command table."""
     return with_reason(unknown_command(words), words[0])

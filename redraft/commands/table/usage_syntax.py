@@ -83,7 +83,7 @@ def _is_token(word: str) -> bool:
 
 
 def _grouped(items: list[Argument]) -> Argument:
-    """Combine several arguments into one."""
+    """Wrap several arguments in a COMMAND DOCS block, or return a single argument unchanged."""
     assert items, "a usage line repeats or groups nothing: redis-cli crashes on an empty block"
     if len(items) == 1:
         return items[0]
@@ -91,7 +91,7 @@ def _grouped(items: list[Argument]) -> Argument:
 
 
 class _Parser:
-    """Parses the lexemes of one line."""
+    """A recursive-descent parser for one command's usage line."""
 
     def __init__(self, usage: str) -> None:
         self._lexemes: list[str] = _LEXEMES.findall(usage)

@@ -1,7 +1,8 @@
-"""What a node refuses until the cluster uses a semantics version: newer commands, and newer options.
+"""Rejects new commands and options until the cluster has reached their semantics version.
 
-`refusal` decides about one command.  Until the cluster has the newest version, the fast ways show all that
-a client sends to `screen`, and leave only the suspects to the planner.  Afterwards nothing is checked.
+`refusal` checks one request.  While the cluster is below the newest version, the fast paths run all client
+input through `screen`, and pass only suspicious requests on to the planner.  Once the upgrade is complete,
+nothing is checked.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from redraft.commands.semantics import NEWEST
 from redraft.commands.table.all_commands import ROWS
 
 Screen = Callable[[bytes], bool]
-"""Complete requests -> whether one of them may have to be refused."""
+"""A function that returns whether a buffer of complete requests may need a newer semantics version."""
 
 _SPLIT_BYTES_MAX: Final = 2 * CLIENT_READ_BYTES
-"""Longer requests are parsed, so that their values are not copied."""
+"""The buffer size above which requests are parsed instead of split, to avoid copying their values."""
 
 
 def refusal(command: Command, words: Sequence[bytes], version: int) -> bytes | None:
-    """Return the error for a request that needs a newer version."""
+    """Return the error for a request that needs a semantics version above `version`, or None."""
     if command.semantics > version:
         return not_upgraded(command.name)
     row = command.resolve(words)
@@ -40,7 +41,10 @@ def refusal(command: Command, words: Sequence[bytes], version: int) -> bytes | N
 
 @cache
 def screen(version: int) -> Screen | None:
-    """Return a quick test, which takes any word for a name; None if the version has all commands."""
+    """Return a quick test for commands and options newer than `version`, or None if there are none.
+
+    The test looks at every word of a request, so it can report false positives.
+    """
     if version >= NEWEST:
         return None
     names = frozenset(_names_after(version))
