@@ -53,12 +53,12 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     stable: tuple[int, int, int]
     """The (last index, its term, saved term) to pass to `Raft.durable` once the log is synced."""
     needs_snapshot: list[int]
-    """The followers that need a snapshot up to their `Progress.snapshot_index` or later, preferably the
-    newest.
+    """The followers that need a snapshot up to their `Progress.snapshot_index` or later.
 
-    The driver may have to create the snapshot first, once that index is applied.  A follower that is listed
-    again needs a newer one than before.  Stop sending when the follower's progress leaves the state SNAPSHOT.
-    Resume or restart when it reconnects.  Report the result with `Raft.snapshot_finished`.
+    The driver should send its newest snapshot, and may have to create one first, once that index is applied.
+    A follower that is listed again needs a newer one than before.  Stop sending when the follower's progress
+    leaves the state SNAPSHOT.  Resume or restart when it reconnects.  Report the result with
+    `Raft.snapshot_finished`.
     """
 
 

@@ -37,8 +37,9 @@ def file_name(number: int) -> str:
 
 
 def _show_number(number: int) -> str:
-    """Format a file number with eight digits, as release 0.3 does, or if too large in a form that sorts
-    later.
+    """Format a file number with eight digits, as release 0.3 does.
+
+    Larger numbers get a longer form that sorts after these.
     """
     return f"{number:08d}" if number < 10**8 else f"x{number:016d}"
 

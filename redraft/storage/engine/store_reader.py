@@ -39,7 +39,7 @@ PAGE_GROWTH: Final = 4
 SLOW_MS: Final = 0.2
 KEY_MS: Final = 0.03
 ROW_MS: Final = 0.005
-"""A read is slow if it takes SLOW_MS, plus KEY_MS for each key or ROW_MS for each row of a page."""
+"""A read counts as slow beyond SLOW_MS, plus KEY_MS for each key or ROW_MS for each row of a range."""
 COLD_FACTOR: Final = 200
 COLD_MS_MIN: Final = 250.0
 COLD_MS_MAX: Final = 5000.0

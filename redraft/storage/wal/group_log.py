@@ -2,10 +2,10 @@
 
 Implements `redraft.raft.log_view.LogView`.
 
-In memory it has, for each entry, its address and the cumulative size of the data up to it (16 bytes per
-entry), the terms as runs, and the indexes of configurations.  The newest entries are also cached as objects,
-as long as the log's cache allows.  Changes are visible at once and durable later, when the log reports it.
-An entry that is not durable is always in memory.
+Memory holds each entry's address and the cumulative size of the data up to it (16 bytes per entry), the terms
+as runs, and the indexes of configurations.  The newest entries are also cached as objects, as long as the
+log's cache allows.  Changes are visible at once and durable later, when the log reports it.  An entry that is
+not durable is always in memory.
 
 On recovery, records take effect in the order in which they were written (`replay`).
 """
