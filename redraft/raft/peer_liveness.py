@@ -15,7 +15,7 @@ from redraft.raft.state import NEVER_MS
 
 SMOOTHING = 0.125
 """The weight of a new sample in the moving average of the round-trip time."""
-AVERAGE_KEPT_MS = 1000.0
+RTT_AVERAGE_AGE_MS_MAX = 1000.0
 """The age at which a new sample replaces the average round-trip time.
 
 The average of a rarely pinged peer would otherwise take minutes to adapt.
@@ -119,7 +119,9 @@ class PeerLiveness:
         lie in that range.  One fast reply thus reveals a clock jump in full, and a slow reply does no harm.
         """
         last_ms, self.contact_ms = self.contact_ms, sent_ms
-        self.rtt_ms += (SMOOTHING if sent_ms - last_ms < AVERAGE_KEPT_MS else 1.0) * (rtt_ms - self.rtt_ms)
+        self.rtt_ms += (SMOOTHING if sent_ms - last_ms < RTT_AVERAGE_AGE_MS_MAX else 1.0) * (
+            rtt_ms - self.rtt_ms
+        )
         if last_ms == NEVER_MS:
             self.wall_offset_ms = wall_offset_ms
             return 0.0

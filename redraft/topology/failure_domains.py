@@ -32,9 +32,9 @@ TIER_FACTOR: Final = 32
 It exceeds the number of replica pairs in a group, so one pair in a narrow domain outweighs all pairs in wider
 domains.
 """
-RANKINGS_KEPT: Final = 256
+CACHED_RANKINGS_MAX: Final = 256
 """The number of cached node rankings.  Each combination of replica localities needs its own ranking."""
-PLACEMENTS_KEPT: Final = 16_384
+CACHED_PLACEMENTS_MAX: Final = 16_384
 """The number of cached `is_cheapest` results, one for each combination of replica localities."""
 
 Places = tuple[tuple[str, ...], ...]
@@ -61,8 +61,8 @@ class FailureDomains:
         for node, domains in self._domains.items():
             for domain in domains:
                 self._members.setdefault(domain, []).append(node)
-        self._ranking = lru_cache(RANKINGS_KEPT)(self._rank)
-        self._levels = lru_cache(RANKINGS_KEPT)(self._level)
+        self._ranking = lru_cache(CACHED_RANKINGS_MAX)(self._rank)
+        self._levels = lru_cache(CACHED_RANKINGS_MAX)(self._level)
         self._cheapest: dict[tuple[tuple[tuple[str, ...], bool], ...], bool] = {}
 
     def occupied(self, voters: Iterable[int]) -> frozenset[int]:
@@ -96,7 +96,7 @@ class FailureDomains:
         """Return whether no voter could move to a better locality.  This is faster than `substitutes`."""
         key = tuple([(self._domains[voter], voter in self.preferred) for voter in voters])
         if key not in self._cheapest:
-            if len(self._cheapest) >= PLACEMENTS_KEPT:
+            if len(self._cheapest) >= CACHED_PLACEMENTS_MAX:
                 self._cheapest.clear()
             self._cheapest[key] = all(
                 voter in self._ranks([each for each in voters if each != voter])[0] for voter in voters

@@ -99,10 +99,10 @@ class ArchiveWriter:
             if not self._size:
                 fsync_path(path.parent)
         except OSError:
-            self._cut_back(path)
+            self._truncate_failed_write(path)
             raise
 
-    def _cut_back(self, path: Path) -> None:
+    def _truncate_failed_write(self, path: Path) -> None:
         """Truncate the remains of a failed write, which may be readable although they are not on disk."""
         with suppress(OSError):
             if size := min(self._size, path.stat().st_size):

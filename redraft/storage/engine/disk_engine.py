@@ -124,7 +124,7 @@ class DiskEngine(LayeredStore, Engine):
         self._is_reclaiming = False
         self._extra_dirty_bytes = 0
         """The bytes that new tombstones and lazy copies add to the size of the memtable."""
-        self._owed_bytes_max: int | None = None
+        self._eviction_target_bytes: int | None = None
         """A target size for the collection cache that `evict` could not reach before the next checkpoint."""
         # Use a weak proxy, because the garbage collector cannot see reference cycles that pass through C.
         self.table.become_cache(
@@ -389,7 +389,7 @@ class DiskEngine(LayeredStore, Engine):
             self.table.limit_keys(bytes_max)
             self.table.limit_keys(max(bytes_max, self.cache_bytes_max))
         elif kind is Cached.COLLECTIONS:
-            self._owed_bytes_max = None if self.table.evict_members(bytes_max) else bytes_max
+            self._eviction_target_bytes = None if self.table.evict_members(bytes_max) else bytes_max
         elif self.cached_bytes()[kind] > bytes_max:
             self.member_cache.clear()
             self.table.forget_heads(0)
@@ -442,8 +442,8 @@ class DiskEngine(LayeredStore, Engine):
             metadata=metadata,
         )
         bytes_max = self.loader.bytes_max
-        if self._owed_bytes_max is not None:
-            bytes_max, self._owed_bytes_max = min(bytes_max, self._owed_bytes_max), None
+        if self._eviction_target_bytes is not None:
+            bytes_max, self._eviction_target_bytes = min(bytes_max, self._eviction_target_bytes), None
         self.table.evict_members(bytes_max)  # Evict unmodified collections first.
         self._switch_memtable()
         self.table.evict_members(bytes_max)

@@ -20,7 +20,7 @@ from redraft.storage.engine.value_record import due_of
 from redraft.storage.stores.disk_store import prefix_end
 
 _DEADLINE: Final = struct.Struct(">Q")
-STALE_HEADS_MAX: Final = 1024
+STALE_BOUNDS_MAX: Final = 1024
 """The number of stale items that the heap of expiry bounds may always hold without being rebuilt."""
 
 LOADED_BOUNDS_MIN: Final = 20
@@ -145,7 +145,7 @@ class DiskExpiryQueue(ExpiryQueue):
             self._bounds[slot] = entry
             if slot not in self._paused:
                 heappush(self._heads, entry)
-                if len(self._heads) > 2 * len(self._bounds) + STALE_HEADS_MAX:
+                if len(self._heads) > 2 * len(self._bounds) + STALE_BOUNDS_MAX:
                     self._rebuild_heads()
 
     def _rebuild_heads(self) -> None:

@@ -153,7 +153,7 @@ class StoreReader:
             return self.store.get(key)
         began_ms = self.fetcher.now_ms()
         value = self.store.get(key)
-        self._took(self.fetcher.now_ms() - began_ms, KEY_MS)
+        self._note_read_time(self.fetcher.now_ms() - began_ms, KEY_MS)
         return value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
@@ -209,7 +209,7 @@ class StoreReader:
             return None
         except OSError as error:
             raise StorageFailedError(f"Reading a store failed: {error}; this node stops.") from error
-        self._took(now_ms() - began_ms, expected_ms)
+        self._note_read_time(now_ms() - began_ms, expected_ms)
         return found
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -233,7 +233,7 @@ class StoreReader:
         if self.fetcher is not None:
             began_ms = self.fetcher.now_ms()
             first = next(rows, None)
-            self._took(self.fetcher.now_ms() - began_ms, KEY_MS)
+            self._note_read_time(self.fetcher.now_ms() - began_ms, KEY_MS)
             if first is not None:
                 yield first
         yield from rows
@@ -299,7 +299,7 @@ class StoreReader:
             self._cold_until_ms = 0.0
         return self._cold_until_ms > 0
 
-    def _took(self, elapsed_ms: float, expected_ms: float) -> None:
+    def _note_read_time(self, elapsed_ms: float, expected_ms: float) -> None:
         """Mark the store as cold after two slow reads in a row, or after one that did access the disk.
 
         A single slow read without disk access is blamed on other threads and processes.

@@ -34,13 +34,13 @@ from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
 LIVE_FACTOR = 2
 """Closed segments may take this many times the live bytes, plus half a segment."""
-CLOSED_MAX = 16
+CLOSED_SEGMENTS_MAX = 16
 """The number of closed segments that triggers a collection, since restarts leave small segments behind.
 
 It rises by LIVE_FACTOR for each segment that the live bytes would fill.
 """
-COLLECTION_PART = 8
-"""A collection covers 1/COLLECTION_PART of the closed segments, but at least one segment.
+COLLECTION_DIVISOR = 8
+"""A collection covers 1/COLLECTION_DIVISOR of the closed segments, but at least one segment.
 
 This limits the extra disk space for copies.
 """
@@ -192,7 +192,7 @@ class GarbageCollector:
         covered = 0
         for last in closed:
             covered += last.size
-            if disk_full or covered * COLLECTION_PART >= size:
+            if disk_full or covered * COLLECTION_DIVISOR >= size:
                 break
         groups = [self._groups[group] for group in sorted(self._groups, reverse=True)]
         self._collection = _Collection(self._segments.end_of(last), groups, pace)
@@ -201,10 +201,10 @@ class GarbageCollector:
     def _pace(self, closed: Sequence[Segment], size: int, disk_full: bool) -> int:
         """Return the factor by which to scale a collection's steps, or 0 if no collection is needed."""
         segment_bytes = self._segment_bytes
-        if not closed or (size <= segment_bytes // 4 and len(closed) <= CLOSED_MAX):
+        if not closed or (size <= segment_bytes // 4 and len(closed) <= CLOSED_SEGMENTS_MAX):
             return 0
         live = self.live_bytes
-        if len(closed) > CLOSED_MAX + LIVE_FACTOR * live // segment_bytes:
+        if len(closed) > CLOSED_SEGMENTS_MAX + LIVE_FACTOR * live // segment_bytes:
             return 1
         if disk_full:
             return int(size > live + live // 4 + segment_bytes // 4)

@@ -42,8 +42,8 @@ FREED_ENTRIES_MAX = 2_000
 """The number of compacted entries that one maintenance step frees from memory."""
 SEAL_IDLE_MS = 200.0
 """The idle time after which an empty batch is written to record that the whole log is durable."""
-UNUSED_PART = 64
-"""A full segment is truncated if its unused tail exceeds 1/UNUSED_PART of the full segment size."""
+UNUSED_DIVISOR = 64
+"""A full segment is truncated if its unused tail exceeds 1/UNUSED_DIVISOR of the full segment size."""
 
 
 class _FullSegment(NamedTuple):
@@ -99,7 +99,7 @@ class WriteAheadLog:
             self._batch,
             self._cache,
             options.segment_bytes,
-            self._has_spare_room,
+            self._has_maintenance_room,
             self._remove,
         )
         self._written_ms = 0.0
@@ -210,7 +210,7 @@ class WriteAheadLog:
         except OSError:
             return None
 
-    def _has_spare_room(self, size: int) -> bool:
+    def _has_maintenance_room(self, size: int) -> bool:
         """Return whether garbage collection may write `size` bytes, using half of the full-disk reserve."""
         return not self._waiting and self._has_room(size, self._options.reserve_bytes // 2)
 
@@ -279,7 +279,7 @@ class WriteAheadLog:
         self._end_bulk()
         if self._batch or self._sequence != self._written:
             self._written, self._written_ms = self._sequence, now_ms
-        elif now_ms - self._written_ms >= SEAL_IDLE_MS and self._has_spare_room(0):
+        elif now_ms - self._written_ms >= SEAL_IDLE_MS and self._has_maintenance_room(0):
             self._written = self.seal()
 
     def _end_bulk(self) -> None:
@@ -441,7 +441,7 @@ class WriteAheadLog:
         """Close a full segment that is durable, and free its unused space."""
         self._files.close(full_segment.fd)
         number, size = full_segment.segment.number, full_segment.segment.size
-        if size - full_segment.used > self._options.segment_bytes // UNUSED_PART:
+        if size - full_segment.used > self._options.segment_bytes // UNUSED_DIVISOR:
             self._allocator.truncate(self._directory / segment_name(number), full_segment.used)
             self._segments.resize(number, full_segment.used)
         else:
