@@ -1,1 +1,1 @@
-"""Who may log in, and when clients are paused."""
+"""Access control: who may log in (start with `logins`), and CLIENT PAUSE."""

@@ -1,6 +1,6 @@
-"""CLIENT PAUSE: delays the commands of this node's clients, or their writes, for a while.
+"""CLIENT PAUSE: delays all commands of this node's clients, or only their writes.
 
-Meanwhile all connections are restricted, so each command passes `command_checks`.
+During a pause every connection is marked as restricted, so that its commands pass through `command_checks`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from redraft.server.clients.waiting import BlockedOn
 
 
 class ClientPause:
-    """The pause of a node's clients.  `changed` is called when `is_on` may have changed."""
+    """The node's CLIENT PAUSE state.  `changed` is called whenever `is_on` may have changed."""
 
     def __init__(self, clients: ConnectionSet, changed: Callable[[], None]) -> None:
         self._clients, self._changed = clients, changed
@@ -21,7 +21,7 @@ class ClientPause:
         self._timer = 0
 
     def begin(self, duration_ms: int, *, writes_only: bool) -> None:
-        """Pause the clients.  A longer or stricter pause goes on."""
+        """Pause the clients.  A longer or stricter pause that is already in effect continues."""
         until_ms = self._clients.node.now_ms() + duration_ms
         self._writes_until_ms = max(self._writes_until_ms, until_ms)
         if not writes_only:
@@ -29,12 +29,12 @@ class ClientPause:
         self.update()
 
     def end(self) -> None:
-        """Let all clients go on."""
+        """End the pause for both reads and writes."""
         self._writes_until_ms = self._reads_until_ms = 0.0
         self.update()
 
     def update(self) -> None:
-        """Work out who is paused now, and have the waiting commands checked again."""
+        """Recompute which commands are paused, and unblock the paused clients so that they check again."""
         scheduler, now_ms = self._clients.node.scheduler, self._clients.node.now_ms()
         self.is_on = now_ms < self._writes_until_ms
         self.includes_reads = now_ms < self._reads_until_ms

@@ -1,6 +1,7 @@
-"""Who may log in: passwords, protected mode, the pace of failed logins, and the log of refusals.
+"""Authentication: passwords, protected mode, throttling of failed logins, and the ACL log.
 
-Nobody but the node's local user logs in unless the users are current (`redraft.node.control.cluster_users`).
+Only the node's local user can log in while the node's copy of the users may be stale
+(`redraft.node.control.cluster_users`).
 """
 
 from __future__ import annotations
@@ -52,14 +53,14 @@ log = logging.getLogger("redraft.server")
 
 
 class Endpoints(Protocol):
-    """Where a client is: that of a connection, or of the HTTP port."""
+    """The remote and local addresses of a RESP or HTTP connection."""
 
     address: str
     local_address: str
 
 
 class Logins:
-    """A node's copy of the users, and its record of failed logins."""
+    """The node's copy of the ACL users, and its record of failed logins."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
@@ -70,7 +71,7 @@ class Logins:
         self._throttle = LoginThrottle()
         self._ranks = itertools.count(1)
         self._waiting: dict[float, dict[int, Connection]] = {}
-        """The logins that wait for their turn, by its time and their rank."""
+        """Maps a retry time to the throttled logins that wait for it, keyed by their order of arrival."""
         self._unconfirmed_ms = -math.inf
         password = self._cluster.local_password
         hashes = (hash_password(password),) if password else ()
@@ -87,16 +88,15 @@ class Logins:
 
     @property
     def is_protected(self) -> bool:
-        """Whether protected mode is on."""
         mode = self._node.config.protected_mode
         return self._cluster.is_protected if mode == "auto" else mode == "yes"
 
     def shuts_out(self, connection: Endpoints) -> bool:
-        """Whether protected mode refuses a client."""
+        """Return whether protected mode refuses a client."""
         return not self.needs_password and self.is_protected and not self.is_on_host(connection)
 
     def is_on_host(self, connection: Endpoints) -> bool:
-        """Whether a client is on this machine, or on the host of this node's container."""
+        """Return whether a client is on this machine, or on the host of this node's container."""
         return (
             _is_on_this_machine(connection)
             or str(_ip(_host(connection.address))) in self._cluster.host_addresses
@@ -108,7 +108,7 @@ class Logins:
         return PROTECTED_IN_CONTAINER if self._node.config.container else PROTECTED
 
     def without_login(self, connection: Endpoints) -> User | None:
-        """Return the default user if that takes nothing."""
+        """Return the default user if this client may act as that user without logging in, or else None."""
         is_in = (
             not self.needs_password
             and self._cluster.is_current(DEFAULT_USER)
@@ -117,10 +117,11 @@ class Logins:
         return self.users[DEFAULT_USER] if is_in else None
 
     def exceeded_limit(self, connection: Endpoints, request: bytes | bytearray) -> bytes | None:
-        """Return the error if a request, or its start, is too large for a client that is not logged in."""
+        """Return an error if a complete or partial request is too large for an unauthenticated client."""
         if not (self.needs_password or self.shuts_out(connection)):
             return None
-        if len(request) > UNAUTHENTICATED_INPUT_BYTES_MAX:  # however its headers are written
+        # This limit holds even if the headers can't be parsed.
+        if len(request) > UNAUTHENTICATED_INPUT_BYTES_MAX:
             return self._too_large(connection, b"bulk")
         header = _LENGTH.match(request)
         if header is None:
@@ -142,7 +143,10 @@ class Logins:
     # ---- logins ----
 
     def wait_until_current(self, connection: Connection, name: bytes) -> Postponed | None:
-        """Return None if the users are current; raises CommandError if waiting has just been in vain."""
+        """Postpone a login until the node's copy of the users is up to date, or return None if it is.
+
+        Raises CommandError if a recent attempt to confirm the copy has failed.
+        """
         if name == LOCAL_USER or self._cluster.is_current(name):
             return None
         if self._node.now_ms() - self._unconfirmed_ms < LOGIN_RETRY_MS:
@@ -160,7 +164,10 @@ class Logins:
         return Postponed(block)
 
     def wait_for_turn(self, connection: Connection, name: bytes) -> Postponed | None:
-        """Return None if a password may be checked now.  A login keeps its rank until it has had its turn."""
+        """Postpone a login that is throttled, or return None if its password may be checked now.
+
+        A login that is postponed again keeps its place in the queue.
+        """
         due_ms = self.next_try_ms(connection, name)
         if due_ms <= connection.clients.now_ms:
             connection.login_rank = 0
@@ -181,11 +188,14 @@ class Logins:
             connection.unblock()
 
     def next_try_ms(self, connection: Endpoints, name: bytes) -> float:
-        """Return from when on a password may be checked; the local user's can't be guessed."""
+        """Return the earliest time at which this client's password may be checked.
+
+        The local user is never throttled, because its password can't be guessed.
+        """
         return 0.0 if name == LOCAL_USER else self._throttle.next_try_ms(_origin(connection), name)
 
     def authenticate(self, connection: Endpoints, name: bytes, password: bytes) -> User | None:
-        """Return the user, or None if the password is wrong; raises CommandError if the login has to wait."""
+        """Return the user, or None if the password is wrong.  Raises CommandError if the login must wait."""
         if name == LOCAL_USER:
             user = self.local if _is_on_this_machine(connection) else _NOBODY
         elif not self._cluster.is_current(name):
@@ -201,16 +211,16 @@ class Logins:
 
     def _failed(self, connection: Endpoints, name: bytes) -> None:
         count = self._throttle.failed(_origin(connection), name, self._node.now_ms())
-        if count.bit_count() == 1:  # ever more rarely
+        if count.bit_count() == 1:  # Log only the 1st, 2nd, 4th, 8th, ... failure.
             who = repr(name.decode(errors="replace")) if self.known_name(name) else "an unknown user"
             log.warning("failed login as %s from %s (%d recent failures)", who, connection.address, count)
 
     def known_name(self, name: bytes) -> bytes | None:
-        """Return a name if it may be logged.  An unknown name may be a password in the wrong field."""
+        """Return a user name if it is safe to log.  An unknown name may be a password in the wrong field."""
         return name if name in self.users or name == LOCAL_USER else None
 
     def record(self, client: str, reason: str, subject: bytes, name: bytes, context: str) -> None:
-        """Add a refusal to ACL LOG, with a description of the client."""
+        """Add an entry to ACL LOG.  `client` is the description of the client that was denied."""
         event = Event(reason, context, subject[:ACL_LOG_WORD_BYTES_MAX], name[:ACL_LOG_WORD_BYTES_MAX])
         client = client[:ACL_LOG_WORD_BYTES_MAX]
         self.denials.add(event, client, int(self._node.wall_ms()), self._node.config.acllog_max_len)
@@ -218,7 +228,7 @@ class Logins:
     # ---- changes of users ----
 
     def refresh(self) -> bool:
-        """Take the node's newest users; return whether they are new."""
+        """Load the node's latest ACL users, and return whether they have changed."""
         acl, before = self._cluster.acl, self.users
         if acl.version == self._version:
             return False
@@ -233,7 +243,7 @@ class Logins:
 
 
 def _host(address: str) -> str:
-    if address.startswith("/"):  # a Unix socket
+    if address.startswith("/"):  # The address is the path of a Unix socket.
         return "127.0.0.1"
     return address.rpartition(":")[0].strip("[]")
 
@@ -245,11 +255,17 @@ def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
 
 
 def _is_on_this_machine(connection: Endpoints) -> bool:
-    """A node that listens on one address has no loopback clients: its machine's come from that address."""
+    """Return whether a client connects from loopback, or from the address that it connects to.
+
+    If the node listens only on an external address, local clients connect from that address.
+    """
     host = _host(connection.address)
     return _ip(host).is_loopback or host == _host(connection.local_address)
 
 
 def _origin(connection: Endpoints) -> str:
-    """The address whose failed logins are counted; for IPv6 its /64, which one machine may have."""
+    """Return the key under which a client's failed logins are counted.
+
+    The key is the IPv4 address, or the /64 prefix for IPv6, because one machine may own a whole prefix.
+    """
     return _ip(_host(connection.address)).packed[:8].hex()

@@ -1,1 +1,1 @@
-"""Connections: their sockets, their pipelines in flight, why they wait, and the limits that they share."""
+"""Client connections: their sockets, pipelines, waits and memory limits.  Start with `connection`."""

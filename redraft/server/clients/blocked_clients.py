@@ -1,23 +1,24 @@
-"""Blocked clients: those whose BLPOP, XREAD BLOCK or the like waits until it has something, or times out.
+"""Runs blocking commands, such as BLPOP and XREAD BLOCK, until they find data or time out.
 
-Such a command is an ordinary one that is *tried* repeatedly: once at first, and again whenever a leader wakes
-it (`redraft.node.blocking.blocked_keys`).  So what it takes is a write like any other: logged once, taken
-once, whoever leads.
+A blocking command is an ordinary command that is *tried* repeatedly: once at the start, and again whenever a
+leader wakes the client (`redraft.node.blocking.blocked_keys`).  A successful pop is therefore a write like
+any other.  It is logged once and removes its element once, even if the leader changes.
 
-A pop whose keys this node's replicas don't have begins by waiting, as the leader wakes it if they are wrong.
-Its first try follows after FIRST_TRY_MS, so a worker that gets a job before that needs one entry for it.
+If a pop's keys are missing from this node's replicas, the pop starts by waiting.  This is safe, because the
+leader wakes it if those replicas are stale.  The first try follows after FIRST_TRY_MS, so a worker that
+receives a job before then needs only one log entry.
 
-With keys in several groups, a pop first guesses the group that has an element, and pops there on the
-condition that the earlier keys don't exist.  If that finds nothing, it waits.  It runs on all keys only after
-a second or at its timeout, or if its guesses keep failing: that step locks the keys of a busy queue.  Until
-all nodes know transactions, it tries the groups one by one.
+A pop with keys in several groups guesses which group has an element, and pops there on the condition that the
+earlier keys don't exist.  If it finds nothing, it waits.  Running on all keys would lock the keys of a busy
+queue, so the pop does that only after a second, at its timeout, or when its guesses keep failing.  Until all
+nodes support transactions, it tries the groups one by one.
 
-As in Redis, a client that is blocked goes on waiting when its key gets another type.  So WRONGTYPE is its
-reply only if the key may have had that type from the start, or if another of its keys has something for it.
+As in Redis, a blocked client keeps waiting when its key changes type.  It gets WRONGTYPE only if the key may
+have had the wrong type from the start, or if another of its keys has data for it.
 
-Always true: a client has one try in flight at most, and times out between two tries only.  It gets a null
-only after a try of the whole command was executed and has found nothing.  A try that was not executed, as a
-key is locked, reserved or migrating, shows nothing and is repeated.
+Invariants: a client has at most one try in flight, and times out only between tries.  It gets a null reply
+only after the whole command has been executed and found nothing.  A try that is rejected because a key is
+locked, reserved or migrating proves nothing, and is repeated.
 """
 
 from __future__ import annotations
@@ -48,18 +49,24 @@ from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
 from redraft.transactions.plan import ClientCommand
 
 AT_WORK_MS: Final = 1000.0
-"""How long after a blocking pop its client counts as one that is about to report on the element."""
+"""How long after a blocking pop the node expects its client to send commands about the popped job."""
 LAST_REPORTS_MS: Final = 200.0
-"""How long a stopping node goes on serving such clients."""
+"""How long a stopping node keeps serving clients, so that workers can record the jobs they just popped."""
 
 QUICK_TRIES_MAX: Final = 3
-"""After more refusals in a row, a try waits for the next tick, and keys are kept free of locks for it."""
+"""The number of consecutive rejections after which a blocking command slows down to one try per tick.
+
+From then on, the node also keeps new locks off the command's keys.
+"""
 GUESSES_MAX: Final = 8
-"""After this number of failed guesses, a pop runs on all its keys, which waits for their locks."""
+"""The number of failed guesses after which a multi-group pop locks all its keys and runs on them."""
 RETRY_MS_MAX: Final = 1000.0
-"""The pause after a refusal; behind a lock it begins with a tick, and doubles up to this."""
+"""The pause before a rejected blocking command is retried.
+
+If a key is locked, the pause starts at one tick and doubles up to this limit.
+"""
 FIRST_TRY_MS: Final = 100.0
-"""How long a pop of one group waits without a try, if its keys seem to be absent."""
+"""How long a single-group pop postpones its first try if its keys appear not to exist."""
 
 _NO_STREAM: Final = error(NO_SUCH_KEY)
 _WRONG_TYPE: Final = error(WRONG_TYPE)
@@ -69,7 +76,7 @@ _Result = TypeVar("_Result")
 
 
 class BlockedClient(LightTask):
-    """One command that may have to wait, from its first try to its reply."""
+    """The task that runs one blocking command, from its first try to its reply."""
 
     __slots__ = (
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
@@ -86,28 +93,30 @@ class BlockedClient(LightTask):
         self._node = node = coordinator.node
         self.command = command
         self.deadline_ms = node.now_ms() + timeout_ms if timeout_ms else inf
-        self._since_ms = JUST_NOW  # when it first registered, which decides its place in the queues
-        self._groups: list[int] = []  # the group of each key, by the map that was used last
-        self._by_group: dict[int, BlockingCommand] = {}  # the result of `_shares` for these groups
-        self._registered: dict[int, BlockedRequest] = {}  # by group
-        self._waker: BlockedRequest | None = None  # the registration whose wake-up has caused this try
+        self._since_ms = JUST_NOW  # The time of the first registration decides the place in the wait queues.
+        self._groups: list[int] = []  # The group of each key, according to the slot map last used.
+        self._by_group: dict[int, BlockingCommand] = {}  # The cached result of `_shares`.
+        # The client's registration in each group's wait queue.
+        self._registered: dict[int, BlockedRequest] = {}
+        self._waker: BlockedRequest | None = None  # The registration whose wake-up caused this try.
         self.is_trying = False
-        self._request: Request | None = None  # the try in flight, if it goes to one group
-        self._found_nothing = False  # whether a try of the whole command has
-        self._unchecked = {each.key for each in command.conditions}  # may have had another type at the start
+        self._request: Request | None = None  # The try in flight, if it goes to a single group.
+        self._found_nothing = False  # Whether a try of the whole command has found nothing.
+        # The keys that may already have had the wrong type when the command began.
+        self._unchecked = {each.key for each in command.conditions}
         self._guesses = 0
-        self._refusals = 0  # in a row
-        self._refused_ms = inf  # the time of the first of these
-        self._final_reply: bytes | None = None  # is sent unless a try finds something
+        self._refusals = 0  # The number of consecutive rejected tries.
+        self._refused_ms = inf  # The time of the first consecutive rejection.
+        self._final_reply: bytes | None = None  # The reply to send unless a try finds data.
         self._is_suspended = False
 
     @property
     def has_waited(self) -> bool:
-        """Whether the client has begun to wait."""
+        """Whether the client has ever been registered in a wait queue for this command."""
         return self._since_ms != JUST_NOW
 
     def _run(self) -> Pausing[None]:
-        """Try the command and wait in turns, until the client has its reply."""
+        """Alternate between trying the command and waiting, until the client has its reply."""
         client, reply = self._client, None
         if self.command.reads_streams:
             reply = yield from self._resolve_last_ids()
@@ -133,7 +142,7 @@ class BlockedClient(LightTask):
             client.reply(reply)
 
     def _result(self, results: list[_Result]) -> Pausing[_Result]:
-        """Pause until the try in flight has its result."""
+        """Pause until the try in flight has finished, and return its result."""
         self.is_trying = True
         while not results:
             yield inf
@@ -143,7 +152,7 @@ class BlockedClient(LightTask):
     # ---- the keys ----
 
     def _resolve_last_ids(self) -> Pausing[bytes | None]:
-        """Replace each `$` by the last ID of its stream.  Return the error if that fails."""
+        """Replace each `$` argument with the last ID of its stream.  Return the error reply on failure."""
         node, words = self._node, self.command.words
         asked: dict[int, list[Answer]] = {}
         for key, at in self.command.last_id_positions():
@@ -163,7 +172,10 @@ class BlockedClient(LightTask):
         return None
 
     def _shares(self) -> dict[int, BlockingCommand]:
-        """Return what waits at each group by the current map.  The group is 0 if a slot has none."""
+        """Split the command by group, using the current slot map.
+
+        Group 0 means that a slot is unassigned.
+        """
         command = self.command
         groups = list(map(self._node.group_of_slot.__getitem__, command.slots))
         if groups == self._groups:
@@ -179,7 +191,7 @@ class BlockedClient(LightTask):
         return self._by_group
 
     def _are_keys_absent(self) -> bool:
-        """Whether this node's replicas lack the keys that it waits for, and a try would not know better."""
+        """Return whether local replicas show that none of the keys exist, so the first try can wait."""
         shares = self._shares()
         for group, share in shares.items():
             replica = self._node.replicas.get(group)
@@ -191,14 +203,17 @@ class BlockedClient(LightTask):
         return True
 
     def _first_existing(self) -> int:
-        """Return the number of the first key that this node's replicas have, or 0."""
+        """Return the position of the first key that exists in this node's replicas, or 0 if none does."""
         for at, replica in enumerate(map(self._node.replicas.get, self._groups)):
             if replica is not None and replica.stores(self.command.keys[at]):
                 return at
         return 0
 
     def _confirm_absence(self) -> None:
-        """Ask the groups whether the keys are absent, as the client waits without having tried them all."""
+        """Ask the groups whether the keys exist, for a client that began to wait without trying all of them.
+
+        A key that doesn't exist can't have had the wrong type from the start.
+        """
 
         def then(keys: list[bytes], answer: Answer) -> None:
             if answer.reply.startswith(b"$") and not any(decode_answer(answer.reply).found):
@@ -210,7 +225,7 @@ class BlockedClient(LightTask):
             self._node.submit(Question(group, request, partial(then, keys), write=False))
 
     def _locked(self) -> dict[int, list[int]]:
-        """Return the slots of the locked keys by group, as far as this node knows."""
+        """Return the slots of the command's keys that this node knows to be locked, by group."""
         found: dict[int, list[int]] = {}
         for group, slot, key in zip(self._groups, self.command.slots, self.command.keys, strict=True):
             if self._coordinator.lock_waits.is_locked(group, (slot,), (key,)):
@@ -220,10 +235,11 @@ class BlockedClient(LightTask):
     # ---- tries ----
 
     def _try(self) -> Pausing[bytes]:
-        """Execute the command once, or the part of it that is likely to find something."""
+        """Execute the command once, or only the part of it that is likely to find data."""
         command, shares, waker = self.command, self._by_group, self._waker
         has_priority = waker.is_reserved if waker is not None else self._is_overdue()
-        woken_at = waker.group if waker is not None and waker.group in shares else 0  # Keys may have moved.
+        # The keys may have moved to another group since the wake-up.
+        woken_at = waker.group if waker is not None and waker.group in shares else 0
         if len(set(self._groups)) == 1:
             reply = yield from self._ask(self._groups[0], command, has_priority)
         elif command.reads_streams and woken_at:
@@ -264,7 +280,7 @@ class BlockedClient(LightTask):
         return self._ask(groups[0], share, has_priority)
 
     def _ask(self, group: int, command: BlockingCommand, has_priority: bool) -> Pausing[bytes]:
-        """Execute a command in one group, which refuses it if it does not serve the keys now."""
+        """Execute a command in one group.  The group rejects it if it can't serve the keys at the moment."""
         answers: list[Answer] = []
         data, then = encode_request(command.words), partial(self._receive, answers)
         self._request = Question(group, data, then, write=bool(command.written), proto=self._client.proto)
@@ -273,7 +289,8 @@ class BlockedClient(LightTask):
         self._node.submit(self._request)
         answer = yield from self._result(answers)
         if has_priority and answer.reply == TRYAGAIN:
-            # A command with long arguments has to be sent alone, and no reservation refuses it.
+            # A command with long arguments must be sent alone, without priority.  Reservations never reject
+            # it.
             return (yield from self._ask(group, command, has_priority=False))
         return answer.reply
 
@@ -286,7 +303,8 @@ class BlockedClient(LightTask):
         def is_wanted() -> bool:
             nonlocal gives_up
             gives_up |= self._is_leaving()
-            if self._waker is None and not gives_up:  # Without priority it would wait for reserved elements.
+            # A try without priority would wait for reserved elements.
+            if self._waker is None and not gives_up:
                 gives_up = any(each.woken for each in self._registered.values()) or (
                     not (absent or self._final_reply or command.reads_streams)
                     and not self._node.reservations.is_released(command.keys)
@@ -309,7 +327,7 @@ class BlockedClient(LightTask):
         return self._client.closed or self._client.hung_up or self._is_suspended
 
     def _is_overdue(self) -> bool:
-        """Whether the client has timed out, and has let other blocked clients go first for long enough."""
+        """Return whether the client has timed out and has yielded to other waiters for long enough."""
         return (
             self._final_reply is not None
             and self._node.now_ms() - self._refused_ms > RESERVED_MS_MAX
@@ -317,7 +335,7 @@ class BlockedClient(LightTask):
         )
 
     def _is_final(self, reply: bytes) -> bool:
-        """Note what a try has shown, and return whether its reply goes to the client."""
+        """Record the outcome of a try, and return whether its reply should go to the client."""
         if reply.startswith((REFUSED, b"-TRYAGAIN")) or (
             reply.startswith(b"-CLUSTERDOWN") and self.has_waited
         ):
@@ -330,7 +348,7 @@ class BlockedClient(LightTask):
         return reply not in NULL_REPLIES
 
     def _waits_despite_type(self) -> bool:
-        """Whether the try that has met a key of another type is one that Redis would not have made."""
+        """Return whether to ignore a WRONGTYPE reply, because Redis would have kept the client blocked."""
         if self.command.reads_streams and self.command.written:  # XREADGROUP has lost its consumer group.
             return False
         if self._waker is not None:
@@ -338,7 +356,7 @@ class BlockedClient(LightTask):
         return self._found_nothing or not self._unchecked
 
     def _refused(self, reply: bytes) -> None:
-        """Count a try that was not executed.  If that lasts beyond the timeout, the client is told so."""
+        """Count a rejected try.  If rejections outlast the timeout, the client gets an error, not a null."""
         node = self._node
         self._refusals, self._refused_ms = self._refusals + 1, min(self._refused_ms, node.now_ms())
         locked = self._locked()
@@ -350,13 +368,13 @@ class BlockedClient(LightTask):
             self._final_reply = reply if reply != REFUSED else error(KEYS_KEPT_LOCKED) if locked else TRYAGAIN
 
     def _owes_try(self) -> bool:
-        """Whether the client has timed out before a try has shown that there is nothing."""
+        """Return whether the client has timed out before any try has confirmed that there is no data."""
         return self._final_reply in NULL_REPLIES and not self._found_nothing
 
     # ---- waiting ----
 
     def _wait(self, pause_ms: float) -> Pausing[None]:
-        """Pause until a group wakes the client, it times out, its locks are gone, or `pause_ms` is over."""
+        """Pause until the client is woken or times out, its keys are unlocked, or `pause_ms` elapses."""
         node, self._waker = self._node, None
         if not self._register():
             return
@@ -375,7 +393,7 @@ class BlockedClient(LightTask):
             yield 0
 
     def _register(self) -> bool:
-        """Wait at the groups that have the keys by the current map.  Return False if a slot has no group."""
+        """Join the wait queues of the groups that now own the keys.  Return False if a slot is unassigned."""
         blocked_keys, registered, shares = self._node.blocked_keys, self._registered, self._shares()
         if 0 in shares:
             return False
@@ -393,11 +411,15 @@ class BlockedClient(LightTask):
         if not self.is_trying:
             self._waker = place
             self.resume()
-        elif self._waker is not None:  # Another group was first, so this one should wake its next client.
+        # Another group woke this client first, so this group should wake its next client.
+        elif self._waker is not None:
             self._node.blocked_keys.cancel(self._registered.pop(place.group))
 
     def map_changed(self) -> None:
-        """Register where the keys are now.  A try in flight does that when it has found nothing."""
+        """Move the client's registrations to the groups that now own its keys.
+
+        If a try is in flight, this happens once the try has found nothing.
+        """
         groups = [self._node.group_of_slot[slot] for slot in self.command.slots]
         if self._registered and not self.is_trying and groups != self._groups and not self._register():
             self.resume()
@@ -405,12 +427,12 @@ class BlockedClient(LightTask):
     # ---- the end ----
 
     def time_out(self) -> None:
-        """Reply with a null, unless a try finds something or the node stops."""
+        """Reply with a null, unless a last try finds data or the node is stopping."""
         if not self._is_suspended:
             self.end()
 
     def end(self, reply: bytes | None = None) -> None:
-        """Send this reply or a null, unless a try finds something."""
+        """End the wait with `reply`, or with a null by default, unless a last try finds data."""
         self._final_reply = reply or NULL_ARRAY[self._client.proto]
         if self._owes_try():
             self.resume()
@@ -418,18 +440,18 @@ class BlockedClient(LightTask):
             self._client.reply(self._final_reply)
 
     def hang_up(self) -> None:
-        """Take nothing for a client that has stopped sending, if that can still be prevented."""
+        """Close a client that has hung up, so that it pops nothing, unless a try has already been sent."""
         if self._withdraw():
             self._client.close()
 
     def suspend(self) -> None:
-        """Begin no more tries, and leave the elements to the clients of other nodes."""
+        """Stop trying the command, and leave new elements to the clients of other nodes."""
         self._is_suspended = True
         if not self.is_trying:
             self.leave()
 
     def leave(self) -> None:
-        """Stop waiting at all groups, and withdraw a try that was not sent yet."""
+        """Leave the wait queues of all groups, and withdraw any try that hasn't been sent yet."""
         if self.is_trying:
             self._withdraw()
         self._steps = None
@@ -438,29 +460,29 @@ class BlockedClient(LightTask):
         self._registered.clear()
 
     def _withdraw(self) -> bool:
-        """Take back a try that was not sent yet.  Return whether none is in flight any more."""
+        """Withdraw the current try if it hasn't been sent yet.  Return True if no try remains in flight."""
         if self._request is not None and self._node.withdraw(self._request):
             self.is_trying, self._request = False, None
         return not self.is_trying
 
 
 class BlockedClients:
-    """All blocked clients of a node."""
+    """The registry of the node's clients that are running a blocking command."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._by_number: dict[int, BlockedClient] = {}
         self._popped_ms = -inf
-        """When a blocking pop has last ended."""
+        """The time at which a blocking pop last ended."""
         self._is_stopping = False
 
     def of(self, connection: Connection) -> BlockedClient | None:
-        """Return the command in which a connection is blocked."""
+        """Return the blocking command that a connection is running, if any."""
         return self._by_number.get(connection.number)
 
     @property
     def with_timeout(self) -> int:
-        """The number of clients that have a timeout."""
+        """The number of blocked clients that have a timeout."""
         return sum(blocked.deadline_ms < inf for blocked in self._by_number.values())
 
     @property
@@ -471,13 +493,13 @@ class BlockedClients:
 
     @property
     def waiting_count(self) -> int:
-        """The number of clients that have begun to wait."""
+        """The number of blocked clients that have joined a wait queue."""
         return sum(blocked.has_waited for blocked in self._by_number.values())
 
     def begin(
         self, connection: Connection, command: BlockingCommand, timeout_ms: int, query: RouteQuery
     ) -> None:
-        """Execute a blocking command, with a timeout of 0 for none, and see to its reply."""
+        """Block the connection and run a blocking command until it replies.  A timeout of 0 means never."""
         port = connection.port
         where = port.route(query)
         takes_apart = port.splits_commands and not (command.blocks.moves or command.reads_streams)
@@ -500,19 +522,20 @@ class BlockedClients:
         blocked.resume()
 
     def _forget(self, connection: Connection) -> None:
-        """A connection is about to get its reply, or is closed."""
+        """Clean up after a blocking command, just before its reply or when its connection closes."""
         blocked = self._by_number.pop(connection.number)
-        connection.active_ms = connection.clients.now_ms  # waiting does not count as idle
-        if connection.calls is not None and blocked.has_waited:  # nor as response time
+        connection.active_ms = connection.clients.now_ms  # Time spent blocked doesn't count as idle time.
+        # Time spent blocked doesn't count as latency.
+        if connection.calls is not None and blocked.has_waited:
             connection.calls.began_ms = connection.clients.node.now_ms()
         blocked.leave()
         if blocked.command.written:
             self._popped_ms = connection.clients.now_ms
 
     def stop_popping(self, now_ms: float) -> bool:
-        """The node is about to stop: pops get no reply any more.  Return whether clients may be at work.
+        """Suspend all blocking pops for shutdown, and return whether a client may have just popped a job.
 
-        A worker that has got a job often stores it as unfinished, and loses it if the node is gone by then.
+        A worker often records a popped job as in progress, and loses the job if the node is gone by then.
         """
         self._is_stopping = True
         popping = [blocked for blocked in self._by_number.values() if blocked.command.written]
@@ -521,12 +544,12 @@ class BlockedClients:
         return now_ms - self._popped_ms < AT_WORK_MS or any(each.is_trying for each in popping)
 
     def map_changed(self) -> None:
-        """Let the clients follow their slots to other groups."""
+        """Register blocked clients with the new owners of slots that have moved."""
         for blocked in list(self._by_number.values()):
             blocked.map_changed()
 
     def unblock(self, number: int, *, with_error: bool) -> bool:
-        """End the waiting of a client (CLIENT UNBLOCK); return False when it is not blocked."""
+        """End a client's blocking command, for CLIENT UNBLOCK.  Return False if the client isn't blocked."""
         blocked = self._by_number.get(number)
         if blocked is not None:
             blocked.end(error(UNBLOCKED) if with_error else None)

@@ -1,11 +1,11 @@
-"""The limits on what a node buffers for one client, and for all of them.
+"""Enforces the limits on the memory that a node buffers for each client and for all clients together.
 
-Always true: `buffered_bytes` counts what the buffers of all clients hold, and `refused` what groups have
-refused.  While both together are over `maxmemory_clients`, no input is buffered and groups make no more large
-replies.  Clients that do not read theirs are disconnected then, the slowest first; if there are none, the one
-that has sent most.
+`buffered_bytes` counts the buffers of all clients, and `refused` counts the commands that groups have
+rejected and that wait to be resent.  While the sum exceeds `maxmemory_clients`, the node stops buffering
+input, and groups stop producing large replies.  It then disconnects clients that aren't reading their
+replies, slowest first, and if there are none, the clients with the most input.
 
-A reply that many clients get counts once, and in full, until the last client has read it.
+A reply that is shared by many clients is counted once, in full, until the last client has read it.
 """
 
 from __future__ import annotations
@@ -23,52 +23,54 @@ EVICTED: Final = "memory of all clients"
 
 
 class Holder(Protocol):
-    """Counts bytes that are kept for clients."""
+    """An object that counts the bytes that it buffers on behalf of clients."""
 
     buffered_bytes: int
 
 
 class Client(Protocol):
-    """A connection, as far as its memory is concerned."""
+    """The part of a connection's interface that memory accounting needs."""
 
     output: OutputBuffer
 
     @property
     def input_bytes(self) -> int:
-        """The memory of everything but its output."""
+        """The memory that the client uses, excluding its output buffer."""
 
     def disconnect(self, reason: str) -> None:
-        """Close it because it is over a limit."""
+        """Close the connection because it exceeds a limit."""
 
 
 _Client = TypeVar("_Client", bound=Client)
 
 
 class ClientMemory(Generic[_Client]):
-    """Counts the buffers of a node's clients, and disconnects those that are over a limit."""
-
     def __init__(self, node: NodeApi, by_number: Mapping[int, _Client], refused: Holder) -> None:
         self._node, self._by_number, self._refused = node, by_number, refused
         self.buffered_bytes = 0
-        self.slow: dict[_Client, int] = {}  # have unread output; how much they had read at the last check
-        self._over_soft_limit_ms: dict[_Client, float] = {}  # since when
-        self.shared_reply: bytes | None = None  # set before a client is given bytes that others may get too
-        self._shared: dict[_Client, tuple[bytes, int]] = {}  # with which its output begins; what is unsent
-        self._readers: Counter[int] = Counter()  # of each shared reply, by its id
+        # Maps each client with unread output to the number of bytes that it had read at the last check.
+        self.slow: dict[_Client, int] = {}
+        # The time at which each client exceeded the soft limit.
+        self._over_soft_limit_ms: dict[_Client, float] = {}
+        # Callers set this before sending a reply that other clients may also get.
+        self.shared_reply: bytes | None = None
+        # Maps a client to the shared reply at the start of its output, and the number of bytes still unsent.
+        self._shared: dict[_Client, tuple[bytes, int]] = {}
+        self._readers: Counter[int] = Counter()  # Maps the id() of a shared reply to its number of readers.
 
     @property
     def held_bytes(self) -> int:
-        """The bytes of all that is kept for clients."""
+        """The total memory that counts toward `maxmemory_clients`."""
         return self.buffered_bytes + self._refused.buffered_bytes
 
     @property
     def is_over(self) -> bool:
-        """Whether more is kept for clients than `maxmemory_clients`."""
+        """Whether the memory used for clients exceeds `maxmemory_clients`."""
         kept = self.buffered_bytes + self._refused.buffered_bytes
         return kept > 0 and 0 < self._node.config.clients_bytes_max < kept
 
     def output_buffered(self, connection: _Client, added: int) -> None:
-        """A client has not read its output, and `added` more bytes of it are buffered."""
+        """Count `added` bytes of output that the socket didn't accept, and enforce the hard limits."""
         self.slow.setdefault(connection, _NOT_JUDGED)
         self.buffered_bytes += added
         config, output = self._node.config, connection.output
@@ -76,17 +78,20 @@ class ClientMemory(Generic[_Client]):
             connection.disconnect("output buffer limit")
         elif 0 < config.pubsub_output_buffer_limit < output.message_bytes:
             connection.disconnect("output buffer limit of subscribers")
-        elif output.message_bytes and self.is_over:  # what is published does not wait for the slowest
+        elif output.message_bytes and self.is_over:  # Publishers don't wait for the slowest subscriber.
             max(self.slow, key=lambda each: each.output.message_bytes).disconnect(EVICTED)
 
     def share(self, connection: _Client, reply: bytes) -> int:
-        """A client's buffered output is the rest of a shared reply; return the bytes that this adds."""
+        """Record that a client's buffered output is the remainder of a shared reply.
+
+        Return the number of bytes to count, which is 0 if another client already accounts for the reply.
+        """
         self._shared[connection] = reply, connection.output.waiting
         self._readers[id(reply)] += 1
         return len(reply) if self._readers[id(reply)] == 1 else 0
 
     def output_drained(self, connection: _Client, size: int) -> None:
-        """Count bytes that have left a client's buffer."""
+        """Stop counting `size` bytes that have left a client's output buffer."""
         if connection in self._shared:
             reply, unsent = self._shared[connection]
             if size < unsent:
@@ -110,13 +115,13 @@ class ClientMemory(Generic[_Client]):
         return own + sum(shared.values())
 
     def forget(self, connection: _Client) -> None:
-        """A client has read all its output, or never will."""
+        """Stop tracking the output of a client that has read all of it or is being closed."""
         self.slow.pop(connection, None)
         self._over_soft_limit_ms.pop(connection, None)
         self.output_drained(connection, connection.output.waiting)
 
     def check(self) -> None:
-        """Enforce the limits that depend on time; to be called every CLIENTS_CRON_MS."""
+        """Enforce the soft output limits and evict clients.  Call this every CLIENTS_CRON_MS."""
         config, now = self._node.config, self._node.now_ms()
         for connection in list(self.slow):
             if 0 < config.client_output_buffer_soft_limit < connection.output.waiting:
@@ -131,7 +136,7 @@ class ClientMemory(Generic[_Client]):
         self._evict()
 
     def _evict(self) -> None:
-        """Disconnect clients while all together are over the limit, but none that reads its replies."""
+        """If `maxmemory_clients` is exceeded, disconnect slow readers, and then clients with much input."""
         paces = {
             connection: connection.output.drained - before
             for connection, before in self.slow.items()

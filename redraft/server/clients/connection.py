@@ -1,19 +1,26 @@
-"""The clients' sockets: when they are read, when commands are taken, and how replies and messages are sent.
+"""A client's connection: when its socket is read, when commands start, and how replies are sent.
 
-The reactor reports what the socket is ready for.  `on_event` and `advance` pass the bytes that the
-`RequestReader` has to `execute`, which blocks the connection (`waiting`) until `send_replies`.
+The reactor reports when the socket is ready.  `on_event` and `advance` pass the input from the
+`RequestReader` to `execute`, which blocks the connection until `send_replies` is called.  A connection is in
+one of four states:
 
-    OPEN <--> FAST_PATH      the multiplexer has the socket, from whenever the connection is idle
+    OPEN <--> FAST_PATH
      |  \\
-     |   CLOSING             no more commands are taken; the last reply is still to be sent
+     |   CLOSING
      |  /
     CLOSED
 
-Always true: commands are taken in the order received, and only while the connection is OPEN and not blocked.
-So at most one pipeline is in flight.  No command is taken before the client has read the replies to the
-earlier ones, as far as the kernel does not hold them.
+    OPEN        Python serves the connection.  It accepts commands unless it is blocked.
+    FAST_PATH   The native multiplexer owns the socket.  Only an idle connection enters this state.
+    CLOSING     No more commands are accepted, but the last reply has yet to be sent.
+    CLOSED      The socket is closed, and late replies are dropped.
 
-Must not know: what commands mean, and what they have set up (`redraft.server.sessions.session`).
+A block ends with a reply, a call to `unblock`, or the closing of the connection (see `waiting`).
+
+Invariants: commands start in the order received, and only while the connection is OPEN and not blocked, so at
+most one pipeline is in flight.  No command starts until the kernel has accepted all earlier replies.
+
+This module doesn't know what commands mean or what state they set up (`redraft.server.sessions.session`).
 """
 
 from __future__ import annotations
@@ -66,30 +73,28 @@ _IN: Final = select.EPOLLIN
 
 
 class State(Enum):
-    """Where a connection is in its life."""
-
     OPEN = auto()
     FAST_PATH = auto()
     CLOSING = auto()
     CLOSED = auto()
 
 
-OPEN, FAST_PATH, CLOSING, CLOSED = State  # the hot paths save a lookup
+OPEN, FAST_PATH, CLOSING, CLOSED = State  # Module-level names save an attribute lookup on the hot paths.
 
 
 class Resumable(Protocol):
-    """Commands that go on when the client has read the replies so far."""
+    """Commands that are suspended until the client has read the replies sent so far."""
 
     @property
     def held_bytes(self) -> int:
-        """The estimated memory that they need until then."""
+        """The estimated memory that the suspended commands occupy."""
 
     def resume(self) -> None:
-        """Go on."""
+        """Continue executing the suspended commands."""
 
 
 class Connection:
-    """A client's connection; `number` is its CLIENT ID.  A subclass has the methods of the last section."""
+    """A client's connection.  `number` is its CLIENT ID.  `Session` implements the abstract methods."""
 
     __slots__ = (
         "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
@@ -107,34 +112,39 @@ class Connection:
         number: int,
         execute: Callable[[Self, bytes | bytearray, int], None],
     ) -> None:
-        """`execute` begins the commands in some bytes from an offset on, and leaves the rest to `reader`."""
+        """`execute(connection, data, offset)` starts commands, and puts unused input back into `reader`."""
         self.clients, self.memory = clients, clients.memory
         self.port, self.sock, self.fd, self.number = port, sock, sock.fileno(), number
         self.tls = isinstance(sock, TlsSocket)
         if isinstance(sock, TlsSocket):
             sock.request_event = self._request_event
         self.address = address
-        self.local_address = format_address(sock.getsockname())  # queued commands may outlive the socket
+        # The address is saved because queued commands may outlive the socket.
+        self.local_address = format_address(sock.getsockname())
         self.audience = Audience.TLS if self.tls else Audience.ANNOUNCED
         self.proto = 2
-        self.subscriber_mode = False  # RESP2 with subscriptions: few commands are allowed
+        self.subscriber_mode = False  # A RESP2 client with subscriptions may send only a few commands.
         self.state = OPEN
         self.blocked_on: BlockedOn | None = None
         self._wait: Wait | None = None
-        self._timer = 0  # of that wait
-        self.may_wait = True  # False while a local command of a transaction or a script is executed
-        self.login_rank = 0  # among the logins that wait after failed ones
+        self._timer = 0  # The scheduler's timer for `_wait`.
+        self.may_wait = True  # This is False while a transaction or a script runs a node-local command.
+        self.login_rank = 0  # The position in the queue of throttled logins, or 0.
         self.active_ms = clients.now_ms
         self._execute: Callable[[Any, bytes | bytearray, int], None] = execute
         self.reader = RequestReader(sock, self.memory)
-        self.rest_of_scan: Resumable | None = None  # commands that follow the pipeline in flight
-        self.unfinished: Resumable | None = None  # of that pipeline, until the client has read its replies
-        self.calls: Calls | None = None  # the commands in flight
-        self._is_taking = False  # commands are being begun: it is not idle, even if they have replied
-        self._has_large_replies = False  # the last ones were too large for the fast path
+        self.rest_of_scan: Resumable | None = None  # Parsed commands that follow the pipeline in flight.
+        # The rest of the pipeline in flight, which is suspended until the client has read its replies.
+        self.unfinished: Resumable | None = None
+        self.calls: Calls | None = None  # The statistics record of the commands in flight.
+        # While commands are being started, the connection isn't idle, even if they have already replied.
+        self._is_taking = False
+        self._has_large_replies = False  # Whether the last replies were too large for the fast path.
         self.output = OutputBuffer(sock)
-        self._pushed: list[bytes] = []  # sent before the next reply, or at the end of the flush cycle
-        self._withheld: list[list[bytes]] = []  # follow _pushed; a list for each call of `withhold`
+        # Messages to send before the next reply, or at the end of the flush cycle.
+        self._pushed: list[bytes] = []
+        # Messages that are held back, in one list per call of `withhold`.  They follow `_pushed`.
+        self._withheld: list[list[bytes]] = []
         self._withheld_bytes = 0
 
     @property
@@ -146,21 +156,20 @@ class Connection:
 
     @property
     def closed(self) -> bool:
-        """Whether replies are dropped."""
         return self.state is CLOSED
 
     @property
     def hung_up(self) -> bool:
-        """Whether the client sends nothing more, or is gone."""
+        """Whether the client has closed its sending side or has disconnected."""
         return self.reader.hung_up
 
     @property
     def input_bytes(self) -> int:
-        """The memory of the client's unexecuted commands, and of what it has set up."""
+        """The memory used by the client's unexecuted commands and its session state."""
         return self.reader.size + self.state_bytes
 
     def join_fast_path(self) -> None:
-        """Let the fast path serve the connection, if it is idle and that can."""
+        """Hand the connection to the fast path, if the connection is idle and eligible."""
         reader = self.reader
         if self.blocked_on or self.state is not OPEN or self._is_taking or self._has_large_replies:
             return
@@ -170,14 +179,14 @@ class Connection:
             self.state = FAST_PATH
 
     def leave_fast_path(self) -> None:
-        """Serve the connection here again, if it is on the fast path."""
+        """Take the connection back from the fast path, if it is attached."""
         if self.state is FAST_PATH:
             self.state = OPEN
-            if self._detach():  # the event that follows need not be one for input
+            if self._detach():  # Input was already read, so no input event may follow.
                 self.clients.schedule(self)
 
     def close_after_reply(self) -> None:
-        """Take no more commands, and close the connection once the next reply is sent."""
+        """Stop accepting commands, and close the connection once the next reply is sent."""
         self.leave_fast_path()
         if self.state is OPEN:
             self.state = CLOSING
@@ -199,20 +208,19 @@ class Connection:
         self.sock.close()
 
     def _on_end_of_input(self) -> None:
-        """The client has closed its end, and all its commands are answered."""
+        """Close the connection after the client has closed its end and all its commands are answered."""
         log.debug("client %d at %s has closed its connection", self.number, self.address)
-        if self._withheld:  # it may still read
+        if self._withheld:  # A client that has stopped sending may still be reading.
             self._release(self._withheld[-1])
             self.send_pushed()
         self.close()
 
     def _on_broken(self, failure: OSError) -> None:
-        """The socket has failed."""
         log.debug("lost client %d at %s: %s", self.number, self.address, failure.strerror or failure)
         self.close()
 
     def disconnect(self, reason: str) -> None:
-        """Close the connection because it is over a limit."""
+        """Close the connection for exceeding a limit, and log and count the event."""
         log.warning(
             "disconnected client %d at %s: %s (%d bytes of replies, %d of requests)",
             self.number,
@@ -230,8 +238,12 @@ class Connection:
         self.close()
 
     def _finish(self) -> None:
-        """A client that has read the reply to QUIT finds the connection closed, not open for a moment."""
-        with suppress(OSError):  # the client may be gone
+        """Close the connection after its last reply.
+
+        The socket is shut down first, so that a client that has read the reply to QUIT never finds it still
+        open.
+        """
+        with suppress(OSError):  # The client may have disconnected.
             self.sock.shutdown(socket.SHUT_WR)
         self.reader.discard()
         self.close()
@@ -239,7 +251,7 @@ class Connection:
     # ---- waiting ----
 
     def block(self, reason: BlockedOn, wait: Wait | None = None) -> None:
-        """Take no command until the next reply, or until `unblock` (`redraft.server.clients.waiting`)."""
+        """Stop accepting commands until the next reply or a call to `unblock` (see `waiting`)."""
         assert self._wait is None
         if self.state is FAST_PATH:
             self.leave_fast_path()
@@ -254,7 +266,7 @@ class Connection:
                 self.close()
 
     def unblock(self) -> None:
-        """Go on without a reply, in the next flush."""
+        """End the block without a reply.  The connection resumes in the next flush cycle."""
         if self._wait is not None:
             self._end_wait(self._wait)
         self.blocked_on = None
@@ -279,13 +291,13 @@ class Connection:
         self.clients.node.scheduler.cancel_timer(self._timer)
         if wait.end is not None:
             wait.end()
-        if self.state is CLOSED:  # No reply will come.
+        if self.state is CLOSED:  # No reply will come, so the audit log records an unknown outcome.
             self.clients.audit.finish(self, b"")
 
     # ---- taking commands ----
 
     def on_event(self, mask: int) -> None:
-        """The socket became readable, writable or broken."""
+        """Handle an epoll event: the socket has become readable, writable or broken."""
         reader = self.reader
         if self.state is FAST_PATH:
             self.state = OPEN
@@ -297,7 +309,7 @@ class Connection:
             if self.state is CLOSED:
                 return
         if mask & _HANGUP:
-            reader.hung_up = True  # the end of input may come without another event, so read until it
+            reader.hung_up = True  # No further event may announce the end of input, so read until EOF.
         elif not mask & _IN:
             return
         reader.readable = True
@@ -311,7 +323,7 @@ class Connection:
             (self._wait.hang_up or self.close)()
 
     def advance(self) -> None:
-        """Execute what was read already, then read on, until the connection is blocked or nothing is left."""
+        """Execute buffered input and read more, until the connection blocks or runs out of input."""
         clients = self.clients
         if clients.paused:
             clients.schedule(self)
@@ -346,7 +358,7 @@ class Connection:
     # ---- reading ----
 
     def _next_input(self) -> tuple[bytes | bytearray, int] | None:
-        """Return bytes that are worth a scan from an offset on, or None until another turn or event."""
+        """Return the next input to parse and its start offset, or None to wait for another turn or event."""
         reader, clients = self.reader, self.clients
         if reader.unscanned:
             taken, reader.unscanned = reader.unscanned, None
@@ -377,7 +389,7 @@ class Connection:
         return None
 
     def _receive(self, size: int, *, is_ahead: bool = False) -> bytes:
-        """Read the socket once.  Its end closes the connection, unless there are commands to answer first."""
+        """Read from the socket once.  EOF closes the connection, unless this is a read-ahead."""
         reader, clients = self.reader, self.clients
         try:
             data = self.sock.recv(size)
@@ -402,7 +414,10 @@ class Connection:
         return data
 
     def _read_ahead(self) -> None:
-        """Read commands for later, or a client that sends all before it reads a reply would wait for ever."""
+        """Buffer input while replies are unread.
+
+        Otherwise a client that sends all its commands before reading any reply would deadlock.
+        """
         reader, clients = self.reader, self.clients
         for _ in range(CLIENT_READS_PER_TURN):
             if not reader.readable or len(reader.ahead) >= clients.config.client_query_buffer_limit:
@@ -422,7 +437,7 @@ class Connection:
         clients.schedule(self)
 
     def _extend(self, begun: PartialCommand, data: bytes) -> bytes | bytearray | None:
-        """Add bytes to the partial command, and return it once it is complete or malformed."""
+        """Append bytes to a partial command, and return the command once it is complete or malformed."""
         complete = begun.add(data, self.port.scanner)
         self.clients.input_buffered(len(data))
         if len(begun) > self.clients.config.client_query_buffer_limit:
@@ -438,7 +453,10 @@ class Connection:
         return None
 
     def keep_unscanned(self, data: bytes, scanned: ScanResult) -> None:
-        """Keep bytes in which a scan has found no command, unless they are garbage or too long."""
+        """Buffer input that holds no complete RESP command.
+
+        Close the connection if it is invalid or too long.
+        """
         try:
             self.reader.keep(data, scanned)
         except CommandError as failure:
@@ -449,9 +467,13 @@ class Connection:
     # ---- replies ----
 
     def reply(self, data: bytes) -> None:
-        """Send the reply of a command that is executed alone, at any time."""
+        """Send the reply to a command that runs alone, outside a pipeline.
+
+        This may be called at any time.
+        """
         if self.state is CLOSING:
-            with suppress(OSError):  # for TCP only: the last reply leaves with the end of the stream
+            # Corking sends the last reply together with the FIN.  It fails on Unix sockets.
+            with suppress(OSError):
                 self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
         self.send_replies([data])
         if self.state is CLOSING:
@@ -460,12 +482,11 @@ class Connection:
                 self._finish()
 
     def reply_and_close(self, text: bytes | str) -> None:
-        """Send an error, and then close the connection."""
         self.close_after_reply()
         self.reply(error(text))
 
     def send_replies(self, replies: list[bytes], rest: Resumable | None = None) -> None:
-        """Send the next replies of a pipeline.  Any `rest` is resumed when the client has read them."""
+        """Send a pipeline's next replies.  If `rest` is given, resume it once the client has read them."""
         if self.clients.audit.pending and replies:
             self.clients.audit.finish(self, replies[0])
         if self._wait is not None:
@@ -492,7 +513,8 @@ class Connection:
                 self.memory.share(self, replies[0]) if is_shared else output.waiting - before
             )
             return
-        self.memory.buffered_bytes += output.waiting - before  # A long reply also sends what was buffered.
+        # Writing a long reply also flushes earlier output, so the difference may be negative.
+        self.memory.buffered_bytes += output.waiting - before
         reader = self.reader
         if rest or reader.readable or reader.unscanned or reader.ahead or self.rest_of_scan:
             self.clients.schedule(self)
@@ -500,8 +522,9 @@ class Connection:
             self.join_fast_path()
 
     def _wait_for_reader(self, added: int) -> None:
-        """Replies are buffered, `added` bytes by the last pipeline: take no commands until they are read."""
-        self.output.unread = self.output.waiting  # first, or they would count as a subscriber's messages
+        """Block the connection until the client has read its replies, of which `added` bytes are new."""
+        # Set this first, or the replies would count as pub/sub messages.
+        self.output.unread = self.output.waiting
         self.memory.output_buffered(self, added)
         if self.state is CLOSED:
             return
@@ -510,7 +533,7 @@ class Connection:
             sum(each.held_bytes for each in (self.rest_of_scan, self.unfinished) if each)
         )
         if self.reader.readable:
-            self.clients.schedule(self)  # what is there to read makes no event of its own
+            self.clients.schedule(self)  # Input that has already arrived triggers no new event.
         if self.output.interrupted:
             self._request_event()
 
@@ -539,15 +562,15 @@ class Connection:
             self._request_event()
 
     def _request_event(self) -> None:
-        """Have the socket reported as ready again, after the other sockets."""
+        """Make epoll report this socket again, after the other ready sockets."""
         self.clients.reactor.modify(self.fd, EVENTS)
 
     # ---- messages ----
 
     def push(self, data: bytes) -> None:
-        """Send a message that is no reply: before the next reply, or at the end of this flush cycle.
+        """Queue an out-of-band message, to be sent before the next reply or at the end of this flush cycle.
 
-        The connection is never closed in this call.
+        This call never closes the connection.
         """
         if self.state is not OPEN:
             if self.state is not FAST_PATH:
@@ -555,7 +578,8 @@ class Connection:
             self.leave_fast_path()
         if self._withheld:
             last = self._withheld[-1]
-            self._withheld_bytes += len(data) if last else 0  # the first has the confirmations
+            # The first item holds the subscription confirmations, and doesn't count toward the limit.
+            self._withheld_bytes += len(data) if last else 0
             last.append(data)
             if self._withheld_bytes > WITHHELD_BYTES_MAX:
                 self._release(last)
@@ -566,17 +590,20 @@ class Connection:
 
     @property
     def withholds(self) -> bool:
-        """Whether messages are kept back."""
+        """Whether pushed messages are being held back."""
         return bool(self._withheld)
 
     def withhold(self) -> Callable[[], None]:
-        """Keep back the messages from now on, until a reply, too many, or a call of what is returned."""
+        """Hold back pushed messages from now on, and return a function that releases them.
+
+        A reply also releases them, and so does exceeding WITHHELD_BYTES_MAX.
+        """
         messages: list[bytes] = []
         self._withheld.append(messages)
         return lambda: self._release(messages)
 
     def _release(self, last: list[bytes]) -> None:
-        """Push withheld messages, up to these."""
+        """Queue the withheld messages for sending, up to and including the list `last`."""
         count = next((at + 1 for at, each in enumerate(self._withheld) if each is last), 0)
         if count:
             self._pushed += [data for each in self._withheld[:count] for data in each]
@@ -585,7 +612,7 @@ class Connection:
             self.clients.schedule_push(self)
 
     def _after_messages(self, replies: list[bytes]) -> list[bytes]:
-        """Return replies with the messages that go before them."""
+        """Return the replies, preceded by the pushed messages that must be sent first."""
         if self._withheld:
             if any(replies):
                 self._release(self._withheld[-1])
@@ -595,7 +622,7 @@ class Connection:
         return replies
 
     def send_pushed(self) -> None:
-        """Send the messages that did not go out with a reply."""
+        """Send the pushed messages that didn't go out with a reply."""
         if self._pushed:
             data, self._pushed = b"".join(self._pushed), []
             self.clients.counters.bytes_out += len(data)
@@ -607,49 +634,50 @@ class Connection:
             if self.output.waiting:
                 self.memory.output_buffered(self, min(self.output.waiting, len(data)))
 
-    # ---- what depends on the client's earlier commands ----
+    # ---- implemented by the session ----
 
     @property
     def is_logged_in(self) -> bool:
-        """Whether the client may send more than a login needs."""
+        """Whether the client is exempt from the input limits for unauthenticated clients."""
         raise NotImplementedError
 
     def exceeded_limit(self, request: bytes | bytearray) -> bytes | None:
-        """Return the error if a request, or its start, is too large for a client that is not logged in."""
+        """Return an error if a complete or partial request is too large for an unauthenticated client."""
         raise NotImplementedError
 
     @property
     def state_bytes(self) -> int:
-        """The memory of what the client has set up."""
+        """The memory used by the client's session state, such as queued commands and subscriptions."""
         raise NotImplementedError
 
     @property
     def listens(self) -> bool:
-        """Whether the client waits for messages, so that it is never idle."""
+        """Whether the client waits for pushed messages, which exempts it from the idle timeout."""
         raise NotImplementedError
 
     def _answered(self, replies: list[bytes], *, is_complete: bool) -> list[bytes]:
-        """The commands in flight have replies: return what is sent (`_after_messages`)."""
+        """Record the replies to the commands in flight, and return the data to send, including messages."""
         raise NotImplementedError
 
     def _attach(self) -> bool:
-        """Give the socket to the fast path, if that can serve the client; return whether it has."""
+        """Hand the socket to the fast path if the client is eligible, and return whether that succeeded."""
         raise NotImplementedError
 
     def _detach(self) -> bool:
-        """Take it back; return whether it was read there for the event that follows."""
+        """Take the socket back from the fast path, and return whether its pending input was already read."""
         raise NotImplementedError
 
     def _on_close(self) -> None:
-        """Undo what the client has set up."""
+        """Release the client's session state."""
         raise NotImplementedError
 
 
 class ConnectionSet:
-    """What the connections of a node share: their turns, their clock and their memory.
+    """The state that a node's connections share: the run queue, the clock and memory accounting.
 
-    The owner updates `now_ms`, `config` and `by_number`.  While `paused`, no socket is read and no command is
-    begun.  That holds for all clients alike, so they keep their turns instead of being blocked one by one.
+    The owner updates `now_ms`, `config` and `by_number`.  While `paused` is set, no socket is read and no
+    command starts.  The pause applies to all clients, so they keep their places in the run queue instead of
+    being blocked individually.
     """
 
     def __init__(
@@ -658,25 +686,26 @@ class ConnectionSet:
         self.node, self.reactor, self.by_number = node, reactor, by_number
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
-        self.turn_bytes = 0  # read since `paused` was last set anew
+        self.turn_bytes = 0  # The number of bytes read since `paused` was last recomputed.
         self.audit = AuditLog()
         self.counters = ClientCounters(self.now_ms)
         self.memory: ClientMemory[Connection] = ClientMemory(node, by_number, refused)
-        self.reserve_end = 0  # in `memory.held_bytes`, while that is over the limit
-        self.waiting: dict[Connection, None] = {}  # those with a `Wait`
+        # The value of `memory.held_bytes` beyond which all clients pause, or 0 while it is under the limit.
+        self.reserve_end = 0
+        self.waiting: dict[Connection, None] = {}  # The connections that are blocked with a `Wait`.
         self.scheduled: dict[Connection, None] = {}
         self.pushed: list[Connection] = []
         self._http_warning_ms = -math.inf
 
     def schedule(self, connection: Connection) -> None:
-        """Give a connection a turn in the next flush."""
+        """Schedule a connection to advance in the next flush cycle."""
         if connection not in self.scheduled:
             self.scheduled[connection] = None
             self.reactor.wake()
 
     def take_turns(self) -> None:
-        """Let the connections go on that are scheduled by now; after a pause, the rest are first."""
-        self.reactor.wake()  # what they submit reaches the node in the next cycle
+        """Advance the scheduled connections.  If a pause interrupts this, the rest go first next time."""
+        self.reactor.wake()  # The submitted commands reach the node in the next flush cycle.
         for connection in list(self.scheduled):
             if self.paused:
                 return
@@ -684,19 +713,19 @@ class ConnectionSet:
             connection.advance()
 
     def schedule_push(self, connection: Connection) -> None:
-        """Let a connection send its pushed messages at the end of the cycle."""
+        """Schedule a connection to send its pushed messages at the end of the flush cycle."""
         if not self.pushed:
             self.reactor.wake()
         self.pushed.append(connection)
 
     def send_pushed(self) -> None:
-        """The cycle ends."""
+        """Send the pushed messages of all connections.  Call this at the end of the flush cycle."""
         pushed, self.pushed = self.pushed, []
         for connection in pushed:
             connection.send_pushed()
 
     def blocked(self, reason: BlockedOn) -> list[Connection]:
-        """Return the connections that are blocked with a `Wait` for this reason, the longest first."""
+        """Return the connections that are blocked with a `Wait` for this reason, longest waiting first."""
         return [connection for connection in self.waiting if connection.blocked_on is reason]
 
     def input_buffered(self, size: int) -> None:
@@ -706,16 +735,17 @@ class ConnectionSet:
             self.use_reserve()
 
     def use_reserve(self) -> None:
-        """Let small requests go on beyond `maxmemory_clients`, and pause all when a reserve is used up.
+        """Allow small requests some extra memory beyond `maxmemory_clients`, then pause all clients.
 
-        The reserve begins where the limit was passed, because a single reply may pass it by far.
+        The allowance counts from the usage at which the limit was first exceeded, because a single reply may
+        overshoot the limit by far.  Once usage is back under the limit, clients that wait for memory resume.
         """
         memory = self.memory
         if not memory.is_over:
             self.reserve_end = 0
             for connection in self.blocked(BlockedOn.MEMORY):
                 connection.unblock()
-            for connection in memory.slow:  # They read ahead again.
+            for connection in memory.slow:  # Slow readers may buffer input again.
                 self.schedule(connection)
         elif not self.reserve_end:
             self.reserve_end = memory.held_bytes + self.config.clients_bytes_max // CLIENT_RESERVE_SHARE
@@ -727,13 +757,13 @@ class ConnectionSet:
         since_ms = self.now_ms - self.config.timeout * 1000
         for connection in list(self.by_number.values()) if self.config.timeout else ():
             if connection.active_ms < since_ms:
-                connection.leave_fast_path()  # it may have been active there
+                connection.leave_fast_path()  # Detaching updates `active_ms` with activity on the fast path.
                 is_idle = connection.output.waiting or connection.blocked_on in {None, BlockedOn.MEMORY}
                 if is_idle and connection.active_ms < since_ms and not connection.listens:
                     connection.close()
 
     def abort_http(self, connection: Connection) -> None:
-        """Close the connection of a web browser: what follows could be commands that a web page sends."""
+        """Close a connection that sent an HTTP request, because a web page could inject commands that way."""
         if self.now_ms - self._http_warning_ms >= HTTP_WARNING_MS:
             self._http_warning_ms = self.now_ms
             log.warning(

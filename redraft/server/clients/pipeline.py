@@ -1,13 +1,14 @@
-"""A pipeline is the commands that a client has in flight at once.
+"""Tracks a pipeline: the commands that one client has in flight at the same time.
 
-Each group gets its commands as one request, a `Part`.  The replies go back in the order of the commands,
-whichever group was faster.
+Each group receives its share of the commands as one request, a `Part`.  The client gets the replies in the
+order of the commands, whichever group answers first.
 
-A group stops executing a part when its replies get large (`Request.complete_part`).  The pipeline then passes
-on the replies that are next, and is resumed when the client has read them.  A group is asked again only when
-all its replies are passed on, so the pipeline keeps at most one round of replies per group.
+A group stops executing a part when its replies grow large (`Request.complete_part`).  The pipeline then
+delivers the replies that are next in order, and resumes when the client has read them.  A part is resubmitted
+only after all its replies have been delivered, so the pipeline buffers at most one round of replies per
+group.
 
-Must not know: connections, how a command is routed.
+This module knows nothing about connections or routing.
 """
 
 from __future__ import annotations
@@ -31,24 +32,23 @@ class Part(Request):
     __slots__ = ("author", "is_complete", "on_replies", "replies", "reroutes", "then")
     takes_long_replies = True
     then: Callable[[Part], None]
-    """Is called once, when the group has replied.  It is set before each submission."""
+    """The callback for the group's reply.  It is called once, and must be set before each submission."""
 
     def __init__(self, commands: GroupCommands, proto: int, author: int = 0, reroutes: bool = True) -> None:
-        # Every pipeline comes here, so the call of Request.__init__ is saved.
+        # This is a hot path, so it skips the call to Request.__init__.
         self.group, self.data, self.count, self.write = commands
         self.proto, self.author, self.reroutes, self.submitted_ms = proto, author, reroutes, 0.0
         self.replies: deque[bytes] = deque()
         self.is_complete = False
         self.on_replies: Callable[[Part, list[bytes]], list[bytes]] | None = None
-        """Gets the replies first, and returns what the client is to get."""
+        """An optional filter that receives the group's replies and returns those to send to the client."""
 
     def complete(self, replies: list[bytes]) -> None:
-        """Take the last replies."""
         self.is_complete = True
         self._take(replies)
 
     def complete_part(self, replies: list[bytes]) -> None:
-        """Take the first replies, and keep the other commands."""
+        """Accept the replies to the first commands, and keep the other commands for the next submission."""
         if replies:
             self.leave_out(len(replies))
         self._take(replies)
@@ -56,15 +56,16 @@ class Part(Request):
     def _take(self, replies: list[bytes]) -> None:
         self.replies += replies if self.on_replies is None else self.on_replies(self, replies)
         then = self.then
-        del self.then  # A cycle would keep large replies until the garbage collector runs.
+        del self.then  # A reference cycle would keep large replies alive until the next garbage collection.
         then(self)
 
 
 class Pipeline:
-    """Submits parts, and passes their replies to `deliver`, together with itself if more are to come.
+    """Submits each group's commands, and passes the replies to `deliver` in command order.
 
-    For each command, `order` has the queue in which its reply arrives.  That is the `replies` of a part, or a
-    queue of replies that the node has given itself.
+    `deliver` also receives the pipeline itself if more replies are to come.  For each command, `order` holds
+    the queue in which its reply arrives: either the `replies` of a part, or a queue of replies that the node
+    produced itself.
     """
 
     __slots__ = ("_deliver", "_order", "_submit", "_unanswered", "parts")
@@ -82,13 +83,13 @@ class Pipeline:
 
     @property
     def held_bytes(self) -> int:
-        """The estimated memory of the remaining commands, and of the replies that came too early."""
+        """The estimated memory of the remaining commands, and of the replies that arrived out of order."""
         queues = {id(queue): queue for queue in self._order}.values()
         replies = sum(len(reply) for queue in queues for reply in queue)
         return replies + sum(len(part.data) for part in self.parts) + POINTER_BYTES * len(self._order)
 
     def expect(self) -> list[Part]:
-        """Return the parts whose replies are needed next, and wait for them."""
+        """Return the parts whose replies are needed next, and prepare to receive those replies."""
         parts = []
         for part in self.parts:
             if not (part.is_complete or part.replies):
@@ -105,7 +106,8 @@ class Pipeline:
     def _answered(self, _part: Part) -> None:
         self._unanswered -= 1
         if not self._unanswered:
-            replies = list(map(deque.popleft, takewhile(len, self._order)))  # up to the first missing one
+            # Stop at the first missing reply.
+            replies = list(map(deque.popleft, takewhile(len, self._order)))
             del self._order[: len(replies)]
             self._deliver(replies, self if self._order else None)
 
@@ -123,5 +125,5 @@ def fan_out(parts: list[Part], submit: Submit, then: Callable[[list[bytes]], obj
 def single_commands(
     requests: Sequence[tuple[int, bytes]], proto: int, *, write: bool, author: int = 0
 ) -> list[Part]:
-    """Return a part for each pair of a group and a command."""
+    """Return a single-command `Part` for each (group, encoded command) pair."""
     return [Part((group, data, 1, write), proto, author) for group, data in requests]

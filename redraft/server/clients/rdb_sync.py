@@ -1,8 +1,8 @@
-"""The reply to SYNC and PSYNC: an RDB file for `redis-cli --rdb`, or that and later writes for a replica.
+"""Serves SYNC and PSYNC: an RDB file for `redis-cli --rdb`, followed by later writes for a replica.
 
-A child process makes the reply (`redraft.cli.sync_child`).  The node only relays it, a part whenever the
-client has read the one before.  Always true: a node has at most one such process for a file, and
-`REPLICAS_MAX` for replicas.
+A child process produces the stream (`redraft.cli.sync_child`).  The node only relays it, sending each chunk
+once the client has read the previous one.  A node runs at most one child process for plain files, and
+`REPLICAS_MAX` for Redis replicas.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.protocol.resp_encoder import Value
 
 IN_MEMORY_BYTES_MAX: Final = 256 * MIB
-"""With more data in the node, the child unpacks the keys on disk."""
+"""The data size above which the SYNC child process unpacks the keys on disk instead of in memory."""
 UNREAD_MS_MAX: Final = 60_000
-"""A client that neither reads nor sends for this long is disconnected, as by Redis's `repl-timeout`."""
+"""How long a SYNC client may leave its output unread before it is disconnected, like `repl-timeout`."""
 COMPLAINT_BYTES_MAX: Final = 16 * KIB
-"""Of what a process writes to its standard error, which the node logs."""
+"""The number of bytes of a child process's standard error that the node logs."""
 REPLICAS_MAX: Final = 3
-"""Of one node; the process of each has a copy of all keys on disk."""
+"""The most Redis replicas that a node serves.  Each needs a process with a copy of all keys on disk."""
 CHECK_MS: Final = 250
-"""How often the node looks whether a client or its process has ended."""
+"""How often the node checks whether a SYNC client has disconnected or its child process has exited."""
 MESSAGE_BYTES: Final = 200
-"""The memory of a waiting message, besides its channel and text."""
+"""The estimated memory of a queued pub/sub message, excluding its channel and payload."""
 
 log = logging.getLogger("redraft.server")
 
@@ -46,7 +46,7 @@ _FOR_REPLICAS: Final = ("sync", "psync")
 
 
 class WaitingMessages:
-    """Those that were published and are not in a replica's stream yet; beyond a limit it misses them."""
+    """The published messages that have yet to enter a Redis replica's stream."""
 
     def __init__(self) -> None:
         self._messages: deque[Published] = deque()
@@ -56,13 +56,13 @@ class WaitingMessages:
         return len(self._messages)
 
     def add(self, message: Published) -> None:
-        """Keep a message."""
+        """Queue a message, or drop it if the queue already exceeds PUBLISHED_BYTES_MAX."""
         if self._bytes <= PUBLISHED_BYTES_MAX:
             self._messages.append(message)
             self._bytes += _bytes_of(message)
 
     def take(self, count: int) -> list[Value]:
-        """Return the commands for the oldest ones."""
+        """Remove the `count` oldest messages, and return them as PUBLISH or SPUBLISH commands."""
         taken = [self._messages.popleft() for _ in range(count)]
         self._bytes -= sum(map(_bytes_of, taken))
         return [[b"SPUBLISH" if each.shard else b"PUBLISH", each.channel, each.message] for each in taken]
@@ -73,19 +73,28 @@ def _bytes_of(message: Published) -> int:
 
 
 class RdbSync:
-    """Serves replicas at once, and files one after the other; `command` starts a child process."""
+    """Serves Redis replicas concurrently, and RDB downloads one at a time.
+
+    `command` is the command line that starts a child process.
+    """
 
     def __init__(self, adopt: Callable[[socket.socket], Connection | None]) -> None:
         self.command: Sequence[str] = ()
         self._adopt = adopt
         self._relays: dict[int, _Relay] = {}
-        """By the number of the process's directory; 0 is for files."""
+        """The running relays, keyed by the number of the child's directory.
+
+        Number 0 is for RDB downloads.
+        """
         self.replicas: set[Connection] = set()
         self.messages: dict[Connection, WaitingMessages] = {}
-        """By the connection of a replica's process."""
+        """Maps the connection of each replica's child process to the pub/sub messages that wait for it."""
 
     def add(self, connection: Connection, mode: str, server: Sequence[str] = ()) -> None:
-        """Relay the output of a process in this mode to a client, in its turn; raises CommandError."""
+        """Block a client until a child process can start in `mode`, and then relay that process's output.
+
+        Raises CommandError if the node can't serve the request.
+        """
         if not self.command:
             raise CommandError("ERR This node can't start the process for an RDB file")
         if connection.port.cluster_enabled:
@@ -105,26 +114,26 @@ class RdbSync:
         connection.block(BlockedOn.SYNC, Wait(begin, until=lambda: not numbers.issubset(self._relays)))
 
     def forget(self, connection: Connection) -> None:
-        """Drop a closed connection, which may be that of a replica or of its process."""
+        """Forget a closed connection, in case it belonged to a Redis replica or to a child process."""
         self.replicas.discard(connection)
         self.messages.pop(connection, None)
 
     def published(self, message: Published) -> None:
-        """Pass a message on to the replicas."""
+        """Queue a published message for every Redis replica."""
         for messages in self.messages.values():
             messages.add(message)
 
     def messages_for(self, connection: Connection) -> WaitingMessages:
-        """Return the messages for a replica's process; other clients have none."""
+        """Return the messages queued for a replica's child process, or an empty queue for other clients."""
         return self.messages.get(connection, WaitingMessages())
 
     def close(self) -> None:
-        """End the processes."""
+        """Terminate all child processes."""
         for relay in self._relays.values():
             relay.end()
 
     def _serve(self, connection: Connection, mode: str, number: int, server: Sequence[str]) -> None:
-        """Start a process, and watch it and the client until both have ended."""
+        """Start a child process, and poll until it has exited and its client's connection is closed."""
         with ExitStack() as stack:
             try:
                 requests, stdin = map(stack.enter_context, socket.socketpair())
@@ -154,7 +163,7 @@ class RdbSync:
 
 
 class _Relay:
-    """Passes a process's output to a client, for which it is the rest of a pipeline (`Resumable`)."""
+    """Copies a child process's output to a client.  It is a `Resumable`, so the client sets the pace."""
 
     held_bytes = 0
 
@@ -212,7 +221,7 @@ class _Relay:
                 self._report_restart(f"it has read nothing for {UNREAD_MS_MAX // 1000} s")
             self.end()
         else:
-            connection.reader.discard()  # a replica reports its offset every second
+            connection.reader.discard()  # A Redis replica reports its offset every second.
         return connection.closed and self._process.poll() is not None
 
     def _take_complaints(self) -> str:

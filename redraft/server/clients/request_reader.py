@@ -1,9 +1,9 @@
-"""The bytes that were read from a client and are not executed yet.
+"""Buffers the input that has been read from a client but not yet executed.
 
-In the order sent these are `unscanned` or a `partial` command, then what was read `ahead`.  The reactor is
-edge-triggered, so `readable` remembers that the socket has more.
+The oldest input is either `unscanned` or a `partial` command, and the bytes read `ahead` follow it.  The
+reactor is edge-triggered, so `readable` records that the socket has more input.
 
-Always true: whatever stays here for longer than a pipeline's flight counts as client memory.
+Any input that stays here for longer than one pipeline's round trip counts as client memory.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ class RequestReader:
     def __init__(self, sock: AnySocket, memory: Holder) -> None:
         self._sock, self._memory = sock, memory
         self.readable = self.hung_up = False
-        self.unscanned: tuple[bytes, int] | None = None  # from this offset on
+        self.unscanned: tuple[bytes, int] | None = None  # Unparsed input and its start offset.
         self.partial: PartialCommand | None = None
         self.ahead = bytearray()
         self._waiting = 0
 
     @property
     def size(self) -> int:
-        """The bytes that were read and not yet executed."""
+        """The number of bytes that have been read but not yet executed."""
         return len(self.partial or b"") + len(self.ahead) + (self._waiting or self._unscanned_bytes)
 
     @property
@@ -43,18 +43,21 @@ class RequestReader:
         return len(self.unscanned[0]) - self.unscanned[1] if self.unscanned else 0
 
     def put_back(self, data: bytes, offset: int) -> None:
-        """Have these bytes scanned next."""
+        """Make `data[offset:]` the next input to be parsed."""
         self.unscanned = data, offset
 
     def take_ahead(self, size: int) -> bytes:
-        """Remove and return the first bytes that were read ahead."""
+        """Remove and return up to `size` bytes from the start of the read-ahead buffer."""
         data = bytes(self.ahead[:size])
         del self.ahead[:size]
         self._memory.buffered_bytes -= len(data)
         return data
 
     def keep(self, data: bytes, scanned: scan.ScanResult) -> None:
-        """Keep the partial or inline commands at which a scan has stopped; raises CommandError."""
+        """Buffer the partial or inline commands at which parsing stopped.
+
+        Raises CommandError on bad input.
+        """
         consumed, status, needed, *_, cursor, left = scanned
         if status == scan.OK:
             self._keep_partial(data[consumed:], needed - consumed, cursor - consumed, left)
@@ -73,18 +76,21 @@ class RequestReader:
             self._memory.buffered_bytes += len(data)
 
     def count_waiting(self, scanned_bytes: int) -> None:
-        """Count the commands that wait until the client has read its replies."""
+        """Count as client memory the commands that are suspended until the client reads its replies."""
         self.uncount_waiting()
         self._waiting = self._unscanned_bytes + scanned_bytes
         self._memory.buffered_bytes += self._waiting
 
     def uncount_waiting(self) -> None:
-        """Stop counting those commands, because they go on."""
+        """Stop counting the suspended commands as client memory."""
         self._memory.buffered_bytes -= self._waiting
         self._waiting = 0
 
     def discard(self) -> None:
-        """Read what follows the last command: TCP drops replies when a socket is closed with unread bytes."""
+        """Read and discard pending input.
+
+        Closing a socket with unread input resets the connection, which can lose the last replies.
+        """
         self.take_ahead(len(self.ahead))
         with suppress(OSError):
             for _ in range(CLIENT_READS_PER_TURN):
@@ -92,7 +98,7 @@ class RequestReader:
                     break
 
     def clear(self) -> None:
-        """Drop everything, because the connection is closed."""
+        """Drop all buffered input when the connection closes."""
         self.uncount_waiting()
         self._memory.buffered_bytes -= len(self.partial or b"") + len(self.ahead)
         self.unscanned, self.partial, self.ahead = None, None, bytearray()

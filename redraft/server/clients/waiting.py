@@ -1,13 +1,18 @@
-"""How a client waits: its connection is blocked for a reason, and takes no command meanwhile.
+"""The one way in which a client waits: its connection is blocked for a reason, and accepts no commands.
 
-`Connection.block` begins that.  It ends with a reply, with `Connection.unblock`, after which the connection
-goes on with the command that it has not executed yet, or with `Connection.close`.  A reason is enough where
-the reply comes by itself within a bounded time.  Any other block has a `Wait`.
+`Connection.block` starts a block, which ends in one of three ways:
 
-Always true: a connection has one reason and at most one `Wait`; a closed one has no `Wait`.  `Wait.then` is
-called at most once, and never after the block has ended.  `Wait.end` is called exactly once.
+- A reply is sent.
+- `Connection.unblock` is called, and the connection continues with its first unexecuted command.
+- `Connection.close` is called.
 
-Must not know: what is waited for.
+A reason alone is enough if the reply is sure to come within a bounded time.  Any other block also has a
+`Wait`, which holds its timeout, its condition and its cleanup.
+
+Invariants: a blocked connection has one reason and at most one `Wait`, and a closed connection has no `Wait`.
+`Wait.then` is called at most once, and never after the block has ended.  `Wait.end` is called exactly once.
+
+This module knows nothing about the events that clients wait for.
 """
 
 from __future__ import annotations
@@ -19,52 +24,55 @@ from typing import NamedTuple
 
 
 class BlockedOn(Enum):
-    """Why a connection takes no command; the values are those of `blocked-on` in CLIENT LIST."""
+    """The reason why a connection accepts no commands.  CLIENT LIST shows the value as `blocked-on`."""
 
     GROUPS = "groups"
-    """Its commands are in flight: at their groups, or waiting for a leader, a lock or a migration."""
+    """The client's commands are at their groups, or are waiting for a leader, a lock or a migration."""
     SCRIPT = "script"
     KEYS = "keys"
-    """BLPOP or the like."""
+    """The client is in a blocking command such as BLPOP."""
     WAKEUP = "wakeup"
-    """Clients that were woken for the keys of its commands go first."""
+    """The client must let blocked clients that were woken for the same keys go first."""
     REPLICAS = "replicas"
     SAVE = "save"
     PEERS = "peers"
-    """Other nodes are asked, or have to learn of a change."""
+    """The client waits for other nodes to answer a question or to learn of a change."""
     USERS = "users"
-    """Its change of users is not in force yet."""
+    """The client has changed the ACL users, and waits for the change to take effect."""
     LOGIN = "login"
     PAUSE = "pause"
     CLUSTER_REPLY = "cluster-reply"
     SYNC = "sync"
     MEMORY = "memory"
-    """The rest of a large command is not read while clients are over `maxmemory_clients`."""
+    """The rest of a large command isn't read while client memory exceeds `maxmemory_clients`."""
     OUTPUT = "output"
     """The client has not read its replies."""
     CLOSE = "close"
-    """It has had its last reply, or the node stops."""
+    """The client has been given its last reply, or the node is stopping."""
 
 
 def go_on_waiting() -> None:
-    """Do nothing: the block does not end by this event."""
+    """Do nothing.  Use this as the `Wait` callback for an event that should leave the client blocked."""
 
 
 class Wait(NamedTuple):
-    """What ends a block that would not end by itself."""
+    """The timeout, condition and cleanup of a blocked connection whose reply might otherwise never come."""
 
     then: Callable[[], None] = go_on_waiting
-    """Called at the deadline, or as soon as `until` holds.  It replies or unblocks, now or later."""
+    """The callback for when the deadline passes or `until` holds.  It must reply or unblock, now or later."""
     deadline_ms: float = math.inf
     until: Callable[[], bool] | None = None
-    """Asked at each tick."""
+    """A condition that is polled at every tick, and that triggers `then` once it is true."""
     hang_up: Callable[[], None] | None = None
-    """Called when the client stops sending during the block.  None: it is disconnected, as it may be gone."""
+    """The callback for when the client stops sending while it is blocked.
+
+    If this is None, the connection is closed, because the client may be gone.
+    """
     end: Callable[[], None] | None = None
-    """Called when the block ends, before the reply if there is one."""
+    """The cleanup callback.  It runs when the block ends, before any reply is sent."""
 
 
 class Postponed(NamedTuple):
-    """A command must not begin yet.  `block` is called when the commands before it are answered."""
+    """A decision that a command must not start yet.  `block` is called once earlier commands have replied."""
 
     block: Callable[[], None]

@@ -1,1 +1,1 @@
-"""Where clients connect: the listening sockets, and which slots each port serves."""
+"""The listening sockets, and the slots that each port serves.  Start with `client_ports`."""

@@ -1,16 +1,17 @@
-"""The three client ports of a node: which slots each serves, and where it redirects the others.
+"""A node's three ports for clients: which slots each serves, and where it redirects the others.
 
-    client   one big Redis: all slots, no redirects; the keys of a command must be in one group
-    primary  a master of Redis Cluster: the slots that this node leads, MOVED for all others
-    replica  a replica of Redis Cluster: READONLY reads of the slots that this node follows, else MOVED
+    client   Acts as one big Redis server.  It serves all slots and never redirects.
+    primary  Acts as a Redis Cluster master.  It serves the slots that this node leads.
+    replica  Acts as a Redis Cluster replica.  It serves READONLY reads of the slots that this node follows.
 
-Each port has a scanner with a table of the group of each slot.  Commands on slots in the table go
-straight to their group; the others go through `route`.  The table has all groups on the client port, those
-led here on the primary port, and none on the replica port, where connections that said READONLY use a second
-scanner, with the groups followed here.  What that one finds is valid for reads only.
+The primary and replica ports answer other commands on keys with MOVED.
 
-The tables may be a moment older than what the node knows.  That is harmless: any node can forward
-commands to any group.
+Each port has a scanner with a table from slots to groups.  A command whose slot is in the table goes straight
+to its group, and any other goes through `route`.  The client port's table has all groups, the primary port's
+has the groups led here, and the replica port's is empty.  READONLY connections on the replica port use a
+second scanner with the groups followed here, whose results are valid only for reads.
+
+The tables may be slightly out of date.  That is harmless, because any node can forward commands to any group.
 """
 
 from __future__ import annotations
@@ -27,35 +28,36 @@ from redraft.server.ports.known_leaders import KnownLeaders, endpoints
 
 
 class RouteQuery(NamedTuple):
-    """What decides where a command goes: its slot and group (or NO_KEY, SEVERAL), and who may answer it."""
+    """The inputs for routing one command.  `slot` and `group` may be NO_KEY or SEVERAL."""
 
     slot: int
     group: int
     write: bool
     readonly: bool
-    """Whether the connection said READONLY."""
+    """Whether the client has sent READONLY."""
     audience: Audience
 
 
 class Port:
-    """What the three ports have in common; `name` is for logs and errors."""
+    """The base class of the client, primary and replica ports.  `name` appears in logs and errors."""
 
     name = ""
     mode = "cluster"
     cluster_enabled = True
     splits_commands = False
-    """Whether the keys of DEL and the like may be in several groups."""
+    """Whether a multi-key command such as DEL may span several groups."""
     role = reported_role = "master"
     """ROLE, INFO and HELLO show `reported_role`, and `role` decides what the port allows."""
 
     def __init__(self, leaders: KnownLeaders, bulk_max: int) -> None:
         self.leaders = leaders
         self.scanner = self.readonly_scanner = self._new_scanner(bulk_max)
-        if self.role == "slave":  # Without READONLY it serves no slot, so the table of `scanner` stays empty.
+        # Without READONLY, a replica serves no slot, so `scanner`'s table stays empty.
+        if self.role == "slave":
             self.readonly_scanner = self._new_scanner(bulk_max)
-        self._scanned: tuple[int, ...] = ()  # the groups in the scanner's table
+        self._scanned: tuple[int, ...] = ()  # The groups in the scanner's table.
         self.slot_map: Sequence[int] = ()
-        """The group of each slot, as the scanner knows it; another object once slots have migrated."""
+        """The group of each slot as of the last refresh.  The object is replaced when slots migrate."""
         self.refresh()
 
     def _new_scanner(self, bulk_max: int) -> Scanner:
@@ -66,11 +68,11 @@ class Port:
         self.scanner.bulk_max = self.readonly_scanner.bulk_max = bulk_max
 
     def scope(self) -> Collection[int]:
-        """The groups whose slots are the whole keyspace to clients of this port, in order."""
+        """Return, in order, the groups that make up the whole keyspace for clients of this port."""
         raise NotImplementedError
 
     def refresh(self) -> None:
-        """Update the scanner's table to what the node knows now."""
+        """Update the scanner's slot table from the current groups and leaders."""
         groups, group_of_slot = tuple(self.scope()), self.leaders.group_of_slot
         if groups != self._scanned or group_of_slot is not self.slot_map:
             self._scanned, self.slot_map = groups, group_of_slot
@@ -104,7 +106,7 @@ class Port:
 
 
 class ClientPort(Port):
-    """The cluster as one big Redis."""
+    """The port that presents the whole cluster as one standalone Redis server."""
 
     name = "client"
     mode = "standalone"
@@ -123,7 +125,7 @@ class ClientPort(Port):
 
 
 class PrimaryPort(Port):
-    """The slots that this node leads."""
+    """The port that acts as a Redis Cluster master for the slots that this node leads."""
 
     name = "primary"
 
@@ -135,7 +137,7 @@ class PrimaryPort(Port):
 
 
 class ReplicaPort(Port):
-    """The slots that this node follows, for reads."""
+    """The port that acts as a Redis Cluster replica, serving reads of the slots that this node follows."""
 
     name = "replica"
     role = reported_role = "slave"

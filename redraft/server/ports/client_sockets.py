@@ -14,7 +14,10 @@ EVENTS: Final = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EP
 
 
 def set_options(sock: AnySocket, keepalive_s: int) -> None:
-    """Send without delay; probe a silent client as Redis does: after a time, then thrice in as long again."""
+    """Disable Nagle's algorithm and enable TCP keepalive.
+
+    As in Redis, probing starts after `keepalive_s` idle seconds, and three probes take that long again.
+    """
     if sock.family == socket.AF_UNIX:
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -26,7 +29,7 @@ def set_options(sock: AnySocket, keepalive_s: int) -> None:
 
 
 def format_address(address: tuple[object, ...] | str) -> str:
-    """`host:port` as Redis writes it; IPv6 hosts in brackets."""
-    if isinstance(address, str):  # a Unix socket
+    """Format a socket address as Redis does: `host:port`, with an IPv6 host in brackets."""
+    if isinstance(address, str):  # The address is the path of a Unix socket.
         return f"{address}:0"
     return join_host_port(str(address[0]), cast("int", address[1]))

@@ -1,15 +1,17 @@
-"""The leaders of all groups, as clients of this node are told.
+"""The leaders of all groups, as this node reports them to its clients.
 
-The leader of one group is looked up in the node each time.  What is computed of all groups (`led`,
-`followed`) is refreshed from time to time, and before an answer that depends on all of it.  A refresh looks
-only at the groups that have changed, or whose leader may have.
+A single group's leader is always looked up in the node.  The lists that cover all groups (`led`, `followed`)
+are refreshed periodically, and before any reply that depends on them.  A refresh visits only the groups whose
+record or leader may have changed.
 
-A group keeps its last known leader here, so that the map of a cluster client has no holes.  While that
-leader does not answer and enough voters do to elect another, clients are sent to one of those, the *acting
-leader*, and commands wait at the primary port they came to: clients see latency, not a refused connection.
+A group without a leader keeps its last known leader here, so that a cluster client's slot map has no holes.
+If that leader is unresponsive and a majority of voters is up, clients are sent to one of those voters, the
+*acting leader*.  Commands then wait for the election at whichever primary port they reached, so clients see a
+delay rather than a refused connection.
 
-While groups share a leader, clients are told that each group is led by its *primary*, which forwards their
-commands.  So they see the same masters in every layout.  This holds only while both nodes answer.
+While groups share a leader, clients are sent to each group's *primary* instead, which forwards their
+commands.  Clients thus see the same masters in every layout.  This applies only while both the primary and
+the leader are responsive.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from redraft.topology.slots import SLOTS
 
 
 def endpoints(member: Member, tls_ports: Mapping[int, TlsPorts], audience: Audience) -> AnnouncedAddress:
-    """Return a node's host and ports for a kind of clients; `tls_ports` has those of all nodes, by id."""
+    """Return the host and ports of a node to show to an `audience`.  `tls_ports` is keyed by node id."""
     plain = member.direct_endpoints if audience is Audience.DIRECT else member.client_endpoints
     secure = tls_ports.get(member.node_id)
     if audience is Audience.TLS:
@@ -35,7 +37,7 @@ def endpoints(member: Member, tls_ports: Mapping[int, TlsPorts], audience: Audie
 
 
 def choose_acting_leader(leader: int, voters: Sequence[int], answers: Callable[[int], bool]) -> int:
-    """Return the node that clients are sent to: the leader, or a voter while the leader does not answer."""
+    """Return the node to send clients to: the leader, or a live voter while a dead leader is replaced."""
     if not leader or answers(leader):
         return leader
     living = [voter for voter in voters if answers(voter)]
@@ -43,17 +45,17 @@ def choose_acting_leader(leader: int, voters: Sequence[int], answers: Callable[[
 
 
 class KnownLeaders:
-    """The node's cluster map with its leaders; `refresh` says whether anything has changed."""
+    """The node's cluster map, together with the last known leader of each group."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._last_leaders: dict[int, int] = {}
-        self._unchecked: set[int] = set()  # groups that may have another leader than `_last_leaders` says
+        self._unchecked: set[int] = set()  # The groups whose entry in `_last_leaders` may be stale.
         self._changed_for: dict[object, set[int]] = {}
         self._led: set[int] = set()
-        self._voted: set[int] = set()  # the groups that are placed on this node
-        self._sharing: set[int] = set()  # the voters of groups that have had a primary
-        self._answering: set[int] = set()  # those of them that answered at the last refresh
+        self._voted: set[int] = set()  # The groups in which this node is a voter.
+        self._sharing: set[int] = set()  # The voters of all groups that have ever had a separate primary.
+        self._answering: set[int] = set()  # The nodes in `_sharing` that were up at the last refresh.
         self._groups: Sequence[Group] = ()
         self.group_of_slot: Sequence[int] = ()
         self._slot_table = array("H")
@@ -64,7 +66,10 @@ class KnownLeaders:
         self.followed: tuple[int, ...] = ()
         """The groups that this node has a replica of and does not lead."""
         self.tls_ports: Mapping[int, TlsPorts] = {}
-        """Of the nodes that have any, as of their last link with this one; replaced when it changes."""
+        """Maps each node with TLS to the ports that it last announced.
+
+        A change replaces the whole mapping.
+        """
         self.set_tls_ports(node.node_id, node.config.tls_ports)
         self.refresh()
 
@@ -74,7 +79,7 @@ class KnownLeaders:
         self.tls_ports = {each: found for each, found in known.items() if found is not None}
 
     def refresh(self) -> bool:
-        """Update everything from the node; return whether anything has changed."""
+        """Update the groups and leaders from the node, and return whether anything has changed."""
         node = self._node
         changed = node.group_of_slot is not self.group_of_slot or node.groups is not self._groups
         if node.group_of_slot is not self.group_of_slot:
@@ -93,7 +98,10 @@ class KnownLeaders:
         return changed
 
     def take_changed(self, asker: object) -> set[int]:
-        """Return the groups whose `last_leader_id` may have changed since the asker's last call, if any."""
+        """Return the groups whose leader may have changed since `asker` last called.
+
+        A first call gets none.
+        """
         self._collect()
         changed, self._changed_for[asker] = self._changed_for.get(asker, set()), set()
         return changed
@@ -104,7 +112,7 @@ class KnownLeaders:
                 changed.update(groups)
 
     def _follow_leader(self, group: int) -> bool:
-        """Take over a group's leader; return whether it is another one."""
+        """Update a group's leader from the node, and return whether it has changed."""
         if group not in self.groups:
             return False
         before = self._last_leaders.get(group, 0), group in self._led
@@ -116,7 +124,7 @@ class KnownLeaders:
         return before != (self._last_leaders[group], group in self._led)
 
     def _follow_groups(self) -> list[int]:
-        """Take over the groups that have changed in the node's map; return those that it still has."""
+        """Update the groups from the node, and return the ids of those that were added or changed."""
         before, self._groups = self._groups, self._node.groups
         edit = edit_of(before, self._groups, GROUP_ID)
         for number in edit.gone(before, GROUP_ID):
@@ -136,7 +144,7 @@ class KnownLeaders:
         return [group.group_id for group in edit.written]
 
     def slot_table(self, groups: Collection[int]) -> Sequence[int]:
-        """Return the group of each slot, with 0 for slots of other groups than these."""
+        """Return a table from slots to groups, with 0 for every slot that isn't owned by one of `groups`."""
         if len(groups) == len(self.all_groups):
             return self._slot_table
         table = array("H", bytes(2 * SLOTS))
@@ -152,19 +160,19 @@ class KnownLeaders:
         return primary if primary and self._answers(primary) and self._answers(leader) else leader
 
     def last_leader(self, group: int) -> Member | None:
-        """Return a group's last known leader."""
+        """Return the member that clients know as a group's leader, or None if there is none."""
         return self._member(self.last_leader_id(group))
 
     def acting_leader(self, group: int) -> Member | None:
-        """Return the node that clients are sent to for a group; None when no leader was ever known."""
+        """Return the node that clients are sent to for a group, or None if no leader was ever known."""
         return self._member(self._acting_leader_id(group))
 
     def leads(self, group: int) -> bool:
-        """Return whether this node leads a group."""
+        """Return whether clients are told that this node leads a group."""
         return self.last_leader_id(group) == self._node.node_id
 
     def is_electing(self, group: int) -> bool:
-        """Return whether a group's leader does not answer, while enough voters do to elect another one."""
+        """Return whether a group's leader is unresponsive, but enough voters are up to elect a new one."""
         return self._acting_leader_id(group) != self.last_leader_id(group)
 
     def _member(self, node_id: int) -> Member | None:

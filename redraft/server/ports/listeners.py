@@ -1,4 +1,4 @@
-"""The listening sockets of the client ports, and which of their connections are admitted."""
+"""Accepts connections on the client ports, within `maxclients` and the limit on open files."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class _Listener(NamedTuple):
 
 
 class Listeners:
-    """`serve` gets each accepted socket with its address, after its TLS handshake if there is one."""
+    """The listening sockets.  `serve` receives each accepted socket, after its TLS handshake if any."""
 
     def __init__(
         self,
@@ -50,12 +50,12 @@ class Listeners:
     ) -> None:
         self.node, self.reactor, self.counters, self.serve = node, reactor, counters, serve
         self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.is_out_of_files)
-        self.descriptor_end = open_files.descriptor_end()  # clients' descriptors are below it
+        self.descriptor_end = open_files.descriptor_end()  # Clients get only descriptors below this number.
         self._listeners: list[_Listener] = []
         self._warned_ms = -math.inf
 
     def bind(self, port: Port, number: int, *, tls: bool) -> None:
-        """Listen on the node's host; raises AddressError."""
+        """Listen on a TCP port of the node's host.  Raises AddressError if the port can't be bound."""
         config = self.node.config
         try:
             sockets = bind_all(config.host, number, shared=number in config.shared_ports)
@@ -74,9 +74,10 @@ class Listeners:
             self.add(each, port, tls=tls)
 
     def add(self, sock: socket.socket, port: Port, *, tls: bool = False, inherited: bool = False) -> None:
-        """Accept connections from a listening, non-blocking socket.
+        """Start accepting connections from a listening, non-blocking socket.
 
-        An `inherited` one is the supervisor's, and other processes take turns on it.
+        An `inherited` socket belongs to the supervisor, and the machine's processes take turns accepting from
+        it.
         """
         listener = _Listener(sock, port, tls, inherited)
         self._listeners.append(listener)
@@ -91,7 +92,7 @@ class Listeners:
                 return
             except ConnectionError:
                 continue
-            except OSError as failure:  # out of descriptors or memory: try again when some may be free
+            except OSError as failure:  # The process is out of descriptors or memory, so try again later.
                 log.warning("can't accept client connections, will retry: %s", failure.strerror)
                 self.reactor.modify(listener.sock.fileno(), 0)
                 self.node.scheduler.call_later(partial(self._accept_again, listener), CLIENTS_CRON_MS)
@@ -104,19 +105,19 @@ class Listeners:
             self.reactor.modify(listener.sock.fileno(), select.EPOLLIN)
 
     def admit(self, sock: AnySocket, connected: int) -> bool:
-        """Return whether there is room for one more client; if not, tell it so and close its socket."""
+        """Return whether there is room for another client.  If not, send it an error and close its socket."""
         self.counters.accepted += 1
         sock.setblocking(False)
         if not self.is_out_of_files(sock) and connected < self.node.share.maxclients:
             return True
         self.counters.rejected += 1
-        with suppress(OSError):  # it may be gone already
+        with suppress(OSError):  # The client may already be gone.
             sock.send(error(MAX_CLIENTS))
         sock.close()
         return False
 
     def is_out_of_files(self, sock: AnySocket) -> bool:
-        """Whether a socket's descriptor is a reserved one; that is logged, but not each time."""
+        """Return whether a socket's descriptor is in the range reserved for the node.  Warn occasionally."""
         if sock.fileno() < self.descriptor_end - open_files.reserved_for_peers(len(self.node.members)):
             return False
         if self.node.now_ms() - self._warned_ms >= FILES_WARNING_MS:

@@ -1,7 +1,7 @@
-"""The limit of open files, which clients share with the log, the engines and the connections to peers.
+"""Divides the limit on open files between clients and the node's log, engines and peer links.
 
-A new descriptor always gets the lowest free number.  So while clients only get numbers below
-`descriptor_end`, the numbers above are left to the rest of the node, however many files that has open.
+A new descriptor always gets the lowest free number.  Clients may only have numbers below `descriptor_end`, so
+the higher numbers stay available to the rest of the node, however many files it has open.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from redraft.base.limits import FILES_MAX, FILES_PER_NODE, FILES_RESERVED, NODES
 
 
 def raise_limit() -> None:
-    """Raise the limit of open files as far as this process may."""
+    """Raise the soft limit on open files to the hard limit, but not beyond FILES_MAX."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     possible = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < possible:
-        with suppress(OSError, ValueError):  # the kernel's own maximum may be lower
+        with suppress(OSError, ValueError):  # The kernel's own maximum may be lower.
             resource.setrlimit(resource.RLIMIT_NOFILE, (possible, hard))
 
 
@@ -28,20 +28,21 @@ def limit() -> int:
 
 
 def clients_max() -> int:
-    """Return how many clients fit: the others of these files are reserved, half of them at a low limit."""
+    """Return how many clients the open-file limit allows.  The node reserves up to half for itself."""
     return limit() - _reserved()
 
 
 def descriptor_end() -> int:
-    """Return the number that clients' descriptors stay below.
+    """Return the exclusive upper bound for the descriptors of clients.
 
-    The node's own first files are below it, too, so half of the reserve is there and half above.
+    The files that the node opens first also have low numbers, so only half of its reserve lies above the
+    bound.
     """
     return limit() - _reserved() // 2
 
 
 def reserved_for_peers(nodes: int) -> int:
-    """Return how many more files a cluster of so many nodes takes from clients: a quarter of all at most."""
+    """Return the extra descriptors reserved for the peers of a large cluster: at most 1/4 of the limit."""
     return min(FILES_PER_NODE * (nodes - NODES_MAX_0_2), limit() // 4) if nodes > NODES_MAX_0_2 else 0
 
 

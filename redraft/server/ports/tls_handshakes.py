@@ -1,8 +1,8 @@
-"""Connections to the TLS ports until their handshake is complete; then they are served.
+"""Runs the TLS handshakes of new connections, and hands them to the front end once they complete.
 
-Always true: there are at most `maxclients`, and one more closes the oldest, so connections that stall
-keep nobody out.  A signature takes about a millisecond, so only a few handshakes go on in each cycle: a crowd
-that connects holds up neither clients nor heartbeats.
+At most `maxclients` handshakes are in progress.  A new connection beyond that closes the oldest, so stalled
+connections can't lock others out.  A signature takes about a millisecond, so only a few handshakes advance in
+each cycle, and a burst of connections delays neither clients nor heartbeats.
 """
 
 from __future__ import annotations
@@ -40,8 +40,6 @@ class _Client(NamedTuple):
 
 
 class TlsHandshakes:
-    """The handshakes in progress at a node."""
-
     def __init__(
         self,
         node: NodeApi,
@@ -53,8 +51,8 @@ class TlsHandshakes:
     ) -> None:
         self._node, self._reactor, self._security = node, reactor, security
         self._counters, self._serve, self._is_out_of_files = counters, serve, is_out_of_files
-        self._clients: dict[TlsSocket, _Client] = {}  # oldest first
-        self._ready: dict[TlsSocket, None] = {}  # have had an event, and wait for their turn
+        self._clients: dict[TlsSocket, _Client] = {}  # The oldest handshake comes first.
+        self._ready: dict[TlsSocket, None] = {}  # The sockets that are ready and wait for their turn.
         self._scheduled = False
         self._warned_ms = -math.inf
 
@@ -62,7 +60,7 @@ class TlsHandshakes:
         return len(self._clients)
 
     def begin(self, sock: socket.socket, address: str, port: Port) -> None:
-        """Take over an accepted socket."""
+        """Start the TLS handshake on an accepted socket."""
         out_of_files = self._is_out_of_files(sock)
         if self._clients and (out_of_files or len(self._clients) >= self._node.share.maxclients):
             self._refuse(next(iter(self._clients)), "Too many handshakes are in progress.")
@@ -82,13 +80,13 @@ class TlsHandshakes:
         self._clients[tls] = _Client(address, port, self._node.now_ms())
 
     def close_stalled(self) -> None:
-        """Close the connections whose time is over."""
+        """Close the connections whose handshake has taken longer than TLS_HANDSHAKE_TIMEOUT_MS."""
         for tls, client in list(self._clients.items()):
             if self._node.now_ms() - client.connected_ms > TLS_HANDSHAKE_TIMEOUT_MS:
                 self._refuse(tls, "The handshake was not completed in time.")
 
     def close(self) -> None:
-        """Close all connections."""
+        """Abort all handshakes in progress."""
         for tls in list(self._clients):
             self._forget(tls)
             tls.close()
@@ -117,7 +115,7 @@ class TlsHandshakes:
         except ssl.SSLError as failure:
             audit_log.record_handshake(self._clients[tls].address, failure)
             self._refuse(tls, explain(failure, own="this node", other="the client"))
-        except OSError:  # not worth a warning: health checks connect and leave
+        except OSError:  # Don't warn, because health checks connect and disconnect all the time.
             self._forget(tls)
             tls.close()
         else:

@@ -1,1 +1,4 @@
-"""A client's bytes: partial and inline commands, keys in databases, and encoded replies."""
+"""RESP input and output: partial and inline commands, database prefixes, and encoded replies.
+
+Start with `resp_encoder` and `output_buffer`.
+"""

@@ -1,5 +1,6 @@
-"""Transactions in bundles: each is *folded* into one EXEC with arguments (`redraft.commands.transaction`).
+"""Unpacks the transactions in a fast-path bundle.
 
+The multiplexer *folds* each transaction into a single EXEC with arguments (`redraft.commands.transaction`).
 Clients can't send such a request, so in a bundle it always stands for a MULTI, its commands and an EXEC.
 """
 
@@ -29,7 +30,7 @@ def _requests(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def split_requests(data: bytes) -> list[bytes]:
-    """Return each request by itself, encoded as before.  `data` may be a `bytearray`."""
+    """Split a buffer into its individual encoded requests.  `data` may be a `bytearray`."""
     return [request for _number, request in _requests(data)]
 
 
@@ -38,7 +39,7 @@ def _queued(words: list[bytes]) -> bytes:
 
 
 def unfolded(data: bytes) -> Iterator[bytes]:
-    """Yield each request; in place of a transaction its commands."""
+    """Yield each encoded request of a bundle, replacing a transaction with its concatenated commands."""
     for number, request in _requests(data):
         yield _queued(split_request(request)) if number == _EXEC else request
 
@@ -53,7 +54,7 @@ def transactions_in(data: bytes) -> list[tuple[int, list[bytes]]]:
 
 
 def with_keys_named(data: bytes) -> bytes:
-    """Return the requests; in place of a transaction a WATCH of its watched keys, and its commands."""
+    """Replace each transaction in a bundle with a WATCH of its watched keys, followed by its commands."""
     pieces = []
     for number, request in _requests(data):
         if number != _EXEC:

@@ -1,6 +1,7 @@
-"""Inline commands: lines of words, as people type them in telnet, translated into RESP requests.
+"""Translates inline commands, the plain lines that people type in telnet, into RESP requests.
 
-White space separates words.  Double quotes know \\n \\r \\t \\b \\a and \\xHH, single quotes only \\'.
+Whitespace separates words.  Double quotes support the escapes \\n \\r \\t \\b \\a and \\xHH, and single
+quotes only \\'.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 def translate(data: bytes, at: int) -> tuple[bytes, int]:
-    """Translate the complete lines from `at` on, up to a RESP request or an incomplete line.
+    """Translate the inline commands from offset `at`, stopping at a RESP request or an incomplete line.
 
-    Returns the requests, and the offset of the rest.  Raises CommandError if the first line is wrong.  A
-    wrong line after good ones is left for the next call.
+    Return the requests and the offset of the remaining input.  Raises CommandError if the first line is
+    invalid.  An invalid line after valid ones is left for the next call.
     """
     requests: list[bytes] = []
     while at < len(data) and data[at] != 0x2A:
@@ -52,7 +53,7 @@ def translate(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def split_line(line: bytes) -> list[bytes]:
-    """Split a line into words as Redis does; raises CommandError for unbalanced quotes."""
+    """Split a line into words as Redis does.  Raises CommandError for unbalanced quotes."""
     if b'"' not in line and b"'" not in line and b"\0" not in line:
         return line.split()
     words: list[bytes] = []

@@ -1,7 +1,7 @@
-"""Replies on their way to a client's socket, buffered while the client does not read them.
+"""Writes replies to a client's socket, and buffers what the socket doesn't accept.
 
-Always true: bytes leave in the order given, and are not copied; while nothing is buffered, a reply costs one
-send and no queue.  The limits are the caller's.
+Bytes are sent in order and are never copied.  While the buffer is empty, a reply costs a single send.  The
+caller enforces the size limits.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from redraft.node.transport.tls_socket import AnySocket
 class OutputBuffer:
     """The sending half of a connection.
 
-    `waiting` is the bytes that the kernel has not taken yet, `unread` those up to the end of the last reply;
-    the others are messages that follow it.  `drained` is how many bytes were buffered and then taken.
-    `interrupted` is set when the last `drain` has sent enough for one turn: the socket takes more, so there
-    will be no event.
+    - `waiting` is the number of bytes that the kernel hasn't accepted yet.
+    - `unread` is the part of `waiting` up to the end of the last reply.  The rest is pushed messages.
+    - `drained` is the total number of bytes that were buffered and have since been sent.
+    - `interrupted` means that the last `drain` stopped at its budget for one turn.  The socket is still
+      writable, so no new event will come.
     """
 
     __slots__ = ("_queue", "_send", "_sock", "drained", "interrupted", "unread", "waiting")
@@ -42,11 +43,14 @@ class OutputBuffer:
 
     @property
     def message_bytes(self) -> int:
-        """Bytes of the messages that follow the last reply."""
+        """The number of buffered bytes of pushed messages that follow the last reply."""
         return self.waiting - self.unread
 
     def write(self, data: bytes) -> None:
-        """Send, and buffer what the socket does not take; raises OSError when the connection is broken."""
+        """Send data, and buffer what the socket doesn't accept.
+
+        Raises OSError if the connection is broken.
+        """
         if self.waiting:
             self._keep(data, 0)
             return
@@ -63,10 +67,10 @@ class OutputBuffer:
         self.waiting += len(data) - sent
         if type(data) is LongReply:
             self._queue.extend(data.rest)
-            self.drain()  # the socket may have taken the first piece whole
+            self.drain()  # The socket may have accepted the whole first chunk, and have room for more.
 
     def drain(self) -> None:
-        """Send what is buffered, as far as the socket takes it; raises OSError like `write`."""
+        """Send buffered data until the socket is full or the turn's budget is spent.  May raise OSError."""
         queue = self._queue
         enough = self.drained + CLIENT_SEND_BYTES
         self.interrupted = False
@@ -94,7 +98,7 @@ class OutputBuffer:
 
 
 def join_small(replies: list[bytes]) -> Iterator[bytes]:
-    """Yield the bytes of replies: small ones that follow each other together, large ones as they are."""
+    """Yield replies for sending, joining each run of small ones and leaving large ones uncopied."""
     if max(map(len, replies)) <= LARGE_REPLY_BYTES:
         yield b"".join(replies)
         return

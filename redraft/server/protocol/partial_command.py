@@ -12,9 +12,9 @@ from redraft.base.limits import LONG_REQUEST_BYTES
 class PartialCommand(Struct):
     """A command that is still arriving: its bytes so far, and how many are needed for the next scan.
 
-    However a long command is cut into packets, each byte is scanned once: a scan goes on where the last
-    one stopped (`Scanner.probe`), and not before the bytes it needs are there.  `needed`, `cursor` and
-    `left` are those of the scan that found the command incomplete.
+    Each byte is scanned only once, however the command is split into packets.  A scan resumes where the
+    previous scan stopped (`Scanner.probe`), and only once the bytes that it needs have arrived.  `needed`,
+    `cursor` and `left` come from the scan that found the command incomplete.
     """
 
     data: bytearray
@@ -26,9 +26,9 @@ class PartialCommand(Struct):
         return len(self.data)
 
     def add(self, data: bytes, scanner: Scanner) -> bytes | bytearray | None:
-        """Add bytes; return all of them once a scan will find the command complete (or malformed).
+        """Append input.  Return the whole buffer once the command is complete or malformed, or else None.
 
-        Many bytes are returned as a buffer, which costs no copy.
+        A long command is returned as a bytearray, to avoid a copy.
         """
         self.data += data
         if len(self.data) < self.needed:

@@ -1,11 +1,11 @@
-"""Python values as RESP2 or RESP3: for the replies to local commands.
+"""Encodes Python values as RESP2 or RESP3, for the replies to local commands.
 
     None -> nil · int -> integer · bytes, str -> bulk · Status -> simple string · Text -> verbatim text
     list, tuple -> array · Members -> set · Push -> push · dict -> map · bool -> boolean
     Encoded -> its bytes as they are
 
-What RESP2 lacks becomes an array (flat for a map), a bulk string, or 0 and 1.  Errors are in
-`redraft.commands.errors`.
+In RESP2, sets, pushes and maps become flat arrays, verbatim text becomes a bulk string, and booleans become 0
+or 1.  Error replies are in `redraft.commands.errors`.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ from msgspec import Struct
 
 
 class Status(str):
-    """A simple string: one line."""
+    """A string that is encoded as a RESP simple string.  It must be a single line."""
 
     __slots__ = ()
 
 
 class Text(str):
-    """Text for people: a verbatim string in RESP3."""
+    """Human-readable text, which RESP3 encodes as a verbatim string."""
 
     __slots__ = ()
 
 
 class Members(list["Value"]):
-    """A set in RESP3, in the order given."""
+    """A list that RESP3 encodes as a set, in the order given."""
 
 
 class Push(tuple["Value", ...]):
-    """A message that is no reply, in RESP3."""
+    """A tuple that RESP3 encodes as an out-of-band push message."""
 
     __slots__ = ()
 
 
 class Encoded(Struct, frozen=True):
-    """A reply that is encoded already, in the protocol of the client that gets it."""
+    """A reply that is already encoded in the receiving client's RESP version."""
 
     data: bytes
 

@@ -1,12 +1,12 @@
-"""Makes a client's command one on the stored keys of its database (`redraft.base.databases`).
+"""Rewrites a command to use the stored keys of the client's database (`redraft.base.databases`).
 
     GET key                   GET <prefix>key
     DBSIZE, and the like      DBSIZE <prefix>
     COPY a b DB n             COPY <prefix>a <prefix of n>b
     MOVE key n                RENAMENX <prefix>key <prefix of n>key
 
-So every key that a command may change is one of its words, as locks need it.  Invalid arguments are left for
-the handler to refuse.  The fast path adds prefixes in C.
+After the rewrite, every key that the command may change is one of its arguments, which locking requires.
+Invalid arguments are left for the handler to reject.  The fast path adds the prefixes in C.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ NAMES_DATABASES: Final = frozenset(
 
 
 class Databases(NamedTuple):
-    """Those that a client can use."""
+    """The databases that a client may select.  Their numbers are below `end`."""
 
     end: int
     is_cluster_port: bool = False
     is_upgraded: bool = True
 
     def select(self, word: bytes) -> int:
-        """Return the database that a SELECT names; raises CommandError."""
+        """Parse the argument of SELECT.  Raises CommandError if the client can't use that database."""
         try:
             number = int(word)
         except ValueError:
@@ -50,14 +50,14 @@ class Databases(NamedTuple):
         return number
 
     def find(self, word: bytes) -> int | None:
-        """Return the database that an argument names, None if there is none."""
+        """Return the database that an argument names, or None if the client can't use it."""
         with suppress(CommandError):
             return self.select(word) if parse_integer(word) is not None else None
         return None
 
 
 def stored_words(command: Command, words: list[bytes], database: int, databases: Databases) -> list[bytes]:
-    """Return the words for the groups, given a valid number of them; raises CommandError."""
+    """Rewrite a command of valid arity with the database prefix on its keys.  May raise CommandError."""
     name, prefix = command.name, prefix_of(database)
     if command.kind is CommandKind.LOCAL and name != b"watch":
         return words
@@ -79,14 +79,14 @@ def stored_words(command: Command, words: list[bytes], database: int, databases:
 
 
 def client_words(words: Sequence[bytes]) -> list[bytes]:
-    """Return the words of a command with keys as the client has sent them."""
+    """Return a command's words without database prefixes, as the client sent them."""
     return list(map(name_of, words))
 
 
 def _key_positions(command: Command, words: list[bytes]) -> list[int]:
     if command.group != "geo" or not command.has_movable_keys:
         return command.key_positions(words)
-    positions: list[int] = []  # STORE may be repeated, and its key may be named STORE
+    positions: list[int] = []  # STORE may be repeated, and its key may itself be named STORE.
     for at in sorted(at for spec in command.key_specs for at in spec.possible_positions(words)):
         if not positions or positions[-1] != at - 1:
             positions.append(at)
