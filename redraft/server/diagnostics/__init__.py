@@ -1,1 +1,1 @@
-"""What a node records of its own clients' commands: statistics, SLOWLOG, LATENCY and MONITOR."""
+"""Statistics, SLOWLOG, LATENCY, MONITOR and the audit log.  Start with `command_stats`."""

@@ -1,7 +1,7 @@
-"""The lines of the audit log: who did what, and how it ended.
+"""Writes the audit log: who ran which command, and with what outcome.
 
-They go to the logger `redraft.audit`, which has a handler only if `audit_log` is set.  A line never has the
-text of a reply, because an error may quote a password.
+Lines go to the logger `redraft.audit`, which has a handler only if `audit_log` is set.  A line never contains
+the text of a reply, because an error may quote a password.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import find_row
 from redraft.server.diagnostics.shown_commands import REDACTED
 
 Entry = Callable[[bytes], None]
-"""An entry takes the reply to its command, and writes the line.  An empty reply means that none will come."""
+"""A callback that writes a command's audit line, given its reply, or b"" if no reply will come."""
 
 _OUTCOMES: Final = {
     "ok": rb"[^-]|-%b" % WRITE_REPLY_DROPPED,
@@ -26,13 +26,13 @@ _OUTCOMES: Final = {
     "unknown": rb"$|-(TIMEOUT|IOERR|%b|%b)" % (INTERNAL_ERROR, REPLIES_TOO_LARGE),
     "error": rb"-",
 }
-"""The first pattern that matches the start of a reply gives its outcome."""
+"""Maps each audit outcome to a pattern for the start of a reply.  The first match wins."""
 
 log = logging.getLogger("redraft.audit")
 
 
 def outcome_of(reply: bytes) -> str:
-    """Return ok, denied, error or unknown."""
+    """Classify a reply for the audit log as ok, denied, error or unknown."""
     return next(outcome for outcome, pattern in _OUTCOMES.items() if re.match(pattern, reply))
 
 
@@ -47,7 +47,7 @@ def record(user: bytes | None, address: str, command: str, reply: bytes, **detai
 
 
 def record_handshake(address: str, failure: BaseException | None) -> None:
-    """Write a line if a TLS connection has failed because of the client's certificate."""
+    """Write an audit line if a TLS handshake failed because of the client's certificate."""
     if (reason := getattr(failure, "reason", "")) in {
         "CERTIFICATE_VERIFY_FAILED",
         "PEER_DID_NOT_RETURN_A_CERTIFICATE",
@@ -56,7 +56,7 @@ def record_handshake(address: str, failure: BaseException | None) -> None:
 
 
 def lost_lines() -> int:
-    """Return how many lines this process could not write."""
+    """Return the number of audit lines that this process failed to write."""
     return sum(getattr(handler, "lost", 0) for handler in log.handlers)
 
 
@@ -69,11 +69,14 @@ class AuditLog:
 
     def __init__(self) -> None:
         self.pending: defaultdict[object, list[Entry]] = defaultdict(list)
-        """The key is a connection or the caller of a script."""
+        """Maps a connection, or the caller of a script, to the audit entries that wait for its reply."""
         self._backups: deque[object] = deque(maxlen=AUDIT_BACKUPS_MAX)
 
     def entry(self, user: bytes | None, address: str, words: list[bytes], **details: object) -> Entry | None:
-        """Return the entry for the shortened words of a command, or None if it is not audited."""
+        """Return the audit entry for a command, or None if it isn't audited.
+
+        `words` are already truncated.
+        """
         row = find_row(words)
         if row is None or (rule := row.audit) is None or not (log.handlers and rule.applies(words)):
             return None
@@ -100,6 +103,6 @@ class AuditLog:
         return write
 
     def finish(self, owner: object, reply: bytes) -> None:
-        """Write the lines that wait for a reply, if there are any."""
+        """Write any audit lines that were waiting for `owner`'s reply."""
         for entry in self.pending.pop(owner, ()):
             entry(reply)

@@ -1,8 +1,9 @@
-"""COMMANDLOG: the commands of this node's clients that were slow, large, or had a large reply.
+"""COMMANDLOG: records the commands of this node's clients that were slow, large, or had a large reply.
 
-SLOWLOG shows the first of the three logs.  Commands that were in flight together have the same time.  So that
-a stalled disk does not fill that log, they get one entry: the first command whose work depends on the size of
-the data, or else the first one.  Sizes are those of single requests and replies, in bytes of the protocol.
+SLOWLOG shows the first of these three logs.  Commands that were in flight together share one duration, and
+get only one slow entry, so that a stalled disk doesn't flood the log.  The entry names the first command
+whose cost depends on the size of the data, or else the first command.  Sizes are the RESP bytes of individual
+requests and replies.
 
 Nothing here runs unless a batch has reached a threshold (`redraft.server.diagnostics.command_stats`).
 """
@@ -24,7 +25,10 @@ from redraft.server.diagnostics.shown_commands import redacted, short_requests
 from redraft.server.protocol.folded_transactions import unfolded
 
 KEPT_BYTES_MAX: Final = 1024
-"""A single request of this size is parsed only by SLOWLOG GET: a busy node logs every command."""
+"""The largest request that the slow log stores unparsed.
+
+A busy node may log every command, so parsing is left to SLOWLOG GET.
+"""
 _WITHOUT_SECRETS: Final = frozenset(
     name
     for name, row in ROWS.items()
@@ -34,19 +38,19 @@ _WITHOUT_SECRETS: Final = frozenset(
 
 
 class Sender(Protocol):
-    """The client of a command."""
+    """The client that sent a logged command."""
 
     address: str
     name: bytes
 
     @property
     def is_cluster_client(self) -> bool:
-        """Whether it is connected to a primary or a replica port."""
+        """Whether the client is connected to the primary port or the replica port."""
         ...
 
 
 ClientOf = Callable[[int], Sender | None]
-"""Finds who has sent the nth of some requests."""
+"""A function that returns the client that sent the nth request of a batch, or None if it has left."""
 
 
 class Entry(NamedTuple):
@@ -55,15 +59,15 @@ class Entry(NamedTuple):
     number: int
     unix_s: int
     value: int
-    """Microseconds, or bytes."""
+    """The duration in microseconds in the slow log, and the size in bytes in the other logs."""
     command: bytes | list[bytes]
-    """A request without secrets, or the words to show."""
+    """The logged command: either a raw request that contains no secrets, or its redacted words."""
     address: str
     name: bytes
 
 
 class CommandLog:
-    """The entries of one kind, the newest first."""
+    """One of the three command logs.  `entries` is ordered newest first."""
 
     def __init__(self, node: NodeApi, length_max: Callable[[], int]) -> None:
         self._node, self._length_max = node, length_max
@@ -81,7 +85,7 @@ class CommandLog:
 
 
 class CommandLogs:
-    """The three logs of a node."""
+    """A node's logs of slow commands, large requests and large replies."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
@@ -97,7 +101,10 @@ class CommandLogs:
     def add_slow(
         self, data: bytes, counts: Mapping[bytes, int], usec: int, client_of: ClientOf, *, is_folded: bool
     ) -> None:
-        """Add one of some requests, counted by their commands; all if every command is to be logged."""
+        """Log one request from a slow batch, or all of them if the threshold is 0.
+
+        `counts` maps the batch's command names to their numbers of calls.
+        """
         config = self._node.config
         if len(data) <= KEPT_BYTES_MAX and len(counts) == 1:
             ((name, count),) = counts.items()
@@ -121,7 +128,7 @@ class CommandLogs:
                 break
 
     def add_large_requests(self, data: bytes, client_of: ClientOf, *, is_folded: bool) -> None:
-        """Add those of some requests that reach the threshold; of a transaction, its commands."""
+        """Log the requests in `data` that reach the size threshold, including those inside transactions."""
         size_min = self._node.config.commandlog_request_larger_than
         for sender, requests in enumerate(unfolded(data) if is_folded else (data,)):
             for nth, (begin, end) in enumerate(pairwise(self._bounds(requests))):
@@ -131,11 +138,14 @@ class CommandLogs:
                     )
 
     def add_large_request(self, data: bytes, size: int, client: Sender | None, begin: int = 0) -> None:
-        """Add the request that begins at an offset."""
+        """Log the large request that starts at offset `begin`."""
         _add_request(self.large_requests, next(short_requests(data, at=begin)), size, client)
 
     def add_large_replies(self, data: bytes, sizes: Mapping[int, int], client_of: ClientOf) -> None:
-        """Add some requests, given the size of their replies by position.  A transaction is its EXEC."""
+        """Log the requests that had large replies.
+
+        `sizes` maps a request's position to the size of its reply.  A transaction is logged as its EXEC.
+        """
         begins = self._bounds(data)[:-1] if max(sizes) else [0]
         for nth, size in sizes.items():
             words = next(short_requests(data, at=begins[nth]), None) if nth < len(begins) else None

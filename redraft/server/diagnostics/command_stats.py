@@ -1,8 +1,8 @@
-"""Calls, errors and response times by command, for INFO and LATENCY HISTOGRAM.
+"""Counts calls, errors and latencies by command, for INFO and LATENCY HISTOGRAM.
 
-A time runs from when this node takes a pipeline or a bundle until it has the replies, so it includes
-replication.  Each of its commands has that time.  The cost is paid once for all of them: they are counted in
-C.
+Latency runs from when this node accepts a pipeline or bundle until it has the replies, so it includes
+replication.  Every command in the batch is given that latency.  The commands are counted in C, so Python pays
+only once per batch.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from redraft.server.protocol.folded_transactions import transactions_in
 from redraft.transactions.workspace import Workspace
 
 ERROR_CODES_MAX: Final = 128
-"""Scripts can make up any number."""
+"""The most distinct error codes that are counted, because scripts can invent any number of them."""
 PRECISION_BITS: Final = 5
-"""Of the times in a histogram."""
+"""The number of significant bits that latency histograms keep of each duration."""
 SEARCHED_BYTES_MAX: Final = 256 << 10
-"""Errors in a longer reply to EXEC are not counted."""
+"""The size of the largest EXEC reply that is searched for errors to count."""
 
 KEY_RANGES: Final[KeyRanges] = {
     name: None
@@ -59,10 +59,10 @@ class Totals:
     rejected_calls: int = 0
     failed_calls: int = 0
     histogram: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
-    """Calls by the upper bound of their time."""
+    """Maps the upper bound of each latency bucket, in microseconds, to its number of calls."""
 
     def percentile(self, percent: float) -> int:
-        """Return the time within which this share of the calls was answered."""
+        """Return the latency, in microseconds, within which `percent` percent of the calls were answered."""
         bounds = sorted(self.histogram)
         sums = list(accumulate(self.histogram[bound] for bound in bounds))
         return bounds[bisect_left(sums, sums[-1] * percent / 100)]
@@ -70,32 +70,32 @@ class Totals:
 
 @dataclass(slots=True)
 class Calls:
-    """Commands in flight together."""
+    """The statistics record of a batch of commands that are in flight together."""
 
     began_ms: float
     counts: dict[bytes, int]
     executed: bytes
-    """The requests; those of a transaction count with its EXEC."""
+    """The encoded requests that this batch executes.  Queued commands appear when their EXEC does."""
     answered: bytes
-    """A request for each reply."""
+    """The encoded requests that this batch answers, one for each reply."""
     transactions: Sequence[tuple[int, list[bytes]]] = ()
     """The position of each EXEC among the replies, and its queued requests."""
     is_folded: bool = False
-    """Whether the requests have transactions in them, which are not in `transactions` yet."""
+    """Whether the requests include transactions folded into one request, which `transactions` omits."""
     uncounted: Container[int] = ()
-    """The positions of the replies whose requests are not among the executed ones."""
+    """The positions of the replies to requests that weren't executed, such as queued or rejected ones."""
     whole_bytes: int = 0
-    """The size of a request that was shortened."""
+    """The original size of the request if `shorten` has truncated it, or else 0."""
 
     def shorten(self) -> None:
-        """Keep no more of a long request than may be shown."""
+        """Truncate a long request to the part that the command logs can show."""
         words = next(short_requests(self.executed, bytes_max=SHOWN_BYTES_MAX - 32))
         self.whole_bytes = len(self.executed)
         self.executed = self.answered = encode_request(words)
 
 
 class CommandStats:
-    """Counts a node's commands.  `on_missed` gets the keys that reads have missed, if that is notified."""
+    """Counts a node's commands.  `on_missed` receives keys that weren't found, if keymiss events are on."""
 
     def __init__(
         self,
@@ -110,22 +110,25 @@ class CommandStats:
         self.traffic = TrafficMeter(self.totals)
         self.errors: Counter[bytes] = Counter()
         self.offsets: Counter[str] = Counter()
-        """Added to the replicas' counters for INFO: the node's own lookups, less all before a reset."""
+        """The corrections that INFO adds to the replicas' counters.
+
+        They add the node's own key lookups, and subtract everything before the last CONFIG RESETSTAT.
+        """
 
     @property
     def commands(self) -> int:
-        """The calls of all commands."""
+        """The total number of commands that have been called."""
         return sum(each.calls for each in self.totals.values())
 
     def begin(self, data: bytes, *, uses_keys: bool = True, is_folded: bool = False) -> Calls:
-        """Requests are about to be executed; `is_folded`: they are a bundle's, with transactions."""
+        """Start timing a batch of requests.  `is_folded` marks a bundle that contains transactions."""
         counts, uses = count_commands(data, KEY_RANGES, is_folded)
         if uses and uses_keys:
             self._node.keys_used(uses)
         return Calls(self._now_ms(), counts, data, data, (), is_folded)
 
     def end(self, calls: Calls, replies: list[bytes], client_of: ClientOf) -> None:
-        """They have their replies, or the first ones."""
+        """Record a batch's calls, latency and errors, once its first replies or all of them have arrived."""
         config, usec = self._node.config, int((self._now_ms() - calls.began_ms) * 1000)
         if positions := notable_replies(replies, config.commandlog_reply_larger_than):
             positions = self._note_replies(calls, replies, positions, client_of)
@@ -154,7 +157,10 @@ class CommandStats:
             self._latency.add(b"command", usec // 1000)
 
     def count_workspace(self, workspace: Workspace) -> None:
-        """Count the keys that a workspace has used, and what its scripts have called; EVAL has the time."""
+        """Count the keys that a workspace has used and the commands that its scripts have called.
+
+        These commands get no latency of their own, because it is attributed to EVAL.
+        """
         for (name, has_failed), count in workspace.calls.items():
             totals = self.totals[name]
             totals.rejected_calls += count * (has_failed is None)
@@ -166,21 +172,21 @@ class CommandStats:
         workspace.usage.record()
 
     def count_lookups(self, hits: int, missed: list[bytes]) -> None:
-        """Count the keys of a read that no group has counted."""
+        """Count the keyspace hits and misses of a read that no group has counted."""
         self.offsets["keyspace_hits"] += hits
         self.offsets["keyspace_misses"] += len(missed)
         if missed and "m" in self._node.config.entry_settings.event_classes:
             self._on_missed(missed)
 
     def reset(self) -> None:
-        """Begin at zero (CONFIG RESETSTAT)."""
+        """Reset all statistics, for CONFIG RESETSTAT."""
         self.totals.clear()
         self.errors.clear()
         counters = self._node.info().get("stats", {})
         self.offsets = Counter({name: -int(str(count)) for name, count in counters.items()})
 
     def _note_requests(self, calls: Calls, client_of: ClientOf) -> None:
-        """Some of the requests may be large."""
+        """Log any large requests in a batch whose total size has reached the threshold."""
         if calls.whole_bytes:
             self._logs.add_large_request(calls.executed, calls.whole_bytes, client_of(0))
         else:
@@ -189,7 +195,7 @@ class CommandStats:
     def _note_replies(
         self, calls: Calls, replies: list[bytes], positions: list[int], client_of: ClientOf
     ) -> list[int]:
-        """Log the large ones of some replies and count the errors; return the positions of these."""
+        """Log the large replies and count the errors among `positions`.  Return the errors' positions."""
         size_min = self._node.config.commandlog_reply_larger_than
         if sizes := {at: size for at in positions if 0 <= size_min <= (size := len(replies[at]))}:
             self._logs.add_large_replies(calls.answered, sizes, client_of)
@@ -207,7 +213,7 @@ class CommandStats:
                 self._count_failure(calls, words, replies[at])
 
     def _count_transaction(self, calls: Calls, queued: list[bytes], reply: bytes) -> None:
-        """Take back the commands of an EXEC that has executed none; or count the errors in its reply."""
+        """Count the errors inside an EXEC reply, or uncount the queued commands if the EXEC was aborted."""
         if reply in NULL_ARRAY or reply.startswith(b"-"):
             for name, count in count_commands(b"".join(queued), KEY_RANGES)[0].items():
                 calls.counts[name] -= count
@@ -222,7 +228,10 @@ class CommandStats:
             calls.counts[row.name] -= 1
 
     def count_error(self, row: Command | None, reply: bytes) -> bool:
-        """Count an error of a command, if that is known; return whether the command was rejected."""
+        """Count an error reply, and return whether the command was rejected before it ran.
+
+        `row` is None for an unknown command.
+        """
         code = found[1] if (found := _CODE.match(reply)) else b"ERR"
         self.errors[code if code in self.errors or len(self.errors) < ERROR_CODES_MAX else b"ERR"] += 1
         is_rejected = _REJECTED.match(reply) is not None and not (
@@ -235,7 +244,7 @@ class CommandStats:
 
 
 def _may_have_failed(replies: list[bytes]) -> bool:
-    """Whether there may be a transaction among them that was not executed, or has an error in its reply."""
+    """Return whether the replies may include an aborted EXEC, or an EXEC reply that contains an error."""
     if NULL_ARRAY[2] in replies or NULL_ARRAY[3] in replies:
         return True
     if sum(map(len, replies)) > SEARCHED_BYTES_MAX:
@@ -244,7 +253,7 @@ def _may_have_failed(replies: list[bytes]) -> bool:
 
 
 def _first_lines(array: bytes) -> Iterator[bytes]:
-    """Yield the first line of each item of an array."""
+    """Yield the first line of each element of a RESP array."""
     at, nested = array.index(b"\n") + 1, 0
     while end := array.find(b"\n", at) + 1:
         line, at = array[at:end], end

@@ -1,4 +1,4 @@
-"""MONITOR: shows the commands of this node's clients as the node takes them."""
+"""MONITOR: shows the commands of this node's clients at the moment when the node accepts them."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ class Monitor(Protocol):
     """A client that has sent MONITOR."""
 
     def push(self, data: bytes) -> None:
-        """Send it a message."""
+        """Send an out-of-band message to the client."""
 
 
 class Monitors(dict[Monitor, None]):
-    """The monitors of a node, in the order in which they came."""
+    """The node's MONITOR clients, in order of arrival."""
 
     def __init__(self, node: NodeApi) -> None:
         self._wall_ms = node.wall_ms
 
     def show(self, data: bytes, database: int, source: str, sender: object = None) -> None:
-        """Send the monitors some requests; as in Redis, not those for administrators, nor malformed ones.
+        """Send requests to all MONITOR clients.  As in Redis, admin and malformed commands are left out.
 
-        A monitor is not shown its own, which would come before their replies.
+        A monitor doesn't see its own commands, because the lines would arrive before the replies.
         """
         head = f"+{self._wall_ms() / 1000:.6f} [{database} {source.translate(_ESCAPES)}] "
         lines = []

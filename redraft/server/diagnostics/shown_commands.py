@@ -1,4 +1,4 @@
-"""Commands as COMMANDLOG and MONITOR show them: shortened, and without passwords."""
+"""Truncates and redacts commands for display by COMMANDLOG and MONITOR."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from redraft.commands.command import Command
 
 SHOWN_WORDS_MAX: Final = 32
 SHOWN_BYTES_MAX: Final = 128
-"""Of a word."""
+"""The number of bytes of each argument that the command logs show."""
 SCANNED_BYTES_MAX: Final = 1 << 20
-"""In more bytes than these, nothing is looked for behind a request with too many words."""
+"""The input size above which `short_requests` stops at the first request that has too many words."""
 
 REDACTED: Final = b"(redacted)"
 _LINE: Final = re.compile(rb"(?:\*(?:0|-\d+)\r.)*[*$](\d+)\r.", re.DOTALL)
@@ -22,7 +22,10 @@ _LINE: Final = re.compile(rb"(?:\*(?:0|-\d+)\r.)*[*$](\d+)\r.", re.DOTALL)
 def short_requests(
     data: bytes, words_max: int = SHOWN_WORDS_MAX, bytes_max: int = SHOWN_BYTES_MAX, *, at: int = 0
 ) -> Iterator[list[bytes]]:
-    """Yield the words of valid requests from an offset on, without prefixes of databases or long copies."""
+    """Yield the words of each request from offset `at`, truncated and without database prefixes.
+
+    The requests must be well formed.  Long arguments are never copied in full.
+    """
     while header := _LINE.match(data, at):
         count, at, words = int(header[1]), header.end(), []
         shown = count if count <= words_max else words_max - 1
@@ -42,6 +45,6 @@ def short_requests(
 
 
 def redacted(row: Command, words: list[bytes]) -> list[bytes]:
-    """Return the words of a command without what may be a password."""
+    """Return the words of a command, with any possible password replaced by a placeholder."""
     hidden = row.secrets(words) if row.secrets is not None else ()
     return [REDACTED if at in hidden else word for at, word in enumerate(words)] if hidden else words

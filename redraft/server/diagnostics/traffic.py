@@ -1,7 +1,7 @@
-"""What a node's clients send, as the controller wants to know it (`redraft.node.balancer.demand`).
+"""Measures the traffic of a node's clients for the controller (`redraft.node.balancer.demand`).
 
-It costs nothing per command.  The numbers are differences of the totals that INFO shows.  Which part of them
-came through the ports for cluster clients is estimated from a sample of the answered batches.
+The measurement costs nothing per command, because it takes differences of the totals that INFO shows.  The
+share that arrived through the cluster ports is estimated from a sample of the answered batches.
 """
 
 from __future__ import annotations
@@ -14,8 +14,11 @@ from redraft.commands.table.all_commands import ROWS
 from redraft.node.balancer.load_reports import Traffic
 
 SAMPLES_PER_STRIDE: Final = 16
-"""After this many samples, one more batch is skipped between two.  So a few batches are counted exactly, and
-the samples of many grow with the square root of their number."""
+"""The number of samples after which the gap between sampled batches grows by one.
+
+Light traffic is thus counted exactly, and the number of samples grows with the square root of the number of
+batches.
+"""
 
 _ON_KEYS: Final = frozenset(
     name
@@ -25,37 +28,35 @@ _ON_KEYS: Final = frozenset(
 
 
 class Counted(Protocol):
-    """The totals of one command."""
+    """The part of a command's statistics that the traffic meter reads."""
 
     calls: int
 
 
 class TrafficMeter:
-    """Measures the traffic of a node's clients."""
-
     def __init__(self, totals: Mapping[bytes, Counted]) -> None:
         self._totals = totals
         self._before = 0
         self._sampled = [0, 0]
-        """Commands of plain clients and of cluster clients."""
+        """The estimated numbers of commands from standalone clients and from cluster clients."""
         self._cluster_share = 0.0
         self._samples = 0
         self.to_skip = 0
-        """Batches until the next sample; whoever has answered one counts it down."""
+        """The number of batches to skip before the next sample.  `CommandStats.end` decrements it."""
 
     def sample(self, counts: Mapping[bytes, int], *, from_cluster_client: bool) -> None:
-        """Count a batch of commands, by name, as if all came through the port of its first one."""
+        """Sample a batch, given its calls by command name, as if all came through its first client's port."""
         commands = sum([count for name, count in counts.items() if name in _ON_KEYS])
         self._sampled[from_cluster_client] += commands * (1 + self._samples // SAMPLES_PER_STRIDE)
         self._samples += 1
         self.to_skip = self._samples // SAMPLES_PER_STRIDE
 
     def take(self) -> Traffic:
-        """Return what was sent since the last call."""
+        """Return the client traffic since the previous call."""
         totals, before = self._totals, self._before
         commands = sum([totals[name].calls for name in _ON_KEYS.intersection(totals)])
         self._before, self._samples, self.to_skip = commands, 0, 0
-        if commands >= before:  # Otherwise the totals were reset.
+        if commands >= before:  # A smaller total means that the statistics were reset.
             commands -= before
         if sampled := sum(self._sampled):
             self._cluster_share, self._sampled = self._sampled[True] / sampled, [0, 0]

@@ -1,1 +1,4 @@
-"""Metrics, health checks and the live view.  It reads the node and the front end, and changes neither."""
+"""Metrics, health checks and the live view.  Start with `http_port`.
+
+This package reads the node and the front end, and changes neither.
+"""

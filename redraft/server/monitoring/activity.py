@@ -1,4 +1,4 @@
-"""This node's recent activity: once a second it takes the differences of counters that run anyway."""
+"""Tracks this node's recent activity by sampling its existing counters once a second."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from redraft.storage.wal.write_ahead_log import WriteAheadLog
 SAMPLE_MS: Final = 1000.0
 WINDOW_SAMPLES: Final = 5
 SLOTS_MAX: Final = 32
-"""Of each sample, the most used ones are kept."""
+"""The number of busiest slots that each activity sample keeps."""
 _WAITING: Final = frozenset(("wait", "waitaof", "save"))
 Key = TypeVar("Key")
 
 
 class Counts(NamedTuple):
-    """Counters, or how much they have grown."""
+    """A reading of the node's counters, or the difference between two readings."""
 
     node: Mapping[str, int]
     calls: Mapping[str, int]
@@ -32,7 +32,7 @@ class Counts(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """What has happened in about a second."""
+    """The node's activity during about one second."""
 
     seconds: float
     counts: Counts
@@ -41,7 +41,7 @@ class Sample(NamedTuple):
 
 
 class Activity:
-    """The last few samples, and a longer history of load and latency."""
+    """The node's last few activity samples, and a longer history of load and latency."""
 
     def __init__(self, node: Node, front: FrontEnd, node_log: WriteAheadLog) -> None:
         self._node = node
@@ -51,13 +51,13 @@ class Activity:
         self._awaited_sequence = 0
         self._counts = self._read_counters()
         self._writes, self._reads = dict(self._counts.writes), dict(self._counts.reads)
-        """By group, as of the last sample in which its replica was awake."""
+        """Each group's write and read counts, as of the last sample in which its replica was awake."""
         node.context.awake.on_remove.append(self._forget)
         self._samples: deque[Sample] = deque(maxlen=WINDOW_SAMPLES)
         self.history: deque[tuple[float, float]] = deque(maxlen=HISTORY_SECONDS)
         self._committed: dict[int, int] = {}
         self.settled_indexes: dict[int, int] = {}
-        """By led group, the commit index a sample ago: a follower that keeps up has it."""
+        """Maps each led group to its commit index one sample ago, which a healthy follower has reached."""
 
     def sample(self) -> None:
         """Record what has happened since the last sample."""
@@ -107,7 +107,7 @@ class Activity:
 
     @property
     def log_stall_s(self) -> float:
-        """For how long a write has waited for the disk: a sync that never ends is in no histogram."""
+        """How long a log write has been waiting for the disk.  No histogram shows a sync that never ends."""
         return (self._sampled_ms - self._synced_ms) / 1000
 
     @property
@@ -116,16 +116,16 @@ class Activity:
 
     @property
     def key_uses_per_s(self) -> float:
-        """How many keys this node's clients use."""
+        """The number of key accesses per second by this node's clients."""
         return sum(each.key_uses for each in self._samples) / self._seconds
 
     def rates(self, part: Callable[[Sample], Mapping[Key, int]]) -> dict[Key, float]:
-        """Return some counts of the samples, per second."""
+        """Return the per-second rates of the counts that `part` selects from each recent sample."""
         seconds = self._seconds
         return {key: count / seconds for key, count in summed(map(part, self._samples)).items()}
 
     def commands(self) -> dict[str, CommandFigures]:
-        """Return the commands that were called lately."""
+        """Return the rate and latency histogram of each recently called command."""
         return {
             name: CommandFigures(
                 per_s, dict(summed(each.counts.times.get(name, {}) for each in self._samples))
@@ -142,7 +142,7 @@ def _difference(now: Counts, before: Counts) -> Counts:
 
 
 def _growth(now: Mapping[Key, int], before: Mapping[Key, int]) -> dict[Key, int]:
-    """A counter that has fallen was reset."""
+    """Return the increase of each counter that has changed.  A decrease is treated as a reset."""
     return {
         key: count - old if count > old else count
         for key, count in now.items()
@@ -151,7 +151,7 @@ def _growth(now: Mapping[Key, int], before: Mapping[Key, int]) -> dict[Key, int]
 
 
 def summed(parts: Iterable[Mapping[Key, int]]) -> Counter[Key]:
-    """Return the sums by key."""
+    """Add up several mappings, key by key."""
     total: Counter[Key] = Counter()
     for part in parts:
         total.update(part)
@@ -159,7 +159,7 @@ def summed(parts: Iterable[Mapping[Key, int]]) -> Counter[Key]:
 
 
 def load_of(commands: list[CommandFigures]) -> Load:
-    """Return the rate and the percentiles of these calls together."""
+    """Return the combined rate, median latency and 99th percentile of some commands."""
     per_s, totals = round(sum(each.per_s for each in commands), 1), Totals()
     totals.histogram.update(summed(each.times for each in commands))
     if not totals.histogram:
@@ -168,5 +168,5 @@ def load_of(commands: list[CommandFigures]) -> Load:
 
 
 def total_load(commands: Iterable[tuple[str, CommandFigures]]) -> Load:
-    """Like `load_of`, without the times of commands that wait on purpose."""
+    """Return the combined load of named commands, ignoring the latency of WAIT, WAITAOF and SAVE."""
     return load_of([CommandFigures(each.per_s, {}) if name in _WAITING else each for name, each in commands])

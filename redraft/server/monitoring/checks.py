@@ -1,17 +1,18 @@
-"""Whether this node is ready, and whether it is safe to stop (docs/operating/monitoring.md, "Health checks").
+"""Health checks: whether this node is ready, and whether it is safe to stop.
 
-Each question runs as a task of the node.  Whether a replica has *caught up* is found by a survey: the node
-asks other replicas how far they are, takes the highest index of each group as its target, and then gives
-the replicas a moment to get there.  So a replica that follows a busy leader passes, and one that is far
-behind does not.
+See "Health checks" in docs/operating/monitoring.md.  Each check runs as a task.  A *survey* decides whether a
+replica has caught up: the node asks the other replicas for their progress, takes each group's highest index
+as a target, and gives the replicas a moment to reach it.  A replica that follows a busy leader therefore
+passes, and a replica that is far behind fails.
 
-Always true:
+Invariants:
 
-- Whoever asks is called back once, within SURVEY_MS and a tick.  All who ask meanwhile share one survey.
-- No node's readiness depends on that of another, and a node never waits for a group that can't help it.  So
-  two nodes can't wait for each other.
-- Only an answer that arrives during the survey makes a peer count as caught up.
-- A peer's first answer raises the targets, however late it comes: it may have queued behind what is missing.
+- Every caller is called back once, within SURVEY_MS plus one tick.  Concurrent callers share a survey.
+- No node's readiness depends on another node's readiness, and a node never waits for a group that can't help
+  it catch up.  Two nodes therefore can't wait for each other.
+- A peer counts as caught up only on the basis of an answer that arrives during the survey.
+- A peer's first answer raises the targets however late it comes, because it may have been queued behind the
+  very entries that are missing.
 """
 
 from __future__ import annotations
@@ -32,29 +33,29 @@ from redraft.topology.machines import processes_of
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SURVEY_MS: Final = 750.0
-"""How long a survey takes at most.  No group passes in the first half while an answer is awaited."""
+"""The time limit for a survey of replica progress.  Up to half is spent waiting for first answers."""
 LINKING_MS: Final = 5000.0
-"""How long a node that has started looks for its peers, before it takes a group's majority for lost."""
+"""How long a newly started node looks for its peers before it concludes that a group has no majority."""
 
 
 class Survey:
-    """How far the replicas of some groups are, here and at some peers, measured against targets."""
+    """One poll of whether the replicas of some groups, here and on peers, have reached a target index."""
 
     def __init__(self, node: Node, groups: Iterable[int], peers: Collection[int]) -> None:
         self._node, self._peers = node, peers
         self._outdated = dict(node.progress.replies)
         self._targets: dict[int, int] = {}
         self._in_targets: set[int] = set()
-        """The peers whose first answers the targets include."""
+        """The peers whose first answers are included in the target indexes."""
         self.open_groups = sorted(groups)
-        """Those that have not passed yet."""
+        """The groups that haven't passed the check yet."""
         self.excused: set[int] = set()
-        """Those that have passed only because they have no majority."""
+        """The groups that passed only because they have no majority to catch up with."""
         self.unborn: Collection[int] = ()
-        """The node's unborn groups, which are looked up once for each round."""
+        """The groups that a split has yet to create, as of the current polling round."""
 
     def run(self, passes: Callable[[Survey, int], bool]) -> None:
-        """Wait until all groups have passed, or for SURVEY_MS."""
+        """Poll the peers until `passes` holds for every group, or until SURVEY_MS has elapsed."""
         node = self._node
         end_ms = node.context.now_ms() + SURVEY_MS
         node.progress.ask(self._peers)
@@ -83,12 +84,12 @@ class Survey:
                         self._targets[group] = index
 
     def has_answered(self, peer: int) -> bool:
-        """Whether a peer has answered since the survey began, and is still linked."""
+        """Return whether a peer has answered since the survey began, and is still connected."""
         reply = self._node.progress.replies.get(peer)
         return reply is not None and reply is not self._outdated.get(peer)
 
     def has_caught_up(self, node_id: int, group: int) -> bool:
-        """Whether a node has the group's target on its disk, and has applied it."""
+        """Return whether a node has synced and applied a group's log up to the target index."""
         node, target = self._node, self._targets[group]
         if node_id == node.context.node_id:
             return group in node.replicas and index_of(node.replicas[group]) >= target
@@ -101,20 +102,22 @@ class Checks:
     def __init__(self, node: Node) -> None:
         self._node, self._id = node, node.context.node_id
         self._loaded_ms = node.context.now_ms()
-        """The node looks for its peers only from now on; loading its data may have taken minutes."""
+        """The time at which the node finished loading its data and began to look for its peers."""
         self._has_applied_log = False
         self._has_caught_up = False
-        """Since the start, or since it was last found cut off or full.  A node that falls behind under load
-        stays ready: its clients would overload the next one."""
+        """Whether the node has caught up since it started, or since it was last cut off or out of disk space.
+
+        A node that falls behind under load stays ready, because its clients would overload the next node.
+        """
         self._excused: set[int] = set()
-        """The groups in which it could not catch up then; it has to once they have a majority again."""
+        """The groups that had no majority when the node caught up.  They are checked once they regain one."""
         self._surveys: dict[Check, Event[Verdict]] = {}
-        """The surveys that are under way."""
+        """Maps each kind of check that is in progress to the event for its verdict."""
         self._machine: set[int] = set()
-        """The ids of the nodes that stop with this one, and its own; as of the last question."""
+        """The ids of the nodes on this machine, which stop together, as of the last check."""
 
     def ask(self, check: Check, then: Callable[[Verdict], None]) -> None:
-        """Call `then` with this node's verdict, at once if that takes no survey."""
+        """Run a check and call `then` with the verdict, immediately if no peer needs to be polled."""
         self._node.context.scheduler.spawn(lambda: then(self._verdict(check)))
 
     def _verdict(self, check: Check) -> Verdict:
@@ -141,12 +144,12 @@ class Checks:
     # ---- the cluster as this node sees it ----
 
     def note_applied_log(self) -> None:
-        """Remember whether the node has once been up to date since its start."""
+        """Record whether the node has been up to date at any time since it started."""
         node = self._node
         self._has_applied_log = self._has_applied_log or (not node.health.is_lagging and node.ready)
 
     def why_cluster_is_not_ready(self) -> str:
-        """Return why this node can't serve all keys, "" if it can."""
+        """Return why this node can't serve all keys, or "" if it can."""
         if self._node.context.stopping:
             return "the node is stopping"
         for group, _node_id, report in self._node.crash_loops.listing():
@@ -159,11 +162,12 @@ class Checks:
     # ---- this node's readiness ----
 
     def _readiness_at_a_glance(self) -> Verdict | None:
-        """Return None if it depends on whether the node has caught up."""
+        """Return the readiness verdict, or None if the node must first check that it has caught up."""
         node = self._node
         is_full = not node.health.has_room(0)
         reason = self._why_unfit(is_full)
-        if reason or is_full:  # a full node can't catch up, and need not: it forwards even reads
+        # A node with a full disk can't catch up, and needn't, because it forwards even reads.
+        if reason or is_full:
             self._has_caught_up = False
             return Verdict(reason)
         is_due = any(
@@ -195,7 +199,7 @@ class Checks:
         return self._is_alive(node_id) and not flags & DISK_FULL
 
     def _may_serve(self, group: int) -> bool:
-        """Whether a group has a leader, or is about to elect one: an election is no reason to be unready."""
+        """Return whether a group has a leader or can elect one.  An election doesn't make a node unready."""
         gateway = self._node.gateways[group]
         route = gateway.find_route()
         return (route is not None and self._is_alive(route[0])) or self._has_majority(group, self._is_alive)
@@ -208,25 +212,29 @@ class Checks:
         return voters.is_quorum(set(filter(counts, _voters(voters))))
 
     def _others_have_room(self) -> bool:
-        """Whether most nodes have room, on other machines.  Otherwise clients are no better off there."""
+        """Return whether most nodes are on other machines and have disk space.
+
+        If not, clients would gain nothing by moving to another node.
+        """
         members = [each.node_id for each in self._node.topology.current.nodes]
         return 2 * sum(each not in self._machine and self._has_room(each) for each in members) > len(members)
 
     def _is_current(self, survey: Survey, group: int) -> bool:
-        """Whether this node has caught up in a group, or has no reason to wait for that."""
+        """Return whether this node has caught up in a group, or has no reason to wait until it has."""
         node = self._node
         if group not in node.gateways or group in survey.unborn or not self._is_needed_in(group):
             return True
         replica, route = node.replicas.get(group), node.gateways[group].find_route()
         if node.gateways[group].refusal or (replica is not None and replica.applier.guard.set_aside):
-            return True  # waiting does not help, and the other groups need this node
+            return True  # Waiting won't help, and the other groups need this node.
         if route is not None:
             if replica is None or replica.raft.is_uninitialized or not survey.has_caught_up(self._id, group):
                 return False
             raft, leader = replica.raft, route[0]
             if (
                 (leader == self._id or survey.has_answered(leader) or node.context.semantics < RELEASE_0_2)
-                # Before that, not even the leader knows what is committed (Raft §8).
+                # Until an entry of the current term commits, not even the leader knows what is committed
+                # (Raft §8).
                 and raft.log.term(raft.commit_index) == raft.term
                 and (group == TOPOLOGY_GROUP or raft.configuration.is_voter(self._id))
             ):
@@ -237,7 +245,11 @@ class Checks:
         return group in survey.excused
 
     def _is_needed_in(self, group: int) -> bool:
-        """A replica that is still to arrive counts only while a node is down: it may be its replacement."""
+        """Return whether this node must catch up in a group to be ready.
+
+        A replica that is still being moved here counts only while some node is down, because it may be that
+        node's replacement.
+        """
         node, gateway = self._node, self._node.gateways[group]
         if group == TOPOLOGY_GROUP:
             return True
@@ -261,7 +273,10 @@ class Checks:
     # ---- safe to stop ----
 
     def _electorates(self, group: int) -> Iterator[Configuration]:
-        """Yield the group's voters if this node is one: by its log and by the topology; either may lag."""
+        """Yield the group's voter sets that include this node, from both its log and the topology.
+
+        Either source may lag behind the other.
+        """
         node, gateway = self._node, self._node.gateways.get(group)
         if gateway is None:
             return
@@ -281,14 +296,14 @@ class Checks:
         return "" if survey.has_caught_up(voter, group) else "not caught up"
 
     def _is_indispensable(self, group: int) -> bool:
-        """Whether a group is placed so that it has no majority without this machine, however well all are."""
+        """Return whether a group has no majority without this machine, even if all others are up."""
         voters = self._node.gateways[group].group.voters
         return group not in self._node.topology.reconfiguring and not Configuration(voters).is_quorum(
             set(voters) - self._machine
         )
 
     def _can_do_without(self, survey: Survey, group: int) -> bool:
-        """Whether a group keeps a majority without this machine, or waiting for that is pointless."""
+        """Return whether a group keeps a majority without this machine, or waiting for one is pointless."""
         return group in survey.unborn or all(
             each.is_quorum(
                 {

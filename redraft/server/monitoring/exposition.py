@@ -1,4 +1,4 @@
-"""Metrics in Prometheus's text format, a piece at a time: a node with thousands of groups has many."""
+"""Renders metrics in Prometheus's text format, in chunks, because a node may have thousands of groups."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from redraft.base.histogram import BUCKETS, Histogram
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 PIECE_SAMPLES: Final = 100
 FIRST_BUCKET: Final = 7
-"""128 microseconds; shorter times are not told apart."""
+"""The index of the first exported histogram bucket, which counts all durations up to 128 microseconds."""
 
 
 class Family(NamedTuple):
-    """A metric.  Its samples may be made while the node goes on, so they must come from a copy."""
+    """A Prometheus metric family.  `samples` may be consumed while the node runs, so it must read a copy."""
 
     name: str
     kind: str
@@ -28,18 +28,21 @@ class Family(NamedTuple):
 
 
 def single(name: str, description: str, value: float | None, **labels: str) -> Family:
-    """Return a counter if the name ends in _total, else a gauge; without a value it has no sample."""
+    """Return a metric with one sample, or with none if `value` is None.
+
+    The metric is a counter if its name ends in _total, and a gauge otherwise.
+    """
     return Family(name, _kind(name), description, [] if value is None else [Sample(name, labels, value)])
 
 
 def labelled(name: str, description: str, label: str, values: Mapping[Any, float]) -> Family:
-    """Like `single`, with a sample for each value of a label."""
+    """Return a counter or gauge with one sample for each value of `label`."""
     samples = (Sample(name, {label: str(key)}, value) for key, value in values.items())
     return Family(name, _kind(name), description, samples)
 
 
 def histograms(name: str, description: str, parts: Iterable[tuple[dict[str, str], Histogram]]) -> Family:
-    """Return histograms in seconds, each with its labels."""
+    """Return a histogram metric in seconds, with one series for each (labels, histogram) pair."""
 
     def samples() -> Iterator[Sample]:
         for labels, histogram in parts:
@@ -67,13 +70,13 @@ class _Piece(Collector):
 
 
 def with_label(family: Family, label: str, value: str) -> Family:
-    """Return the metric with one more label."""
+    """Return a copy of a metric with an extra label on every sample."""
     samples = (each._replace(labels=each.labels | {label: value}) for each in family.samples)
     return family._replace(samples=samples)
 
 
 def merge(parts: Iterable[Mapping[str, bytes]]) -> bytes:
-    """Return one text of the texts of several processes, by metric: the lines of one must stay together."""
+    """Merge the rendered metrics of several processes, keeping each metric's lines together."""
     pieces: dict[str, list[bytes]] = {}
     for part in parts:
         for name, text in part.items():
@@ -83,7 +86,7 @@ def merge(parts: Iterable[Mapping[str, bytes]]) -> bytes:
 
 
 def render(families: Iterable[Family]) -> Iterator[bytes]:
-    """Yield the text; only the first piece of a family keeps its lines HELP and TYPE."""
+    """Yield the exposition text in chunks.  Only a family's first chunk has the HELP and TYPE lines."""
     for family in families:
         samples = iter(family.samples)
         yield generate_latest(_Piece(family, samples))

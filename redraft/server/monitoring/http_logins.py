@@ -1,7 +1,7 @@
-"""Who may use the HTTP port: basic authentication, by the rules of the client port's logins.
+"""Basic authentication for the HTTP port, with the same users and rules as the client port.
 
-As there, only a connection's first login needs a quorum, so monitoring goes on when that is lost.  Each
-request is checked against this node's newest users.
+Only a connection's first login needs a quorum, so monitoring keeps working when the quorum is lost.  Each
+request is checked against this node's latest copy of the users.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from redraft.topology.users import DEFAULT_USER
 async def authorize(
     front: Services, client: HttpClient, headers: Mapping[bytes, bytes], command: Sequence[bytes]
 ) -> None:
-    """Raise HttpError unless the client's user may execute a command."""
+    """Authenticate an HTTP request, and raise HttpError unless its user may execute `command`."""
     logins = front.logins
     audience = Audience.TLS if client.tls else Audience.ANNOUNCED
     visitor = Visitor(front, front.client_port, audience, client.address, client.local_address)
@@ -87,7 +87,7 @@ async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
         await trio.sleep(max(wait_ms, TICK_MS) / 1000)
     try:
         user = front.logins.authenticate(visitor, name, password)
-    except CommandError:  # the confirmation has run out this instant
+    except CommandError:  # The confirmation that the users are current has just expired.
         raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT) from None
     if user is None:
         _record(visitor, "auth", b"AUTH", name)
@@ -97,7 +97,11 @@ async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
 
 
 def _check_protected_mode(visitor: Visitor, host: bytes) -> None:
-    """A foreign web site may point its own name at this machine, and so use a browser that runs here."""
+    """Raise HttpError if protected mode refuses the client or its Host header.
+
+    The header check prevents DNS rebinding, in which a web site points its own name at this machine to reach
+    the node through a local browser.
+    """
     logins, config = visitor.front.logins, visitor.front.config
     if logins.shuts_out(visitor):
         raise HttpError(HTTPStatus.FORBIDDEN, logins.denial.decode())

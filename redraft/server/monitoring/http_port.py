@@ -1,6 +1,7 @@
-"""What the HTTP port serves: health checks for anybody, metrics and the web page for users.
+"""The HTTP endpoints: public health checks, and metrics and a web page for authorized users.
 
-The processes of a machine share the port, and each answers for all (`redraft.server.cluster.siblings`).
+The processes of a machine share the port, and any of them answers for all
+(`redraft.server.cluster.siblings`).
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ from redraft.server.monitoring.observer import GATHER_MS, Observer
 from redraft.server.monitoring.screen import screen_of
 
 SLICE_SECONDS: Final = 0.001
-"""After this much work on metrics, the node's clients have their turn."""
+"""The CPU time after which rendering metrics yields to the node's clients."""
 SIBLINGS_MS_MAX: Final = 5000.0
-"""How long the other processes of the machine get for their metrics."""
+"""How long a scrape waits for the metrics of the machine's other processes."""
 
 T = TypeVar("T")
 
@@ -57,21 +58,22 @@ _CHECKS: Final = {
 _COMMANDS: Final = {b"/metrics": [b"info"]} | {
     path: [b"redraft", b"overview"] for path in (*_FILES, b"/screen.json")
 }
-"""By path, the command whose permission it takes."""
+"""Maps each protected URL path to the command that a user must be allowed to run to fetch it."""
 
 log = logging.getLogger("redraft.server")
 
 
 class HttpPort:
-    """It is open before the node has a cluster; `watch` is called once it serves clients."""
+    """The node's HTTP endpoints.  They open before the node has a cluster, to answer health checks."""
 
     def __init__(self, config: Config, security: Security, reactor: Reactor, *, waits: bool = False) -> None:
-        """`waits`: it takes no connection until then, and so leaves them to the machine's other processes."""
+        """If `waits` is set, connections are left to the machine's other processes until `watch`."""
         self._config, self._waits, self._is_watching = config, waits, trio.Event()
         self._security = security
         self._reactor = reactor
         self._scraping = trio.Lock()
-        folder = files("redraft.server.monitoring") / "page"  # read now: an upgrade replaces the files
+        # Read the files now, because an upgrade may replace them.
+        folder = files("redraft.server.monitoring") / "page"
         self._files = {
             path: Response((folder / name).read_bytes(), f"{kind}; charset=utf-8")
             for path, (name, kind) in _FILES.items()
@@ -79,17 +81,18 @@ class HttpPort:
         self.has_cluster = False
         """Whether the node has bootstrapped, joined or resumed."""
         self._observer: Observer | None = None
-        self._waiting: list[Callable[[Result], None]] = []  # for the metrics, of other processes
+        # The reply callbacks of sibling processes that have asked for metrics.
+        self._waiting: list[Callable[[Result], None]] = []
         self._asked = trio.Event()
 
     def watch(self, observer: Observer) -> None:
-        """Serve a node's figures from now on."""
+        """Start serving the node's metrics and checks.  Call this once the node serves clients."""
         self._observer = observer
         observer.front.node.questions.answer_later[Metrics] = self._sibling_asks
         self._is_watching.set()
 
     async def serve(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve the configured ports until cancelled; raises AddressError."""
+        """Serve the configured ports until cancelled.  Raises AddressError if a port can't be bound."""
         config, server = self._config, HttpServer(self.respond)
         with ExitStack() as listeners:
             async with trio.open_nursery() as nursery:
@@ -125,7 +128,7 @@ class HttpPort:
         await server.serve(listener, tls)
 
     async def respond(self, client: HttpClient, request: h11.Request) -> Response:
-        """Return the answer to a GET; raises HttpError."""
+        """Return the response to a GET or HEAD request, or raise HttpError."""
         path, observer = request.target.partition(b"?")[0], self._observer
         if path == b"/healthz":
             return Response(b"ok\n")
@@ -180,9 +183,9 @@ class HttpPort:
         return Response(merge(texts), CONTENT_TYPE)
 
     async def _own_metrics(self, observer: Observer) -> dict[str, bytes]:
-        """Return the text of each metric."""
+        """Render this process's metrics, and return their texts by metric name."""
         texts, process = {}, str(self._config.process) if observer.front.siblings.is_machine else ""
-        async with self._scraping:  # however many ask, there is one slice at a time
+        async with self._scraping:  # Concurrent scrapes take turns, so only one time slice runs at once.
             began = time.thread_time()
             for family in all_metrics(observer):
                 pieces = []
@@ -195,7 +198,7 @@ class HttpPort:
         return texts
 
     async def _answer_siblings(self) -> None:
-        """One text serves all the processes that have asked meanwhile."""
+        """Answer sibling processes' requests for metrics.  All pending requests share one rendering."""
         while True:
             await self._asked.wait()
             waiting, self._waiting, self._asked = self._waiting, [], trio.Event()
@@ -216,7 +219,7 @@ class HttpPort:
 
 
 class _Awaited(Generic[T]):
-    """Takes the argument of a callback to a task."""
+    """A one-shot future that passes a callback's argument to a Trio task."""
 
     def __init__(self) -> None:
         self._is_set = trio.Event()

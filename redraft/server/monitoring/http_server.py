@@ -1,8 +1,8 @@
-"""A small HTTP/1.1 server for GET and HEAD, by h11 on Trio.  It does not know what it serves.
+"""A small, generic HTTP/1.1 server for GET and HEAD, built on h11 and Trio.
 
-Always true: there are at most CONNECTIONS_MAX connections, each with one request and one response in memory.
-One more closes the least recently used, if possible one that has not logged in: so connections that stall
-keep out neither health checks nor Prometheus.  Nothing that happens here ends the node.
+There are at most CONNECTIONS_MAX connections, each with one request and one response in memory.  A new
+connection beyond that evicts the least recently used, preferring those that haven't logged in, so stalled
+connections can't lock out health checks or Prometheus.  No failure here stops the node.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from redraft.server.ports.client_sockets import format_address
 CONNECTIONS_MAX: Final = 64
 REQUEST_BYTES_MAX: Final = 16 * 1024
 REQUEST_SECONDS_MAX: Final = 10.0
-"""For the TLS handshake and the request; as long again for the response."""
+"""The timeout for the TLS handshake and an HTTP request together, and separately for the response."""
 IDLE_SECONDS_MAX: Final = 300.0
 ACCEPT_RETRY_SECONDS: Final = 0.5
 
@@ -38,8 +38,6 @@ log = logging.getLogger("redraft.server")
 
 
 class Response(NamedTuple):
-    """The answer to a request."""
-
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
     status: HTTPStatus = HTTPStatus.OK
@@ -47,7 +45,7 @@ class Response(NamedTuple):
 
 
 class HttpError(Exception):
-    """A request is answered with a status and a sentence."""
+    """Raised to answer an HTTP request with an error status and a one-sentence body."""
 
     def __init__(self, status: HTTPStatus, sentence: str, *headers: tuple[str, str]) -> None:
         super().__init__(sentence)
@@ -56,7 +54,7 @@ class HttpError(Exception):
 
 @dataclass(eq=False)
 class HttpClient:
-    """One connection; `login` is a digest of the credentials with which it was let in."""
+    """An HTTP connection.  `login` is a digest of the credentials that it last authenticated with."""
 
     address: str
     local_address: str
@@ -67,14 +65,17 @@ class HttpClient:
 
 
 class HttpServer:
-    """Serves any number of listening sockets."""
+    """Serves HTTP on any number of listening sockets, which share one connection limit."""
 
     def __init__(self, respond: Callable[[HttpClient, h11.Request], Awaitable[Response]]) -> None:
         self._respond = respond
         self._clients: set[HttpClient] = set()
 
     async def serve(self, listener: socket.socket, tls: Callable[[], ssl.SSLContext | None]) -> None:
-        """Accept connections until cancelled; `tls` gives the context for each."""
+        """Accept connections until cancelled.
+
+        `tls` returns the current TLS context, or None for plain HTTP.
+        """
         listener.setblocking(False)
         async with trio.open_nursery() as nursery:
             while True:
@@ -83,7 +84,7 @@ class HttpServer:
                     sock, address = listener.accept()
                 except (BlockingIOError, ConnectionError):
                     continue
-                except OSError:  # out of descriptors or memory
+                except OSError:  # The process is out of file descriptors or memory.
                     await trio.sleep(ACCEPT_RETRY_SECONDS)
                     continue
                 context = tls()
@@ -141,7 +142,7 @@ class HttpServer:
             if not protocol.trailing_data[0]:
                 client.scope.deadline = trio.current_time() + IDLE_SECONDS_MAX
                 protocol.receive_data(bytes(await stream.receive_some(REQUEST_BYTES_MAX)))
-        if isinstance(stream, trio.SocketStream):  # unread input would reset the connection
+        if isinstance(stream, trio.SocketStream):  # Closing with unread input would reset the connection.
             await stream.send_eof()
             while await stream.receive_some():
                 pass
@@ -167,7 +168,7 @@ class HttpServer:
 async def _receive(protocol: h11.Connection, stream: trio.abc.Stream) -> h11.Request | None:
     while (event := protocol.next_event()) is h11.NEED_DATA:
         received, _ = protocol.trailing_data
-        if received.startswith(b"*"):  # it would wait in vain
+        if received.startswith(b"*"):  # A Redis client would otherwise hang, waiting for a reply.
             raise h11.RemoteProtocolError("a Redis client")
         room = REQUEST_BYTES_MAX - len(received)
         protocol.receive_data(bytes(await stream.receive_some(max(1, room))))

@@ -1,4 +1,4 @@
-"""All metrics of a node; those that Redis does not have begin with `redraft_`."""
+"""Defines a node's Prometheus metrics.  Those with no Redis equivalent begin with `redraft_`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _BY_REPLICA: Final[tuple[tuple[str, str, Callable[[Replica], float]], ...]] = (
 
 
 def all_metrics(observer: Observer) -> Iterator[Family]:
-    """Yield the metrics; the node may go on between two of them."""
+    """Yield all of a node's metric families.  The node may do other work between any two."""
     info = observer.info("default")
     yield from redis_metrics(observer, info)
     yield from _node(observer)
@@ -59,7 +59,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
 
 
 def process_up(wanted: Iterable[int], answering: Collection[int]) -> Family:
-    """Return the only metric of a machine as a whole, given the numbers of its processes."""
+    """Return the machine-level metric that shows which of the `wanted` processes are answering."""
     up = {number: number in answering for number in sorted({*wanted, *answering})}
     return labelled("redraft_process_up", "Whether the process reported its metrics.", "process", up)
 
@@ -142,7 +142,8 @@ def _histogram_of(totals: Totals) -> Histogram:
     histogram = Histogram()
     for bound, count in totals.histogram.items():
         histogram.add(bound, count)
-    histogram.usec = min(histogram.usec, totals.usec)  # which is exact, unless latency_tracking was off
+    # `totals.usec` is the exact sum, unless latency_tracking was off for some calls.
+    histogram.usec = min(histogram.usec, totals.usec)
     return histogram
 
 

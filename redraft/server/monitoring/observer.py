@@ -1,4 +1,4 @@
-"""Watches one node: its readiness and its vitals, and the vitals of its peers while somebody looks."""
+"""Measures a node's health and load (its *vitals*), and fetches its peers' vitals on demand."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from redraft.server.sessions.session import Services, Session
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
 
 GATHER_MS: Final = 500.0
-"""How long peers get to answer, and how long vitals and an overview serve everybody who asks."""
+"""How long to wait for peers to report their load and health, and how long the results are cached."""
 CLOCK_OFF_MS: Final = 1000.0
 CERTIFICATE_WARNING_DAYS: Final = 14
 
@@ -49,7 +49,7 @@ log = logging.getLogger("redraft.server")
 
 @dataclass
 class Visitor:
-    """A `Requester` that is no connection of the front end."""
+    """A `Requester` without a RESP connection, such as an HTTP client."""
 
     front: Services
     port: Port
@@ -59,7 +59,7 @@ class Visitor:
 
 
 class Observer:
-    """Attaches itself to a node and its front end.  It is synchronous, as they are."""
+    """Collects monitoring data by hooking into a node and its front end.  All methods are synchronous."""
 
     def __init__(self, node: Node, front: FrontEnd, node_log: WriteAheadLog) -> None:
         self.node = node
@@ -68,7 +68,9 @@ class Observer:
         self.activity = Activity(node, front, node_log)
         self._now_ms = node.context.now_ms
         self.checks = Checks(node)
-        self._vitals: dict[int, tuple[float, Vitals]] = {}  # and since when; a dead node's are its history
+        # Maps a node to the time and content of its last report.  A dead node's report is kept for the
+        # charts.
+        self._vitals: dict[int, tuple[float, Vitals]] = {}
         self._asked_ms = -math.inf
         self._overview: Overview | None = None
         node.vitals.own = lambda: msgspec.msgpack.encode(self._own_vitals())
@@ -87,8 +89,8 @@ class Observer:
         return {name: value for _title, fields in found for name, value in fields.items()}
 
     def disk_bytes(self) -> tuple[int | None, int | None]:
-        """Return the size and the free space of the data directory's file system, if it answers."""
-        if self.activity.log_stall_s:  # the event loop must not hang with it
+        """Return the size and free space of the data directory's file system, or Nones if it is failing."""
+        if self.activity.log_stall_s:  # A stalled disk must not block the event loop.
             return None, None
         try:
             usage = shutil.disk_usage(self.front.config.dir)
@@ -178,7 +180,7 @@ class Observer:
             yield group, figures
 
     def lags(self, group: int) -> dict[int, int]:
-        """Return by how many entries followers of a led group lag; those under way do not count."""
+        """Return how many entries each lagging follower of a led group lacks, ignoring recent commits."""
         index, progress = self.activity.settled_indexes.get(group, 0), self.node.replicas[group].raft.progress
         return {peer: index - each.match_index for peer, each in progress.items() if each.match_index < index}
 
@@ -194,14 +196,17 @@ class Observer:
     # ---- the cluster ----
 
     def gather(self) -> None:
-        """Ask the peers, unless that was just done; then wait for `has_gathered`, at most GATHER_MS."""
+        """Request the peers' vitals, unless that was just done.
+
+        The caller should then wait up to GATHER_MS for `has_gathered`.
+        """
         if self._now_ms() - self._asked_ms >= GATHER_MS:
             self._asked_ms, self._overview = self._now_ms(), None
             self.node.vitals.ask()
             self.front.reactor.wake()
 
     def has_gathered(self) -> bool:
-        """Whether all peers that are alive have answered."""
+        """Return whether all live peers have answered the last `gather`."""
         node = self.node
         return not any(
             node.vitals.is_awaited(peer) and node.heartbeat.answers(peer) for peer in node.links.by_peer
@@ -214,7 +219,7 @@ class Observer:
             log.debug("node %d: its vitals can't be read (%s)", peer, error)
 
     def overview(self) -> Overview:
-        """Return the cluster as of the last `gather`."""
+        """Return an overview of the cluster as of the last `gather`."""
         if self._overview is None:
             self._own_vitals()
             now_ms, topology = self._now_ms(), self.node.topology.current

@@ -1,4 +1,7 @@
-"""Puts the vitals of all nodes and this node's topology together.  It needs no quorum, and names no key."""
+"""Combines the reports of all nodes with this node's topology into an overview of the cluster.
+
+The overview needs no quorum, and contains no key names.
+"""
 
 from __future__ import annotations
 
@@ -36,18 +39,18 @@ from redraft.topology.slots import format_ranges
 from redraft.topology.state import TOPOLOGY_GROUP
 
 CURRENT_SECONDS: Final = 3.0
-"""Older vitals count only for the history."""
+"""The age beyond which a node's report is used only for the history charts."""
 SILENT_MS_MAX: Final = 2000.0
 GROUPS_SHOWN_MAX: Final = 32
-"""Of more groups, those in trouble and then the busiest are shown."""
+"""The most groups that an overview lists.  Unhealthy groups are chosen first, then the busiest."""
 ROWS_MAX: Final = 8
-"""Of commands, hot slots and decisions."""
+"""The most commands, hot slots and controller decisions that an overview lists, of each."""
 HOT_SHARE_MIN: Final = 0.01
 PROBLEMS_MAX: Final = 12
 
 
 class _Ranked(NamedTuple):
-    """What is needed of every group; few are shown."""
+    """A group with its rank for display.  Only the top-ranked groups get a full `GroupView`."""
 
     rank: tuple[bool, bool, float]
     record: GroupRecord
@@ -58,7 +61,7 @@ class _Ranked(NamedTuple):
 def overview_of(
     node: Node, aged: Mapping[int, tuple[float, Vitals]], tls_ports: Mapping[int, TlsPorts]
 ) -> Overview:
-    """`aged` has the last vitals of each node, with their age in seconds."""
+    """Build the cluster overview.  `aged` maps each node to (age in seconds, its last report)."""
     topology = node.topology.current
     down = {each.node_id for each in topology.nodes if _is_down(node, each.node_id)}
     current = {
@@ -102,16 +105,17 @@ def overview_of(
 
 
 def _is_down(node: Node, peer: int) -> bool:
-    """A busy node misses a few heartbeats, too."""
+    """Return whether to show a peer as down.  A few missed heartbeats may only mean that it is busy."""
     contact = node.heartbeat.contact(peer)
     return not contact.answers and (not contact.linked_ms or contact.silent_ms > SILENT_MS_MAX)
 
 
 def reachable_leader(node: Node, group: int) -> int:
-    """Return the node to which a group's requests go, 0 if there is none."""
+    """Return the node to which a group's requests go, or 0 if there is none."""
     gateway = node.gateways.get(group)
     route = gateway.find_route() if gateway is not None else None
-    if route is None and node.leaders.leads(group):  # it is handing over, or has just been elected
+    # This node is transferring leadership, or has just been elected.
+    if route is None and node.leaders.leads(group):
         return node.context.node_id
     return route[0] if route else 0
 

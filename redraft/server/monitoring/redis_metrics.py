@@ -1,6 +1,6 @@
-"""The metrics that redis_exporter makes of a Redis server, under its names.
+"""The metrics that redis_exporter derives from a Redis server, under the same names.
 
-Fields of INFO that are always 0 here (`redraft.server.node_commands.info.zero_fields`) are left out.
+INFO fields that are always 0 here (`redraft.server.node_commands.info.zero_fields`) are left out.
 """
 
 from __future__ import annotations
@@ -59,19 +59,19 @@ FIELDS: Final = {
     "net_output_bytes_total": "total_net_output_bytes",
     "rdb_last_save_timestamp_seconds": "rdb_last_save_time",
 }
-"""The fields of INFO, by the names of their metrics after `redis_`."""
+"""Maps each metric's name, without the `redis_` prefix, to the INFO field that supplies its value."""
 _INSTANCE: Final = (
     "maxmemory_policy os process_id redis_build_id redis_mode redis_version role run_id tcp_port"
 )
 
 
 def number_of(value: object) -> float:
-    """Return a field of INFO as a metric's value; a status is 1 or 0."""
+    """Convert an INFO field to a metric value.  "ok" becomes 1 and "err" becomes 0."""
     return float({"ok": "1", "err": "0"}.get(str(value), str(value)))
 
 
 def redis_metrics(observer: Observer, info: Mapping[str, object]) -> Iterator[Family]:
-    """Yield the metrics, given the default sections of INFO."""
+    """Yield the metrics that match redis_exporter's, given the default sections of INFO."""
     front = observer.front
     yield single("redis_up", "Always 1. Use Prometheus's own up metric to detect a node that is down.", 1)
     yield single(
@@ -87,7 +87,7 @@ def redis_metrics(observer: Observer, info: Mapping[str, object]) -> Iterator[Fa
 
 
 def _databases(front: FrontEnd, info: Mapping[str, object]) -> Iterator[Family]:
-    """The usual 16 have samples also while they are empty."""
+    """Yield the key counts of each database.  The first 16 databases are reported even when empty."""
     lines = {f"db{each}": "keys=0,expires=0" for each in range(min(16, front.config.databases))}
     lines |= {name: str(line) for name, line in info.items() if name.removeprefix("db").isdigit()}
     counts = {name: dict(pair.split("=") for pair in line.split(",")) for name, line in lines.items()}

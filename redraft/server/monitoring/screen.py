@@ -1,4 +1,4 @@
-"""What `redraft top` and the web page show of an overview: every word and figure, but no layout."""
+"""Turns a cluster overview into the text and figures for `redraft top` and the web page, without layout."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ T = TypeVar("T")
 Tone = Literal["", "good", "warn", "bad", "dim"]
 RANGES_SHOWN_MAX: Final = 2
 ROWS_MAX: Final = 64
-"""Of more nodes or machines, only ROWS_OF_MANY are shown: those in trouble, then the busiest."""
+"""The most nodes or machines that are listed in full.
+
+A larger cluster shows only ROWS_OF_MANY rows: the unhealthy ones first, then the busiest.
+"""
 ROWS_OF_MANY: Final = 12
 BUSY_CPU: Final = 0.9
 SLOW_MS: Final = 100.0
@@ -34,7 +37,7 @@ _TONES: Final[dict[str, Tone]] = {
 
 
 class Cell(Struct, omit_defaults=True):
-    """Plain text, perhaps with a bar that is filled from 0 to 1."""
+    """A table cell: plain text, with an optional progress bar whose value is between 0 and 1."""
 
     text: str
     tone: Tone = ""
@@ -42,7 +45,7 @@ class Cell(Struct, omit_defaults=True):
 
 
 class Column(Struct):
-    """A narrow terminal leaves out the columns with the highest `detail` first."""
+    """A table column.  A narrow terminal drops the columns with the highest `detail` first."""
 
     title: str
     kind: Literal["word", "number", "prose"] = "number"
@@ -60,7 +63,7 @@ class Section(Struct):
 
 
 class Chart(Struct):
-    """A value for each of the last seconds, scaled to a peak of 1."""
+    """A time series with one value per second, scaled so that its peak is 1."""
 
     title: str
     now: str
@@ -70,7 +73,7 @@ class Chart(Struct):
 
 
 class Screen(Struct):
-    """Everything, from the top down."""
+    """The whole content of the monitoring screen, with fields in top-to-bottom order."""
 
     health: Cell
     source: str
@@ -81,7 +84,6 @@ class Screen(Struct):
 
 
 def screen_of(view: Overview) -> Screen:
-    """Return what is shown."""
     under_way = [each for each in (_migrations(view), _operations(view)) if each.rows]
     return Screen(
         Cell(view.health, _TONES.get(view.health, "warn")),
@@ -135,7 +137,7 @@ def _section(
     *,
     is_half: bool = False,
 ) -> Section:
-    """Rows have their cells by title; a column that no row has is left out."""
+    """Build a table from rows that map column titles to cells.  Unused columns are left out."""
     rows = list(rows)
     columns = [column for column in columns if any(column.title in row for row in rows)]
     table = [[row.get(column.title, UNKNOWN) for column in columns] for row in rows]
@@ -144,11 +146,11 @@ def _section(
 
 
 def _most_telling(items: list[T], rank: Callable[[T], tuple[float, float]]) -> tuple[list[T], str]:
-    """Return those to show, those in trouble first, and a note if they are not all."""
+    """Return the items to show, and a note if only the unhealthiest and busiest were selected."""
     if len(items) <= ROWS_MAX:
         return items, ""
     chosen = nsmallest(ROWS_OF_MANY, range(len(items)), key=lambda at: rank(items[at]))
-    chosen.sort(key=lambda at: (rank(items[at])[0], at))  # the busiest change places all the time
+    chosen.sort(key=lambda at: (rank(items[at])[0], at))  # Sorting by load would make the rows jump around.
     return [items[at] for at in chosen], _selection(len(chosen), len(items))
 
 
@@ -164,7 +166,7 @@ def _rank(nodes: list[NodeView]) -> tuple[float, float]:
 
 
 def _by_machine(view: Overview) -> list[list[NodeView]]:
-    """Return the nodes of each machine; nothing if no machine has several."""
+    """Return the nodes grouped by machine, or [] if no machine runs several nodes."""
     machines: dict[str, list[NodeView]] = {}
     for node in view.nodes:
         if node.machine:
@@ -248,7 +250,7 @@ def _nodes(view: Overview) -> Section:
         if len(mute) <= ROWS_OF_MANY
         else f"{len(mute)} nodes"
     )
-    # A machine that is down has said all about its nodes.
+    # The nodes of a dead machine rank last, because the machine's row already reports them.
     dead = {nodes[0].machine for nodes in _by_machine(view) if all(each.state == "down" for each in nodes)}
     shown, note = _most_telling(view.nodes, lambda each: (1, 0) if each.machine in dead else _rank([each]))
     notes = [note, f"no data from {who}: busy or running an older release" if mute else ""]

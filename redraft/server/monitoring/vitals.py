@@ -1,7 +1,7 @@
-"""What each node tells its peers about itself, and the overview of the cluster that is made of it.
+"""The structs for a node's report on itself (`Vitals`), and for the cluster overview built from those.
 
-Both are encoded with field names.  A new field needs a default: nodes of two releases work together.
-Rates and times are those of the last few seconds; a time is None if nothing was measured.
+Both are encoded with field names.  A new field needs a default, because nodes of two releases must work
+together.  Rates and latencies cover the last few seconds, and a latency is None if nothing was measured.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ HISTORY_SECONDS: Final = 120
 
 
 class Load(Struct):
-    """Commands, and how long their replies took."""
+    """A rate of commands, with their median and 99th-percentile latency."""
 
     per_s: float = 0.0
     p50_ms: float | None = None
@@ -24,12 +24,12 @@ class Load(Struct):
 
 
 class NodeFigures(Struct):
-    """Those of one node."""
+    """The load, resource use and problems of one node."""
 
     load: Load
     errors_per_s: float
     cpu: float
-    """1 is one core."""
+    """The node's CPU use, where 1.0 is one full core."""
     clients: int
     resident_bytes: int
     disk_free_bytes: int | None
@@ -40,18 +40,18 @@ class NodeFigures(Struct):
 
 
 class GroupFigures(Struct):
-    """What the leader of a group knows."""
+    """A group's size, write rate and replication lag, as reported by its leader."""
 
     term: int
     keys: int
     bytes: int
     writes_per_s: float
     lags: dict[int, int]
-    """By follower, the entries that it lacks although they were committed at the last sample."""
+    """Maps each lagging follower to how many of the entries committed one sample ago it still lacks."""
 
 
 class MigrationView(Struct):
-    """A migration of slots; the leader of its source knows the progress."""
+    """A slot migration, with the progress that the source group's leader reports."""
 
     id: int
     slots: str = ""
@@ -65,7 +65,7 @@ class MigrationView(Struct):
 
 
 class DecisionView(Struct):
-    """A decision of the controller."""
+    """A recent decision of the controller, with its reason and outcome."""
 
     age_s: float
     kind: str
@@ -74,7 +74,7 @@ class DecisionView(Struct):
 
 
 class ControllerView(Struct):
-    """The controller of the node that decides."""
+    """The status of the cluster's active controller."""
 
     node: int
     is_on: bool
@@ -83,18 +83,18 @@ class ControllerView(Struct):
 
 
 class CommandFigures(Struct):
-    """The calls of one command; `times` counts them by the upper bound of their time in microseconds."""
+    """A command's call rate and latency histogram.  `times` maps upper bounds in microseconds to calls."""
 
     per_s: float
     times: dict[int, int]
 
 
 class Vitals(Struct):
-    """How one node does."""
+    """A node's report to its peers on its own load and health."""
 
     node: NodeFigures
     history: list[tuple[float, float]]
-    """For each second up to now: commands, and their p99 in milliseconds."""
+    """The commands per second and p99 latency in ms for each recent second, oldest first."""
     commands: dict[str, CommandFigures]
     key_uses_per_s: float
     slot_uses_per_s: dict[int, float]
@@ -107,37 +107,37 @@ class Vitals(Struct):
 
 
 class NodeView(Struct):
-    """A member; one that does not answer, or runs an older release, has no figures."""
+    """A node in the overview.  `figures` is None if the node doesn't answer or runs an older release."""
 
     id: int
     address: str
     tls_port: int
     locality: str
     state: str
-    """up, down, leaving, drained, disk full or over maxmemory."""
+    """The node's state: up, down, leaving, drained, disk full or over maxmemory."""
     leads: int
     replicas: int
     figures: NodeFigures | None
     machine: str | UnsetType = UNSET
-    """The address of its machine.  Like `process`, it is there only if some machine has several processes."""
+    """The address of the node's machine.  This and `process` are set only if a machine has several nodes."""
     process: int | UnsetType = UNSET
 
 
 class GroupView(Struct):
-    """A group; `leader` is 0 if none can be reached."""
+    """A group in the overview.  `leader` is 0 if no leader can be reached."""
 
     id: int
     slots: str
     leader: int
     voters: list[int]
     notes: list[str]
-    """Why it is not simply in sync."""
+    """The reasons why the group isn't shown as in sync, such as "node 2 down"."""
     reads_per_s: float
     figures: GroupFigures | None
 
 
 class HotSlot(Struct):
-    """A slot with a large share of all uses of keys."""
+    """A slot that receives a large share of all key accesses."""
 
     slot: int
     group: int
@@ -151,11 +151,11 @@ class Overview(Struct):
     cluster_id: str
     node: int
     health: str
-    """healthy, degraded or unavailable."""
+    """The cluster's health: healthy, degraded or unavailable."""
     problems: list[str]
     load: Load
     history: list[tuple[float, float]]
-    """For each second up to now: commands at all nodes, and the p99 of the slowest node."""
+    """The cluster's commands per second and the slowest node's p99 for each recent second, oldest first."""
     keys: int | None
     nodes: list[NodeView]
     group_count: int

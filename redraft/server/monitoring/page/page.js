@@ -1,9 +1,10 @@
-// Draws screen.json (redraft/server/monitoring/screen.py) once a second. What a node sends is only ever used as text.
+// Renders screen.json (redraft/server/monitoring/screen.py) once a second.
+// Data from the node is always inserted as text, never as HTML.
 "use strict";
 
 const REFRESH_MS = 1000;
 const TIMEOUT_MS = 5000;
-const PHONE_COLUMNS_MAX = 4; // of a wider table, a phone shows each row as a card
+const PHONE_COLUMNS_MAX = 4; // On a phone, a table with more columns shows each row as a card.
 
 const [main, health, source, failure, pause] =
   ["main", "#health", "#source", "#failure", "#pause"].map((selector) => document.querySelector(selector));
@@ -49,7 +50,7 @@ function section({ title, note, columns, rows, is_half: isHalf }) {
     element("h2", {}, title, element("small", {}, note)), ...(rows.length ? [table] : []));
 }
 
-// Change only what differs, so that selected text and scroll positions stay.
+// Update only the DOM nodes that differ, to preserve text selections and scroll positions.
 function patch(parent, wanted) {
   wanted.forEach((node, at) => {
     const old = parent.childNodes[at];
@@ -91,7 +92,7 @@ function showFailure(reason) {
 }
 
 async function load() {
-  const url = new URL("screen.json", location.origin + location.pathname); // fetch refuses a URL with a password
+  const url = new URL("screen.json", location.origin + location.pathname); // fetch rejects URLs with passwords.
   try {
     const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     return response.ok ? { screen: await response.json() } : { reason: await response.text() };
