@@ -1,1 +1,1 @@
-"""The cluster as clients of Redis Cluster and Sentinel see it."""
+"""The cluster as Redis Cluster and Sentinel clients see it.  Start with `cluster_addresses`."""

@@ -1,14 +1,15 @@
-"""The addresses of a node as clients of Redis Cluster know nodes: each with an id and one role.
+"""Presents a node's ports as separate Redis Cluster nodes, each with its own id and a single role.
 
-    primary port  master of the groups the node leads, under the node's own id
-    replica port  replica of the groups it follows
-    client port   replica of its own primary port; shown only to clients that ask there, as it serves all
-                  slots, and `redis-cli --cluster` takes the port it asks for a node
+    primary port  The master of the groups that the node leads.  It has the node's own id.
+    replica port  A replica of the groups that the node follows.
+    client port   A replica of the node's own primary port.  It serves all slots, so it is shown only to its
+                  own clients: `redis-cli --cluster` expects the port that it queries to be a node.
 
-In CLUSTER NODES a replica has one master.  A node that follows several leaders names the next one by id,
-so that each master has a replica; SLOTS and SHARDS are by group and name them all.
+CLUSTER NODES allows one master per replica.  A node that follows several leaders names the one with the next
+higher id, so that every master has a replica.  CLUSTER SLOTS and SHARDS describe groups, and list all
+replicas.
 
-A client is given the ports of its own kind (`Audience`).  Those that a node does not have are 0.
+A client is shown the ports that match how it connected (`Audience`).  A port that a node lacks is shown as 0.
 """
 
 from __future__ import annotations
@@ -31,31 +32,33 @@ def _derived_id(member: Member, what: str) -> str:
 
 
 def replica_id(member: Member) -> str:
-    """Return the 40-hex id of a node's replica port."""
+    """Return the Redis Cluster node id (40 hex digits) of a node's replica port."""
     return _derived_id(member, "replica")
 
 
 def id_of_port(member: Member, port: str) -> str:
-    """Return the 40-hex id of one of a node's ports, by the port's name."""
+    """Return the Redis Cluster node id (40 hex digits) of the port named `port`."""
     return member.hex_id if port == "primary" else _derived_id(member, port)
 
 
 class NodeRoles:
-    """What each node leads and follows, summed up over all groups."""
+    """A summary, over all groups, of the slots that each node leads and the leaders that it follows."""
 
     def __init__(self, view: ClusterView, groups: Iterable[GroupLeader]) -> None:
         self.view = view
         self.slots: defaultdict[int, list[str]] = defaultdict(list)
-        """The ranges of slots for which clients are sent to a node."""
+        """Maps each node to the slot ranges for which clients are sent to it."""
         self.followers: defaultdict[int, set[int]] = defaultdict(set)
-        """The nodes that have replicas of the same groups."""
+        """Maps each node to the other voters of the groups that it leads."""
         self.followed: defaultdict[int, set[int]] = defaultdict(set)
-        """The leaders of the groups that a node has replicas of, without itself."""
+        """Maps each node to the other nodes that lead a group in which it votes."""
         self.slot_counts: defaultdict[int, int] = defaultdict(int)
-        """How many slots a node leads; under 0 those whose leader was never known."""
+        """Maps each node to the number of slots that it leads.  Key 0 counts slots with no known leader."""
         self.nodes_replies: dict[object, tuple[float, Encoded]] = {}
-        """The reply to CLUSTER NODES, by port and protocol, and when it was made: for clients that ask at
-        the same moment."""
+        """Maps a port and protocol to the creation time and text of a CLUSTER NODES reply.
+
+        Clients that ask at the same moment share the reply.
+        """
         for group, leader, acting_leader in groups:
             self.slot_counts[leader] += sum([last - first + 1 for first, last in group.slots])
             if acting_leader:
@@ -71,7 +74,7 @@ def _range(first: int, last: int) -> str:
 
 
 class ClusterAddress(Struct, frozen=True):
-    """One address; `master` is None for a master, `slots` are the ranges that it leads."""
+    """A port presented as a Redis Cluster node.  A master has `slots`, and its `master` is None."""
 
     hex_id: str
     member: Member
@@ -82,12 +85,12 @@ class ClusterAddress(Struct, frozen=True):
 
     @property
     def shard_id(self) -> str:
-        """The 40-hex id that a master and its replicas have in common."""
+        """The id (40 hex digits) that a master shares with its replicas."""
         return _derived_id(self.master or self.member, "shard")
 
 
 def addresses(connection: Connection, roles: NodeRoles) -> Iterator[ClusterAddress]:
-    """Yield all addresses that a client is to see, by node, masters first."""
+    """Yield the cluster addresses to show to a client, node by node, with each primary port first."""
     node = connection.clients.node
     members = {member.node_id: member for member in node.members}
     asked_port = connection.port.name
@@ -112,6 +115,6 @@ def own_address(connection: Connection, roles: NodeRoles) -> ClusterAddress:
 
 
 def _next_master(roles: NodeRoles, node_id: int) -> int:
-    """Return the next id among the leaders that a node follows, in a circle; 0 when it follows none."""
+    """Return the leader with the next higher id among those that a node follows, wrapping around, or 0."""
     followed = roles.followed.get(node_id, ())
     return min(followed, key=lambda leader: (leader < node_id, leader), default=0)

@@ -1,8 +1,8 @@
-"""What the reply cache builds from all groups: CLUSTER SLOTS and SHARDS, and which nodes lead and follow.
+"""Builds the cached replies that cover all groups: CLUSTER SLOTS, CLUSTER SHARDS and the node roles.
 
-`CachedSlots` and `CachedShards` keep the encoded part of each group, and of each node within it, so that a
-change costs what has changed and one join.  `NodeRoles` and the shards of primaries are rebuilt each time, as
-they are only sums.
+`CachedSlots` and `CachedShards` keep the encoding of each group and each node, so an update encodes only what
+has changed and then joins the parts.  `NodeRoles` and the per-primary shards are only aggregates, and are
+rebuilt every time.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from redraft.topology.cluster_map import Group, Member
 
 
 class _GroupPart(NamedTuple):
-    """A group's part of a reply: `elements` of the reply's array, and what it was built from."""
+    """A group's encoded share of a reply, with its number of array elements and its source data."""
 
     source: GroupLeader
     elements: int
@@ -36,8 +36,8 @@ class _ReplyByGroup(CachedReply[Encoded]):
     def __init__(self, proto: int, audience: Audience) -> None:
         super().__init__(proto, audience)
         self.parts: dict[int, _GroupPart] = {}
-        """By group in ascending order.  They are kept from one build to the next."""
-        self._nodes: dict[int, object] = {}  # all that the encodings of each member depend on
+        """Maps group ids, in ascending order, to their encoded parts.  Later builds reuse the parts."""
+        self._nodes: dict[int, object] = {}  # Maps each member to the inputs of its encodings.
         self._as_leader: dict[int, bytes] = {}
         self._as_replica: dict[int, bytes] = {}
 
@@ -55,7 +55,7 @@ class _ReplyByGroup(CachedReply[Encoded]):
         return self._join()
 
     def _encode_nodes(self, view: ClusterView) -> set[int]:
-        """Encode the nodes that have changed since the last build, and return them."""
+        """Encode the nodes that have changed since the last build, and return their ids."""
         members = {member.node_id: member for member in view.cluster.members}
         nodes: dict[int, object] = {
             each: (member, view.tls_ports.get(each), each in view.answering, each in view.failed)
@@ -79,11 +79,11 @@ class _ReplyByGroup(CachedReply[Encoded]):
         return endpoints(member, self._building.tls_ports, self.audience)
 
     def _followers(self, led: GroupLeader) -> list[int]:
-        """Return the listed nodes that have a replica of a group and do not lead it."""
+        """Return the followers of a group that this reply should list."""
         return [each for each in sorted(led.group.voters) if each != led.leader and each in self._as_replica]
 
     def _node(self, member: Member, *, leads: bool) -> Value:
-        """Describe a node in one of its roles, or return None if it is not listed."""
+        """Describe a node as a master or a replica, or return None to leave it out of the reply."""
         raise NotImplementedError
 
     def _part(self, led: GroupLeader) -> _GroupPart:
@@ -91,7 +91,10 @@ class _ReplyByGroup(CachedReply[Encoded]):
 
 
 class CachedSlots(_ReplyByGroup):
-    """CLUSTER SLOTS, without replicas that do not answer; a leader is listed until there is another one."""
+    """The reply to CLUSTER SLOTS.
+
+    It omits unresponsive replicas, but lists a leader until it is replaced.
+    """
 
     def _node(self, member: Member, *, leads: bool) -> Value:
         shown = self._endpoints(member)
@@ -116,7 +119,7 @@ class CachedSlots(_ReplyByGroup):
 
 
 class CachedShards(_ReplyByGroup):
-    """CLUSTER SHARDS: a shard for each group."""
+    """The reply to CLUSTER SHARDS with one shard per group."""
 
     def _node(self, member: Member, *, leads: bool) -> Value:
         shown = self._endpoints(member)
@@ -151,7 +154,10 @@ class CachedShards(_ReplyByGroup):
 
 
 class CachedPrimaryShards(CachedShards):
-    """CLUSTER SHARDS: a shard for each node that leads groups, with the nodes that follow all its slots."""
+    """The reply to CLUSTER SHARDS with one shard per primary.
+
+    A shard's replicas are the nodes that replicate all of its slots.
+    """
 
     def _part(self, led: GroupLeader) -> _GroupPart:
         return _GroupPart(led, 0, b"")
@@ -170,11 +176,10 @@ class CachedPrimaryShards(CachedShards):
 
 
 class CachedNodeRoles(CachedReply[NodeRoles]):
-    """The `NodeRoles` that CLUSTER NODES, INFO and others are answered from."""
+    """The cached `NodeRoles`, from which CLUSTER NODES, CLUSTER INFO and similar commands are answered."""
 
     depends_on_client = False
 
     def build(self, view: ClusterView, groups: Iterable[GroupLeader], *, is_whole: bool) -> NodeRoles:
-        """Sum up all groups."""
         assert is_whole
         return NodeRoles(view, groups)

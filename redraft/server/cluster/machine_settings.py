@@ -1,8 +1,9 @@
-"""What CONFIG SET has changed on this machine, and which of its other processes know of it.
+"""Spreads the changes made by CONFIG SET to the other processes of this machine.
 
-Each change has a stamp, and the highest stamp of a setting wins everywhere.  A process states all changes
-after each one, and on every new link.  So the processes agree after concurrent commands.  The supervisor
-keeps them too, so a process that is started again has them before its first client.  They end with it.
+Each change has a timestamp, and the latest change to a setting wins everywhere.  A process sends the full
+list of changes after each new change and on every new link, so the processes converge after concurrent
+commands.  The supervisor also keeps the list, so a restarted process has the changes before it serves a
+client.  The changes are lost when the supervisor exits.
 """
 
 from __future__ import annotations
@@ -16,18 +17,19 @@ from redraft.server.cluster.siblings import Siblings
 
 
 class MachineSettings:
-    """The changes that a process knows of.  `value_of` returns the value of a setting as text."""
+    """The setting changes that this process knows of.  `value_of` returns a setting's value as text."""
 
     def __init__(self, node: NodeApi, siblings: Siblings, value_of: Callable[[str], str]) -> None:
         self._node, self._siblings, self._value_of = node, siblings, value_of
         self.stamps: dict[str, tuple[int, int]] = {}
-        """By name: the Unix time of the last change in milliseconds, and the node that got the command."""
+        """Maps a setting's name to the Unix time of its last change, in ms, and the node that made it."""
         self.keep: Callable[[ChangedSettings], None] = lambda _changed: None
-        """Gives the changes to the supervisor."""
-        self._told: dict[int, int] = {}  # the link on which a process has taken all changes, by its id
+        """The callback that stores the changed settings with the supervisor."""
+        # Maps each up-to-date sibling to the id of the link over which it received the changes.
+        self._told: dict[int, int] = {}
 
     def changed(self, names: Iterable[str]) -> None:
-        """A client of this node has changed settings."""
+        """Record that a client of this node has changed the named settings."""
         latest = max((unix_ms for unix_ms, _ in self.stamps.values()), default=0)
         self.stamps |= dict.fromkeys(names, (max(latest + 1, int(self._node.wall_ms())), self._node.node_id))
         self._told = {}
@@ -37,7 +39,7 @@ class MachineSettings:
         return ChangedSettings([(name, self._value_of(name), stamp) for name, stamp in self.stamps.items()])
 
     def tell(self, then: Callable[[dict[int, bytes]], None] = lambda _errors: None) -> None:
-        """State all changes; `then` gets the errors of the processes that refuse them, by number."""
+        """Send all changes to the sibling processes.  `then` receives their errors, by process number."""
         told, link_id = self._told, self._node.questions.link_id
         links = {each.process: (each.node_id, link_id(each.node_id)) for each in self._siblings.processes}
 
@@ -48,13 +50,13 @@ class MachineSettings:
         self._siblings.ask(self._changes(), received)
 
     def restate(self) -> None:
-        """Tell the processes that may have missed a change."""
+        """Resend the changed settings if a sibling process may have missed them."""
         link_id = self._node.questions.link_id
         if self.stamps and any(self._told.get(peer) != link_id(peer) for peer in self._siblings.linked()):
             self.tell()
 
     def take(self, message: ChangedSettings, apply: Callable[[dict[str, str]], None]) -> None:
-        """Apply the changes of another process that are news here; `apply` may raise."""
+        """Apply those of a sibling's changes that are newer than the local values.  `apply` may raise."""
         news = [each for each in message.values if each[2] > self.stamps.get(each[0], (0, 0))]
         if news:
             apply({name: value for name, value, _ in news})

@@ -1,8 +1,8 @@
-"""The slot migrations that this node has seen, running and ended: what CLUSTER MIGRATION STATUS shows.
+"""Records the running and finished slot migrations that CLUSTER MIGRATION STATUS shows.
 
-The topology forgets a migration that has ended.  Its result stays here, until ENDED_MIGRATIONS_MAX newer ones
-have ended.  All of this is in the node's memory only: after a restart it knows the running ones, and times
-are those at which this node learned of something.
+The topology forgets a migration once it ends, so this module keeps the results of the last
+ENDED_MIGRATIONS_MAX.  The history lives only in memory: after a restart, the node knows only the running
+migrations.  Times record when this node learned of an event.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from redraft.topology.slots import slots_in
 
 
 class MigrationState(Enum):
-    """A migration's state, in the words of Redis."""
+    """The state of a slot migration, as Redis names it."""
 
     IN_PROGRESS = "in_progress"
     CANCELING = "canceling"
-    """It may still complete: its target may have accepted the slots before it learned of the cancelling."""
+    """A cancellation was requested.  The migration still completes if the target has accepted the slots."""
     COMPLETED = "completed"
     CANCELED = "canceled"
 
 
 class Migration(Struct):
-    """One migration; `seen_ms` and `ended_ms` are Unix times in milliseconds, 0 while it has not ended."""
+    """A slot migration in the history.  Times are Unix times in ms, and `ended_ms` is 0 while it runs."""
 
     record: MigrationRecord
     seen_ms: int
@@ -38,35 +38,30 @@ class Migration(Struct):
 
     @property
     def state(self) -> MigrationState:
-        """The state that clients are shown."""
         if self.ended_ms:
             return MigrationState.COMPLETED if self.completed else MigrationState.CANCELED
         return MigrationState.CANCELING if self.record.cancelled else MigrationState.IN_PROGRESS
 
 
 class MigrationHistory:
-    """The migrations that one node knows of."""
-
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._by_id: dict[int, Migration] = {}
         self.refresh()
 
     def newest_first(self) -> list[Migration]:
-        """Return all known migrations."""
         return [self._by_id[number] for number in sorted(self._by_id, reverse=True)]
 
     def get(self, number: int) -> Migration | None:
-        """Return the migration of an id."""
         return self._by_id.get(number)
 
     def add_started(self, record: MigrationRecord) -> None:
-        """Add a migration that this node has started, and that its topology may not have yet."""
+        """Add a migration that this node has started, which may not be in its copy of the topology yet."""
         self._by_id.setdefault(record.migration_id, Migration(record, _now_ms()))
         self.refresh()
 
     def refresh(self) -> None:
-        """Update everything from the node; to be called whenever the topology has changed."""
+        """Update the history from the node's topology.  Call this whenever the topology changes."""
         now, running = _now_ms(), {record.migration_id: record for record in self._node.migrations}
         for number, record in running.items():
             self._by_id.setdefault(number, Migration(record, now)).record = record
@@ -79,7 +74,7 @@ class MigrationHistory:
             del self._by_id[number]
 
     def _has_arrived(self, record: MigrationRecord) -> bool:
-        """Return whether the target has the slots: the node may have missed that it accepted them."""
+        """Return whether the target owns the slots, in case this node never saw the `accepted` state."""
         return all(self._node.group_of_slot[slot] == record.target for slot in slots_in(record.slots))
 
 

@@ -1,11 +1,11 @@
-"""The clients of other nodes: finds one by its id, and asks its node about it.
+"""Locates the clients of other nodes by their ids, and sends queries and invalidations to those nodes.
 
-A client's id ends with its node's, so it is unique in the cluster.  It begins with the number of the node's
-start, since other nodes' clients may still hold the ids of the last one.  The clients of a node that does not
-answer do not exist.
+The last digits of a client id are its node's id, which makes it unique in the cluster.  The first digits
+count the node's restarts, because clients elsewhere may still hold ids from before a restart.  The clients of
+an unresponsive node are treated as nonexistent.
 
-Always true: a client that gets the invalidations of another node's client misses none.  It is sent a full
-invalidation for those that there was no room for, and is disconnected when the link between the nodes breaks.
+Invariant: a client that receives invalidations redirected from another node misses none.  If the link is
+congested, it later gets a full invalidation instead.  If the link breaks, it is disconnected.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from redraft.server.clients.connection import Connection
 from redraft.server.pubsub.tracking import Invalidation
 
 ID_STEP: Final = 100_000
-"""Between the ids of one node's clients; the remainder is the node's id."""
+"""The difference between a node's consecutive client ids.  A client id modulo this is the node's id."""
 _IDS_PER_START: Final = 10**8
 _STARTS: Final = 900
-"""Then the ids repeat: they stay below 2^53, for JavaScript."""
+"""The number of restarts after which client ids repeat.  It keeps ids below 2^53, for JavaScript."""
 
 
 def id_before_first(node_id: int, incarnation: int) -> int:
-    """Return the id from which a node counts its clients."""
+    """Return the base for a node's client ids.  The first client's id is ID_STEP higher."""
     return (incarnation - 1) % _STARTS * _IDS_PER_START * ID_STEP + node_id % ID_STEP
 
 
 def cursor_ids(node_id: int, incarnation: int) -> Iterator[int]:
-    """Return the ids for a node's search cursors, which name the node and its start as clients' ids do."""
+    """Return the ids for a node's search cursors.  Like client ids, they encode the node and incarnation."""
     return (id_before_first(node_id, incarnation) + (at % _IDS_PER_START + 1) * ID_STEP for at in count())
 
 
@@ -42,23 +42,27 @@ class PeerClients:
 
     def __init__(self, questions: PeerQuestions, reactor: Reactor) -> None:
         self._questions, self._reactor = questions, reactor
-        self._owed: set[int] = set()  # clients of peers that have missed invalidations
-        self._redirected: dict[int, set[Connection]] = {}  # by the peer that sends them invalidations
+        self._owed: set[int] = set()  # The ids of remote clients that have missed invalidations.
+        # Maps a peer to the local clients that receive invalidations from it.
+        self._redirected: dict[int, set[Connection]] = {}
         questions.on_link_down.append(self._link_down)
 
     def peers(self, connection: Connection, ids: Iterable[int] | None = None) -> list[int]:
-        """Return the peers that a client's command concerns: all, or those of the clients with these ids."""
+        """Return the peers to ask for a client's command: all of them, or those that issued the client `ids`.
+
+        A command on a cluster port, or in a transaction or script, involves no peers.
+        """
         if connection.port.cluster_enabled or not connection.may_wait:
             return []
         return self.nodes_of(ids) if ids is not None else sorted(self._questions.link_ids())
 
     def nodes_of(self, ids: Iterable[int]) -> list[int]:
-        """Return the linked peers that have given out any of these ids."""
+        """Return the connected peers that issued any of these client ids."""
         wanted = {number % ID_STEP for number in ids}
         return [peer for peer in sorted(self._questions.link_ids()) if peer % ID_STEP in wanted]
 
     def ask(self, peers: list[int], subject: Subject, then: Callable[[list[int | bytes]], None]) -> None:
-        """Ask peers; `then` gets the results of those that answer."""
+        """Send a question to the peers, and call `then` with the results of those that answer."""
 
         def received(results: Results) -> None:
             then([results[peer] for peer in peers if peer in results])
@@ -67,7 +71,7 @@ class PeerClients:
         self._reactor.wake()
 
     def invalidate(self, number: int, invalidations: list[Invalidation], if_gone: Callable[[], None]) -> None:
-        """Send invalidations to a peer's client."""
+        """Send invalidations to a peer's client, and call `if_gone` if that client no longer exists."""
         peers = self.nodes_of([number])
         if not peers:
             if_gone()
@@ -79,7 +83,7 @@ class PeerClients:
             )
 
     def send_owed(self) -> None:
-        """Make up for the invalidations that a congested link had no room for."""
+        """Send a full invalidation to each remote client that missed some because of a congested link."""
         owed, self._owed = self._owed, set()
         for number in owed:
             self.invalidate(number, [None], lambda: None)
@@ -89,10 +93,9 @@ class PeerClients:
             connection.close()
 
     def forget(self, connection: Connection) -> None:
-        """A connection has been closed."""
         for connections in self._redirected.values():
             connections.discard(connection)
 
     def redirected(self, peer: int, target: Connection) -> None:
-        """A client of this node gets invalidations from a peer."""
+        """Record that a local client gets invalidations from `peer`, and must close if the link breaks."""
         self._redirected.setdefault(peer, set()).add(target)

@@ -1,16 +1,18 @@
-"""A cache of the replies that depend on all groups: CLUSTER SLOTS, SHARDS, NODES.
+"""Caches the replies that depend on all groups: CLUSTER SLOTS, SHARDS and NODES.
 
-With ten thousand groups such a reply takes too long to build in one go, or for every client.  A
-`CachedReply` keeps the part of each group, rebuilds those parts of which something has changed, and has
-its content ready for everybody until the next change.  Such a build looks at all groups only if nodes have
-changed, or groups have come or gone.
+With ten thousand groups, such a reply takes too long to build in one turn or for every client.  A
+`CachedReply` keeps each group's part, rebuilds only the parts that have changed, and serves all clients until
+the next change.  A build visits all groups only if nodes have changed, groups were added or removed, or very
+many leaders have changed.
 
-Always true: a content is of one `ClusterView`, so no slot is missing or in it twice; a client gets the
-content of a view that is not older than its command; a build that has begun is finished, so that constant
-changes delay nobody for ever.
+Invariants:
 
-In one flush cycle a build takes at most GROUPS_PER_TURN groups, and about CLUSTER_REPLY_BYTES_PER_TURN bytes
-of such replies are sent.  A connection that has to wait is blocked, so its replies stay in order.
+- A reply is built from a single `ClusterView`, so no slot is missing or listed twice.
+- A client's reply comes from a view that is no older than its command.
+- A build always runs to completion, so constant changes can't delay a client forever.
+
+In one flush cycle, a build processes at most GROUPS_PER_TURN groups, and the cache sends about
+CLUSTER_REPLY_BYTES_PER_TURN bytes.  A connection that has to wait is blocked, so its replies stay in order.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ from redraft.topology.cluster_map import ClusterMap, Group
 from redraft.topology.records import GROUP_ID, position_of
 
 FAILED_AFTER_TIMEOUTS: Final = 2
-"""A node that is silent for more election timeouts has failed: its groups have elected other leaders."""
+"""The number of election timeouts after which a silent node is reported as failed.
+
+By then, its groups have elected other leaders.
+"""
 
 Content = TypeVar("Content")
 
@@ -44,13 +49,13 @@ class ClusterView(NamedTuple):
     cluster: ClusterMap
     group_of_slot: Sequence[int]
     answering: frozenset[int]
-    """The nodes that answer."""
+    """The nodes that currently answer heartbeats."""
     failed: frozenset[int]
-    """The nodes that have not answered for long."""
+    """The nodes that have been silent for more than FAILED_AFTER_TIMEOUTS election timeouts."""
     tls_ports: Mapping[int, TlsPorts]
 
     def is_same(self, other: ClusterView | None) -> bool:
-        """Return whether replies built from the other one are the same."""
+        """Return whether both views produce the same replies."""
         return (
             other is not None
             and self.leaders_version == other.leaders_version
@@ -60,7 +65,7 @@ class ClusterView(NamedTuple):
         )
 
     def has_same_nodes(self, other: ClusterView) -> bool:
-        """Return whether the other one has the same members in the same state."""
+        """Return whether both views have the same members, with the same health and TLS ports."""
         return (
             self.cluster.members == other.cluster.members
             and self.answering == other.answering
@@ -70,7 +75,7 @@ class ClusterView(NamedTuple):
 
 
 class GroupLeader(NamedTuple):
-    """A group with its leader at the time of the build."""
+    """A group and its leader at the time that a reply is built."""
 
     group: Group
     leader: int
@@ -80,25 +85,28 @@ class GroupLeader(NamedTuple):
 
 
 class CachedReply(Generic[Content]):
-    """What is built from all groups.  `content` is that of `view`; both are None until the first build."""
+    """A cached value that is built from all groups.
+
+    `content` was built from `view`.  Both are None until the first build.
+    """
 
     depends_on_client: ClassVar[bool] = True
-    """Whether each protocol and audience has a content of its own."""
+    """Whether the content is cached separately for each RESP version and `Audience`."""
     keeps_parts: ClassVar[bool] = False
-    """Whether it can do with builds that are not whole."""
+    """Whether the reply supports incremental builds, which receive only the changed groups."""
 
     def __init__(self, proto: int, audience: Audience) -> None:
         self.proto, self.audience = proto, audience
         self.view: ClusterView | None = None
         self.content: Content | None = None
         self.next_turn: Event[None] = Event()
-        """A build waits for it between two slices of the groups."""
+        """The event that a build waits for between two slices of the groups."""
 
     def build(self, view: ClusterView, groups: Iterable[GroupLeader], *, is_whole: bool) -> Content:
-        """Return the content.  The groups come in the order of their ids, over several turns.
+        """Build and return the content.  `groups` yields the groups in order of id, over several turns.
 
-        A build that is not whole gets only the groups that may have changed.  The nodes and the ids of the
-        groups are then as in the last one.
+        Unless `is_whole` is set, it yields only the groups that may have changed.  The nodes and the set of
+        group ids are then the same as in the previous build.
         """
         raise NotImplementedError
 
@@ -108,13 +116,13 @@ class _Asker(NamedTuple):
 
     connection: Connection
     render: Callable[[Any], Value]
-    """Makes the reply from the cached content; raises CommandError."""
+    """The function that turns the cached content into the client's reply.  It may raise CommandError."""
     view: ClusterView
-    """The state of the cluster when its command arrived."""
+    """The state of the cluster when the client's command arrived."""
 
 
 def _changed_groups(before: ClusterView | None, view: ClusterView, elected: set[int]) -> list[Group] | None:
-    """Return the groups that are others than before, or were `elected` in; None if all may be concerned."""
+    """Return the groups whose record has changed or whose id is in `elected`, or None to rebuild all."""
     if before is None or not view.has_same_nodes(before) or len(elected) > GROUPS_PER_TURN:
         return None
     groups = view.cluster.groups
@@ -133,14 +141,14 @@ class ReplyCache:
     def __init__(self, clients: ConnectionSet, leaders: KnownLeaders) -> None:
         self._clients, self._leaders = clients, leaders
         self._replies: dict[tuple[type[CachedReply[Any]], object], CachedReply[Any]] = {}
-        self._askers: dict[CachedReply[Any], list[_Asker]] = {}  # those that wait for a build
+        self._askers: dict[CachedReply[Any], list[_Asker]] = {}  # The clients that wait for a build.
         self._due: deque[tuple[_Asker, object]] = deque()
-        self._view: ClusterView | None = None  # as of this cycle
-        self._sent = 0  # bytes in this cycle
-        self._stepped = False  # whether a build was advanced in this cycle
+        self._view: ClusterView | None = None  # The view for the current flush cycle.
+        self._sent = 0  # The number of reply bytes sent in this flush cycle.
+        self._stepped = False  # Whether a build has advanced in this flush cycle.
 
     def view(self) -> ClusterView:
-        """Return the state of the cluster as of this cycle."""
+        """Return the state of the cluster, which is computed once per flush cycle."""
         if self._view is None:
             self._view = self._current_view()
         return self._view
@@ -165,9 +173,9 @@ class ReplyCache:
     def answer(
         self, kind: type[CachedReply[Content]], connection: Connection, render: Callable[[Content], Value]
     ) -> Value:
-        """Return what `render` makes of the cached content; None: the client gets that once it is built.
+        """Return `render(content)`, or block the client and return None if the reply will be sent later.
 
-        For a client that can't wait it is built in one go, however many groups there are.
+        If the client can't wait, the content is built at once, however many groups there are.
         """
         cached, view = self._cached(kind, connection), self.view()
         while not view.is_same(cached.view) and not (self._stepped and connection.may_wait):
@@ -194,7 +202,7 @@ class ReplyCache:
         return self._replies[key]
 
     def _step(self, cached: CachedReply[Any]) -> None:
-        """Let a build take its next groups, or begin one."""
+        """Advance the running build by one slice of groups, or start a new build."""
         self._stepped = True
         if cached.next_turn.waiters:
             cached.next_turn.notify()
@@ -202,7 +210,7 @@ class ReplyCache:
             self._clients.node.scheduler.spawn(self._build, cached, self.view())
 
     def _build(self, cached: CachedReply[Any], view: ClusterView) -> None:
-        """Build the content of a view.  Clients that have asked after a later change go on waiting."""
+        """Build the content for a view.  Clients that asked after a later change wait for the next build."""
         earlier = len(self._askers.get(cached, ()))
         changed = (
             _changed_groups(cached.view, view, self._leaders.take_changed(cached))
@@ -230,11 +238,11 @@ class ReplyCache:
 
     @property
     def waiting(self) -> bool:
-        """Whether replies are due that were not sent yet."""
+        """Whether any finished replies are still waiting to be sent."""
         return bool(self._due)
 
     def flush(self) -> None:
-        """Advance a build and send replies that are due; to be called at the end of each flush cycle."""
+        """Advance one build and send finished replies.  Call this at the end of each flush cycle."""
         self._view, self._sent = None, 0
         if not (self._askers or self._due or self._stepped):
             return

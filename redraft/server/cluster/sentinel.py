@@ -1,15 +1,16 @@
-"""The Sentinel port: tells programs that use Sentinel a living node.
+"""The Sentinel port, which directs Sentinel clients to a live node.
 
-Every node serves all keys, so the *master* is only a convention: the leader of the topology group.  All nodes
-agree on it, and it is in touch with a quorum.  Nothing is lost by a client that goes on using another node.
+Every node serves all keys, so the *master* is only a convention.  It is the leader of the topology group,
+because all nodes agree on that leader and it is in contact with a quorum.  A client that keeps using another
+node loses nothing.
 
-The other nodes are its *replicas*.  Clients check the role of an address that they are given, and the client
-port must say `master` to its own clients.  So replicas are named with a port of their own.
-In a cluster founded before 0.3 that port may not be reachable: there a node has it only if it is given, and
-is otherwise named with its client port.
+The other nodes are reported as *replicas*.  Clients check the role of each address that they are given, and
+the client port must report `master` to its own clients, so replicas are advertised with a separate port.  In
+a cluster founded before 0.3, that port may be unreachable.  There, a node opens it only if it is configured
+explicitly, and is otherwise advertised with its client port.
 
-The processes of a machine share these ports, so all of this is said of machines: one is named once, by its
-first process, and is up while any process answers.
+The processes of a machine share these ports, so a Sentinel instance is really a machine.  Each machine is
+listed once, under its first process, and is up while any of its processes answers.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ from redraft.topology.machines import by_machine
 from redraft.topology.state import TOPOLOGY_GROUP, TOPOLOGY_VOTERS_MAX
 
 OWN_COMMANDS: Final = frozenset((b"info", b"role", b"sentinel"))
-"""A Sentinel has its own replies to these.  With `sentinel_auth` off they need no login."""
+"""The commands that have Sentinel-specific replies.  They need no login if `sentinel_auth` is off."""
 _ALLOWED: Final = OWN_COMMANDS.union(command.name for command in COMMANDS if command.on_sentinel)
 EVENTS_MS: Final = 100.0
-"""How often the nodes are checked for changes to announce."""
+"""How often the Sentinel port checks the nodes for changes to publish as events."""
 ASK_MS: Final = 1000.0
 """How often peers are asked for their Sentinel ports."""
 _NO_PORTS: Final = ProgressReply({}, 0)
@@ -55,13 +56,13 @@ _HELP: Final = (
 
 
 class SentinelReplicaPort(ClientPort):
-    """The client port under another role: it takes writes too."""
+    """A client port that reports the replica role to Sentinel clients, but still accepts writes."""
 
     reported_role = "slave"
 
 
 class SentinelPort(ClientPort):
-    """It has channels of its own, on which no client can publish."""
+    """The port that emulates Redis Sentinel.  It has its own channels, on which clients can't publish."""
 
     name = mode = role = reported_role = "sentinel"
 
@@ -70,13 +71,14 @@ class SentinelPort(ClientPort):
         self._node = node
         self.channels = Channels()
         self._last_leader: Member | None = None
-        self._ports: dict[int, ProgressReply] = {}  # the last of each node, also of one that is down
-        self._announced: dict[str, bool] = {}  # the instances as events name them, and whether they answer
+        # The ports that each node last reported, even if it is down.
+        self._ports: dict[int, ProgressReply] = {}
+        self._announced: dict[str, bool] = {}  # Maps each instance, as events name it, to whether it is up.
         self._members: Sequence[Member] = ()
         self._processes: dict[int, list[Member]] = {}
 
     def _machine(self, node_id: int) -> list[Member]:
-        """Return the processes of a member's machine, by number; [] if there is no such member."""
+        """Return the processes on a node's machine in order of process number, or [] if it isn't a member."""
         if self._node.members is not self._members:
             self._members, self._processes = self._node.members, {}
             members = {each.node_id: each for each in self._members}
@@ -99,19 +101,19 @@ class SentinelPort(ClientPort):
 
     @property
     def master_address(self) -> tuple[str, str]:
-        """The host and port of the master; during an election, of the last one."""
+        """The host and port of the master.  During an election, this is the previous master."""
         return self._address(self._master)
 
     @property
     def names_client_ports(self) -> bool:
-        """Whether a node without a port for that is named as a replica too."""
+        """Whether a node without a Sentinel replica port is advertised with its client port instead."""
         return self._node.founding_semantics < semantics.RELEASE_0_3
 
     def announce_changes(self) -> None:
-        """Publish the events of the nodes, and ask at once for the ports of new ones."""
+        """Publish Sentinel events for nodes that have changed, and ask new nodes for their ports."""
         if self._node.config.sentinel_port:
             self._update()
-            self.channels.changed.clear()  # No peer is told of these subscriptions.
+            self.channels.changed.clear()  # Subscriptions to Sentinel channels aren't sent to peers.
             if len(self._ports) < len(self._node.members):
                 self.ask_for_ports()
 
@@ -121,7 +123,7 @@ class SentinelPort(ClientPort):
             self._node.progress.ask()
 
     def _update(self) -> None:
-        """Follow the leader, and publish Sentinel's events for what has changed."""
+        """Make the topology group's leader the master, and publish Sentinel events for any changes."""
         node, old = self._node, self._master
         known = self._ports | node.progress.replies
         self._ports = {each.node_id: known[each.node_id] for each in node.members if each.node_id in known}
@@ -133,7 +135,10 @@ class SentinelPort(ClientPort):
             self._announce_instances()
 
     def _announce_instances(self) -> None:
-        """As the name of a replica ends with its master's, all are announced again after a switch."""
+        """Publish events for instances that have appeared, gone down or come back.
+
+        A replica's name ends with its master's name, so all replicas are announced again after a switch.
+        """
         master = " ".join((self._node.config.sentinel_master_name, *self.master_address))
         instances = {f"master {master}": self._answers(self._master)}
         for each in (*self._replicas(), *self._other_sentinels()):
@@ -156,7 +161,7 @@ class SentinelPort(ClientPort):
         return processes[0] if processes and self._node.heartbeat.contact(leader).answers else None
 
     def _contact(self, member: Member) -> Contact:
-        """Return the best contact with any process of a member's machine."""
+        """Return the heartbeat status of the most responsive process on a member's machine."""
         contacts = (
             self._node.heartbeat.contact(each.node_id) for each in self._machine(member.node_id) or [member]
         )
@@ -176,7 +181,7 @@ class SentinelPort(ClientPort):
             raise CommandError(unknown_command(words))
 
     def execute(self, words: list[bytes]) -> Value:
-        """Return the reply to one of OWN_COMMANDS; raises CommandError."""
+        """Execute INFO, ROLE or SENTINEL as a Sentinel would.  May raise CommandError."""
         name = self._node.config.sentinel_master_name
         self._update()
         match [word.lower() for word in words[:2]], words[2:]:
@@ -260,7 +265,7 @@ class SentinelPort(ClientPort):
         return [(each, self._ports_of(each)) for each in self._machines() if each.node_id != other.node_id]
 
     def _ports_of(self, member: Member) -> ProgressReply:
-        """Each process has a port of its own as a replica: name one that answers, if possible."""
+        """Return a machine's Sentinel ports.  Each process has its own replica port, so prefer a live one."""
         known = [each.node_id for each in self._machine(member.node_id) if each.node_id in self._ports]
         best = max(known, key=lambda peer: self._node.heartbeat.contact(peer).answers, default=0)
         return self._ports.get(best, _NO_PORTS)

@@ -1,7 +1,8 @@
-"""The other processes of this node's machine (`redraft server --processes`), and how to ask them.
+"""Sends questions to *siblings*: the other processes on this machine (`redraft server --processes`).
 
-A connection to a shared port arrives at any process, which then speaks for the machine.  It asks the others
-over the peer links, so the supervisor is on no request's path, and no process is needed more than another.
+A connection to a shared port may reach any process, which then answers for the whole machine.  That process
+queries its siblings over the peer links, so no request passes through the supervisor, and no process is
+special.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from redraft.node.transport.reactor import Reactor
 from redraft.topology.records import NodeRecord
 
 CHECK_MS_MAX: Final = 1500.0
-"""How long the other processes get for a check."""
+"""How long a process waits for its siblings to answer a health check."""
 
 
 class Siblings:
@@ -29,26 +30,26 @@ class Siblings:
     def __init__(self, node: NodeApi, reactor: Reactor) -> None:
         self._node, self._reactor = node, reactor
         self.check_own: Callable[[Check, Callable[[Verdict], None]], None] = lambda _, then: then(Verdict())
-        """Gives the verdict on this process; set by `redraft.server.monitoring`."""
+        """The function that runs a health check on this process.  `redraft.server.monitoring` sets it."""
         node.questions.answer_later[Readiness] = self._sibling_asks
 
     @property
     def processes(self) -> Collection[NodeRecord]:
-        """The members on this machine, this node too, by number."""
+        """The cluster members on this machine, including this node, in order of process number."""
         return self._node.share.processes.values()
 
     @property
     def is_machine(self) -> bool:
-        """Whether this node was started as one of a machine's processes."""
+        """Whether this node was started with `--processes`."""
         return bool(self._node.config.processes)
 
     @property
     def numbers(self) -> range:
-        """Those of the processes that the machine should have."""
+        """The process numbers that this machine is configured to run."""
         return range(max(1, self._node.config.processes))
 
     def linked(self) -> list[int]:
-        """Return the ids of those that can be asked."""
+        """Return the node ids of the siblings that are currently connected."""
         others = [each.node_id for each in self.processes if each.node_id != self._node.node_id]
         linked = self._node.questions.link_ids() if others else {}
         return [peer for peer in others if peer in linked]
@@ -56,7 +57,10 @@ class Siblings:
     def ask(
         self, subject: Subject, then: Callable[[Results], None], within_ms: float = ANSWER_MS_MAX
     ) -> None:
-        """Ask them all; `then` gets the results by the processes' numbers, at once if none can be asked."""
+        """Send a question to all connected siblings, and call `then` with the results by process number.
+
+        If no sibling is connected, `then` is called immediately.
+        """
         number_of = {each.node_id: each.process for each in self.processes}
         self._node.questions.ask(
             dict.fromkeys(self.linked(), subject),
@@ -66,7 +70,10 @@ class Siblings:
         self._reactor.wake()
 
     def check(self, check: Check, then: Callable[[Verdict], None]) -> None:
-        """`then` gets the verdict on this node, or on its whole machine; perhaps at once."""
+        """Run a health check on this node, or on all processes of its machine.
+
+        `then` may be called at once.
+        """
         if self.is_machine:
             self._node.scheduler.spawn(lambda: then(self._check_machine(check)))
         else:

@@ -1,4 +1,8 @@
-"""Local commands, which a node answers itself, and commands on the whole keyspace, which ask all groups."""
+"""The handlers of commands that a node answers itself, or by asking all groups.
+
+Start with `connection`, which has the simplest handlers.  `redraft.server.sessions.handler` defines what a
+handler may do.
+"""
 
 from __future__ import annotations
 
@@ -65,12 +69,12 @@ HANDLERS: dict[bytes, Handler] = {
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"debug": debug.debug,
     b"info": sections.info,
-    b"memory": memory.memory_stats,  # groups execute the other subcommands
+    b"memory": memory.memory_stats,  # Groups execute the other MEMORY subcommands.
     b"migrate": migrate.migrate,
     b"monitor": diagnostics.monitor,
     b"role": sections.role,
 }
-"""By name in lower case.  A handler gets a number of arguments that the command table accepts."""
+"""Maps lowercase command names to their handlers.  Arity is checked before a handler is called."""
 
 
 def machine_command(row_name: bytes) -> MachineCommand | None:
@@ -87,12 +91,12 @@ def execute_for_peer(front: Services, words: list[bytes]) -> Result:
         if row is not None and (handler := machine_command(row.name)) is not None:
             return handler.answer(front, words)
         return client.execute_for_peer(front, words) if words[0].lower() == b"client" else None
-    except CommandError:  # For example, it names a user that this node does not know yet.
+    except CommandError:  # For example, the command may name a user that this node doesn't know yet.
         return None
 
 
 def is_memory_stats(number: int, request: bytes) -> bool:
-    """Whether a request is for the only local subcommand of a command for groups."""
+    """Return whether a request is MEMORY STATS, the only MEMORY subcommand that the node answers itself."""
     return number == COMMAND_IDS[b"memory"] and [word.lower() for word in split_request(request)[1:]] == [
         b"stats"
     ]

@@ -1,4 +1,4 @@
-"""ACL: shows and changes the cluster's users.  ACL LOG and the ACL file are this machine's own."""
+"""ACL: shows and changes the cluster's users.  ACL LOG and the ACL file are local to each machine."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def change_users(connection: Session, args: list[bytes], edit: Edit) -> Value:
     def edit_if_allowed(users: Users) -> Users:
         if connection.user is None or connection.user.check(args) is not None:
             raise CommandError("NOPERM Another change came first and took away the permission. Not executed")
-        if connection.is_fenced:  # CONFIG SET requirepass comes here too.
+        if connection.is_fenced:  # This check also covers CONFIG SET requirepass.
             raise CommandError(READ_ONLY)
         return edit(users)
 
@@ -79,7 +79,8 @@ def _load(connection: Session, args: list[bytes]) -> Value:
     config = connection.front.config
     file = config.file if config.user_lines else None
     for path in (config.aclfile, config.requirepass_file, file):
-        if path is not None and os.path.exists(path) and not os.path.isfile(path):  # a pipe would block
+        # Reading a pipe would block the node.
+        if path is not None and os.path.exists(path) and not os.path.isfile(path):
             raise CommandError(f"ERR {path} is not a regular file. The users are unchanged")
     try:
         users = configured_users(replace(config, user_lines=user_lines_in(file)) if file else config)
@@ -101,7 +102,7 @@ def _save(connection: Session, _args: list[bytes]) -> Value:
     return OK
 
 
-# ---- questions ----
+# ---- queries ----
 
 
 def _getuser(connection: Session, args: list[bytes]) -> Value:

@@ -1,7 +1,7 @@
-"""REDRAFT REMOVE-NODE, MOVE-GROUP, MOVE-SLOTS, SPLIT-GROUP and the like: commands for the topology group.
+"""Administrative commands that change the topology, such as REDRAFT REMOVE-NODE and MOVE-SLOTS.
 
-The reply comes once the topology has changed.  What follows from that (replicas are placed, slots migrate)
-goes on in the background; REDRAFT STATUS shows it.  DEFRAG and RECENT-LOG concern this node alone.
+The reply is sent once the topology has changed.  The resulting work, such as placing replicas or migrating
+slots, continues in the background, and REDRAFT STATUS shows it.  DEFRAG and RECENT-LOG affect only this node.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ def _drain_node(connection: Session, args: list[bytes]) -> Value:
 
 
 def _parse_members(connection: Session, args: list[bytes]) -> tuple[int, tuple[int, ...]]:
-    """Return the first node and the others.  One entry takes them all, so none gets another's replicas."""
+    """Parse a list of node ids into the first id and the rest.
+
+    All the nodes are changed in one log entry, so that none of them receives another's replicas.
+    """
     node_id, *together = dict.fromkeys(_parse_ids(args[2:]))
     if together and connection.front.node.semantics < RELEASE_0_3:
         raise CommandError(not_upgraded(b"redraft %b with several nodes" % args[1].lower()))
@@ -130,7 +133,7 @@ def _recent_log(_connection: Session, _args: list[bytes]) -> Value:
 
 
 def change_topology(connection: Session, command: Command) -> Encoded:
-    """Send a command to the topology group, unless this node knows why it would be refused."""
+    """Send a command to the topology group, or raise CommandError if it is already known to be invalid."""
     refusal = connection.front.node.objection(command)
     if refusal is not None:
         raise CommandError(f"ERR {refusal.reason}")
@@ -138,7 +141,10 @@ def change_topology(connection: Session, command: Command) -> Encoded:
 
 
 def send_placement(connection: Session, commands: Sequence[Command]) -> list[bytes]:
-    """Send an operator's commands; if they place slots or groups, the layout is fixed from then on."""
+    """Send an operator's commands to the topology group, and return their replies.
+
+    Placing slots or groups by hand also stops the controller from changing the layout.
+    """
     count = len(commands)
     if not isinstance(commands[0], Remove | Drain):
         commands = [*commands, *connection.front.node.controller.commands_to_fix_layout()]

@@ -1,4 +1,4 @@
-"""The commands by which `redraft backup` reads a cluster (`redraft.tools.backup.download`)."""
+"""The server side of `redraft backup`: the commands that `redraft.tools.backup.download` sends."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from redraft.transactions.transaction import Retries
 NAME_BYTES_MAX: Final = 64
 
 _PREVIOUS_INDEX: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for the index"])
-"""In an entry, WATCH replies with the index of the entry before."""
+"""A request that, when executed in a log entry, replies with the index of the preceding entry."""
 _CHANGED: Final = "TRYAGAIN The groups have changed meanwhile"
 
 
@@ -43,9 +43,11 @@ def _arguments(args: list[bytes]) -> tuple[bytes, list[int]]:
 
 @in_task
 def _snapshot(connection: Session, args: list[bytes]) -> Value:
-    """A snapshot has all acknowledged writes, so a replica that lags or is cut off can't give an old one.
+    """REDRAFT BACKUP-SNAPSHOT: open a stream of a group's snapshot, and reply with its index and size.
 
-    Its size is not known; the command of 0.2 reads up to the size, or until a reply is empty.
+    The snapshot includes all acknowledged writes, so a lagging or partitioned replica can't supply a stale
+    one.  The size isn't known yet and is reported as INT64_MAX: the tool of release 0.2 reads up to the size,
+    or until a reply is empty.
     """
     node, (name, (group,)) = connection.front.node, _arguments(args)
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-snapshot")
@@ -58,7 +60,7 @@ def _snapshot(connection: Session, args: list[bytes]) -> Value:
 
 @in_task
 def _read(connection: Session, args: list[bytes]) -> Value:
-    """The reply waits until the stream has made more, and the pacer allows it."""
+    """REDRAFT BACKUP-READ: reply with a chunk of a snapshot, once it is ready and the pacer allows it."""
     name, numbers = _arguments(args)
     while not connection.closed:
         if (data := connection.front.node.backups.read_snapshot(name, *numbers)) is not None:
@@ -84,7 +86,7 @@ def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
 
 
 def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
-    """Return the index and the clock of each group, by a linearizable read; raises CommandError."""
+    """Return each group's log index and clock, using linearizable reads.  May raise CommandError."""
     replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
     if failure := next((reply for reply in replies.values() if not reply.startswith(b"$")), None):
         raise CommandError.of(failure) if failure.startswith(b"-") else CommandError(_CHANGED)
@@ -93,10 +95,10 @@ def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
 
 @in_task
 def _news(connection: Session, args: list[bytes]) -> Value:
-    """Reply with an entry of each group that is after all writes which were acknowledged so far.
+    """REDRAFT BACKUP-NEWS: reply with a log index for each group that covers all acknowledged writes.
 
-    The process of a replication stream also gets the messages that were published until then.  With STAMP,
-    each group first logs an entry, whose time tells a standby that no earlier write can follow.
+    The child process of a replication stream also gets the messages published so far.  With STAMP, each group
+    first logs an entry, whose timestamp tells a standby that no earlier write can follow.
     """
     if [word.upper() for word in args[2:]] not in ([], [b"STAMP"]):
         raise CommandError("ERR syntax error")
@@ -113,7 +115,7 @@ def _news(connection: Session, args: list[bytes]) -> Value:
 
 @in_task
 def _instant(connection: Session, _args: list[bytes]) -> Value:
-    """Reply with the time, the initial topology, and an entry of each group, as of one instant."""
+    """REDRAFT BACKUP-INSTANT: reply with the time, the initial topology and a consistent cut of all logs."""
     node, role = connection.front.node, connection.front.node.role
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
     begin_wait(connection)
@@ -124,10 +126,10 @@ def _instant(connection: Session, _args: list[bytes]) -> Value:
 
 
 def cut(coordinator: Coordinator) -> dict[int, int]:
-    """Return an entry of each group as of one instant; raises CommandError.
+    """Return a consistent cut: the log index of each group at a single instant.  May raise CommandError.
 
-    All slots are locked for a moment.  Then no transaction is half done, no slot is between two groups, and
-    no key has changed since the entry of its group's LOCK.  Groups without slots are read afterwards.
+    All slots are locked briefly.  At that point no transaction is half done, no slot is between two groups,
+    and no key has changed since its group's LOCK entry.  Groups without slots are read afterwards.
     """
     node, retries, indexes = coordinator.node, Retries(coordinator.node), dict[int, int]()
     try:
@@ -148,7 +150,7 @@ def cut(coordinator: Coordinator) -> dict[int, int]:
 
 
 def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
-    """Return the entry in which each group with slots has locked them."""
+    """Lock and unlock all slots, and return the index of each group's LOCK entry."""
     replies = commit.lock(
         {
             group.group_id: [Branch(sorted(slots_in(group.slots)), [], [_PREVIOUS_INDEX], whole_slots=True)]
@@ -162,7 +164,10 @@ def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
 
 @in_task
 def _verified(connection: Session, args: list[bytes]) -> Value:
-    """The latest call wins, so a time from a wrong clock hides failures only until the next backup."""
+    """REDRAFT BACKUP-VERIFIED: record the time of the latest verified backup.
+
+    The last call wins, so a time from a wrong clock hides failures only until the next backup.
+    """
     node = connection.front.node
     require_semantics(connection, semantics.RELEASE_0_4, b"redraft backup-verified")
     unix_ms = min(arguments.non_negative(args[2]), int(node.wall_ms()))

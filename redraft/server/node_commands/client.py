@@ -1,7 +1,7 @@
-"""CLIENT: names, lists, pauses and ends connections.
+"""CLIENT: names, lists, pauses and kills connections.
 
-On the client port LIST covers all nodes, and KILL and UNBLOCK go to the nodes of the ids that they name.
-Otherwise KILL concerns the machine there, like PAUSE and UNPAUSE.
+On the client port, LIST covers all nodes, and KILL and UNBLOCK are forwarded to the nodes that own the given
+ids.  KILL without ids, PAUSE and UNPAUSE apply to all processes of the machine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKI
 
 
 def check_name(name: bytes) -> bytes:
-    """Return a connection's name; raises CommandError unless it is printable and without spaces."""
+    """Return a client name unchanged, or raise CommandError unless it is printable ASCII without spaces."""
     if any(not 0x21 <= byte <= 0x7E for byte in name):
         raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
     return name
@@ -52,7 +52,10 @@ def _setinfo(connection: Session, args: list[bytes]) -> Value:
 
 
 def _capa(connection: Session, args: list[bytes]) -> Value:
-    """CLIENT CAPA capability ...: unknown ones are ignored.  No client needs REDIRECT, as all nodes write."""
+    """CLIENT CAPA capability ...: record REDIRECT, and ignore unknown capabilities.
+
+    REDIRECT has no effect, because every node accepts writes.
+    """
     if any(word.lower() == b"redirect" for word in args[2:]):
         connection.capabilities = "r"
     return OK
@@ -63,7 +66,7 @@ def _info(connection: Session, _args: list[bytes]) -> Value:
 
 
 def execute_for_peer(front: Services, args: list[bytes]) -> int | bytes:
-    """Return this node's part of the reply to a subcommand; raises CommandError."""
+    """Run CLIENT LIST, KILL or UNBLOCK on this node's clients for a peer.  May raise CommandError."""
     match args[1].lower():
         case b"list":
             return _lines(parse_filters(front, args[2:], kills=False).choose(front, None))
@@ -100,7 +103,8 @@ def _kill(connection: Session, args: list[bytes]) -> Value:
     peers = (
         siblings_for(connection) if wanted.ids is None else front.peer_clients.peers(connection, wanted.ids)
     )
-    elsewhere: int = sum(ask_peers(connection, peers, args))  # They go first, as this connection may end.
+    # Ask the peers first, because the command may kill this connection.
+    elsewhere: int = sum(ask_peers(connection, peers, args))
     return elsewhere + _end(connection, wanted.choose(front, connection))
 
 

@@ -18,7 +18,7 @@ from redraft.server.sessions.session import Session
 from redraft.server.sessions.tracking import Tracking
 
 START_MS_MAX: Final = 1000.0
-"""How long TRACKING ON waits for the leaders of all groups; one that answers later invalidates everything."""
+"""How long CLIENT TRACKING ON waits for all leaders.  A later answer causes a full invalidation."""
 _NO_TARGET: Final = "ERR The client ID you want redirect to does not exist"
 _MODES: Final = (b"bcast", b"optin", b"optout", b"noloop")
 
@@ -108,7 +108,8 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
         if b"bcast" in options.modes:
             client.prefixes = tuple(sorted({*client.prefixes, *(options.prefixes or [b""])}))
             front.tracking.broadcasts[client.number] = client
-        if not connection.may_wait:  # the other commands of its transaction were executed before it
+        # In a transaction, the other commands have already run untracked, so invalidate everything.
+        if not connection.may_wait:
             client.unsent.append(None)
         front.key_events.keep_listening()
         return OK
@@ -141,7 +142,7 @@ def _caching(connection: Session, args: list[bytes]) -> Value:
 
 
 def redirect_of(connection: Session, _args: list[bytes]) -> int:
-    """CLIENT GETREDIR."""
+    """CLIENT GETREDIR: return the id that invalidations go to, 0 for none, or -1 without tracking."""
     return connection.tracking.redirect if connection.tracking is not None else -1
 
 

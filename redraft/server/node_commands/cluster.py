@@ -1,8 +1,8 @@
-"""CLUSTER: the map of the cluster as clients of Redis Cluster read it, on any port.
+"""CLUSTER: describes the cluster to Redis Cluster clients, on any port.
 
-`redraft.server.cluster.cluster_addresses` has the addresses that are shown,
-`redraft.server.cluster.cluster_replies` what is built from all groups.  There is one configuration, the
-topology's, so all addresses have its epoch.
+`redraft.server.cluster.cluster_addresses` defines the addresses that are shown, and
+`redraft.server.cluster.cluster_replies` builds the replies that cover all groups.  The topology is the only
+configuration, so every address reports the topology's epoch.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from redraft.topology.cluster_map import Member
 from redraft.topology.slots import SLOTS
 
 Render = Callable[["Session", list[bytes], Content], Value]
-"""Makes a client's reply of the cached content: (connection, arguments, content); raises CommandError."""
+"""A function that builds a reply from (connection, arguments, cached content), or raises CommandError."""
 
 
 def _contact(connection: Session, member: Member) -> Contact:
@@ -117,7 +117,7 @@ def _nodes(connection: Session, _args: list[bytes], roles: NodeRoles) -> Value:
 def _line(
     connection: Session, roles: NodeRoles, address: ClusterAddress, master: Member | None = None
 ) -> str:
-    """Return a line of CLUSTER NODES; `master` is which of a replica's masters to name, if not the usual."""
+    """Return one line of CLUSTER NODES.  `master` overrides which of a replica's masters is named."""
     member, contact = address.member, _contact(connection, address.member)
     master = master or address.master
     flags = ["myself"] if address.myself else []
@@ -149,7 +149,7 @@ def _find(connection: Session, roles: NodeRoles, hex_id: bytes) -> ClusterAddres
 
 
 def _replicas(connection: Session, args: list[bytes], roles: NodeRoles) -> Value:
-    """REPLICAS and SLAVES: the replicas of all groups that a master leads."""
+    """CLUSTER REPLICAS and SLAVES: list the replicas of all groups that a master leads."""
     master = _find(connection, roles, args[2])
     if master.master is not None:
         raise CommandError("ERR The specified node is not a master")
@@ -162,7 +162,7 @@ def _replicas(connection: Session, args: list[bytes], roles: NodeRoles) -> Value
 
 
 def _count_failure_reports(connection: Session, args: list[bytes], roles: NodeRoles) -> Value:
-    """A node knows of its own report only."""
+    """CLUSTER COUNT-FAILURE-REPORTS: return 0 or 1, because a node knows only its own view of a peer."""
     return int(_find(connection, roles, args[2]).member.node_id not in roles.view.answering)
 
 
@@ -176,7 +176,7 @@ def _myid(connection: Session, _args: list[bytes]) -> Value:
 
 
 def _links(connection: Session, _args: list[bytes]) -> Value:
-    """Two for each peer, as in Redis; here one connection serves both directions."""
+    """CLUSTER LINKS: list two links per peer, as Redis does, although one socket serves both directions."""
     node, links = connection.front.node, list[Value]()
     for member in node.members:
         contact = _contact(connection, member)
@@ -200,7 +200,7 @@ def _keyslot(_connection: Session, args: list[bytes]) -> Value:
 
 
 def _ask_group(connection: Session, args: list[bytes]) -> Value | Reply:
-    """COUNTKEYSINSLOT and GETKEYSINSLOT are answered by the group that owns the slot."""
+    """Forward CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT to the group that owns the slot."""
     with_count = len(args) == 4
     try:
         slot, count = int(args[2]), int(args[3]) if with_count else 0
@@ -217,16 +217,16 @@ def _ask_group(connection: Session, args: list[bytes]) -> Value | Reply:
     return Reply.LATER
 
 
-# ---- changes of the cluster: Redis's ways do not exist here ----
+# ---- Redis's commands for changing the cluster, which mostly don't apply ----
 
 
 def _bumpepoch(connection: Session, _args: list[bytes]) -> Value:
-    """All addresses have the topology's epoch, so there is nothing to bump."""
+    """CLUSTER BUMPEPOCH: change nothing, because all addresses share the topology's epoch."""
     return Status(f"STILL {connection.front.node.cluster.epoch}")
 
 
 def _saveconfig(connection: Session, _args: list[bytes]) -> Value:
-    """A node saves its topology before it uses it, except for the owners of slots."""
+    """CLUSTER SAVECONFIG: save the topology.  Only changes of slot ownership can still be unsaved."""
     try:
         connection.front.node.save_topology()
     except OSError as failure:
@@ -235,7 +235,7 @@ def _saveconfig(connection: Session, _args: list[bytes]) -> Value:
 
 
 def _set_config_epoch(_connection: Session, _args: list[bytes]) -> Value:
-    """As Redis answers on a node that is not alone."""
+    """CLUSTER SET-CONFIG-EPOCH: always fail, as Redis does on a node that has peers."""
     raise CommandError(
         "ERR The user can assign a config epoch only when the node does not know any other node."
     )

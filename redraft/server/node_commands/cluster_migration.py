@@ -1,7 +1,7 @@
-"""CLUSTER MIGRATION: atomic slot migration as in Redis 8.4.
+"""CLUSTER MIGRATION: atomic slot migration, as in Redis 8.4.
 
-These are the migrations that REDRAFT MOVE-SLOTS starts, too.  They are the whole cluster's: every node shows
-and cancels all of them.  IMPORT migrates slots to a group that this node leads.
+These are the same migrations that REDRAFT MOVE-SLOTS starts.  They belong to the whole cluster, so any node
+can show or cancel any of them.  IMPORT migrates slots to a group that this node leads.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def migration(connection: Session, args: list[bytes]) -> Value:
 
 
 def _import(connection: Session, args: Sequence[bytes]) -> Value:
-    """Start a migration; reply with its id."""
+    """Start migrating slots to this node, and reply with the migration's id."""
     slots = _parse_slots(args)
     target, source = _target(connection), _source(connection, slots)
     reply = change_topology(connection, BeginMigration(slots, source, target))
@@ -74,7 +74,7 @@ def _parse_slot(arg: bytes) -> int:
 
 
 def _target(connection: Session) -> int:
-    """Return the group that gets the slots: one led here, preferably one whose first voter this node is."""
+    """Choose the group to import slots into: one that this node leads, ideally as its preferred leader."""
     leaders, here = connection.front.leaders, connection.front.node.node_id
     if connection.port.role != "master":
         raise CommandError(
@@ -105,7 +105,7 @@ def _source(connection: Session, slots: SlotRanges) -> int:
 
 
 def _select(connection: Session, args: Sequence[bytes]) -> list[Migration]:
-    """Return the migrations that ID or ALL selects; none for an unknown id."""
+    """Return the migrations that `ID id` or `ALL` selects, or [] for an unknown id."""
     migrations = connection.front.migrations
     word = args[0].lower() if args else b""
     if word not in (b"id", b"all") and len(args) in (1, 2):
@@ -140,7 +140,10 @@ def _status(connection: Session, each: Migration) -> Value:
 
 
 def _cancel(connection: Session, selected: Sequence[Migration]) -> Value:
-    """Reply with how many were cancelled: none that has ended, or whose target has accepted the slots."""
+    """Cancel migrations, and reply with how many were cancelled.
+
+    A migration can't be cancelled once it has ended or its target has accepted the slots.
+    """
     commands = [CancelMigration(each.record.migration_id) for each in selected if not each.ended_ms]
     commands = [command for command in commands if connection.front.node.objection(command) is None]
     if not commands:

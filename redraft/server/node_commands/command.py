@@ -1,6 +1,6 @@
-"""COMMAND: the command table for clients.
+"""COMMAND: describes the command table to clients.
 
-Everything follows from `redraft.commands.table`; nothing here depends on a particular command.
+All replies are derived from `redraft.commands.table`, and nothing here depends on a particular command.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def _documentation(command: Command) -> dict[str, Value]:
 
 
 def arguments_of(usage: str, *, has_key: bool) -> list[Value]:
-    """Return the arguments of a usage line for COMMAND DOCS; `has_key`: arguments named key are keys."""
+    """Convert a usage line to COMMAND DOCS arguments.  Without `has_key`, `key` is typed as a string."""
     return [_shown(argument, has_key=has_key) for argument in usage_syntax.arguments_of(usage)]
 
 
@@ -101,7 +101,7 @@ def _shown(argument: usage_syntax.Argument, *, has_key: bool) -> dict[str, Value
 
 
 def everything(_connection: Session, _args: list[bytes]) -> Value:
-    """COMMAND without a subcommand."""
+    """Describe all commands, for COMMAND without a subcommand."""
     return [_row(command) for command in COMMANDS]
 
 
@@ -140,12 +140,13 @@ def _list(connection: Session, args: list[bytes]) -> Value:
 
 
 def _keys_of(args: list[bytes]) -> list[tuple[KeySpec, Sequence[int]]]:
-    """Return the positions of a request's keys for each of its key specifications; raises CommandError."""
+    """Return a request's key positions for each of its key specifications.  May raise CommandError."""
     command = COMMANDS_BY_NAME.get(args[0].lower())
     if command is None:
         raise CommandError("ERR Invalid command specified")
     command = command.resolve(args)
-    specs = [spec for spec in command.key_specs if "not_key" not in spec.flags]  # but a sharded channel
+    # `not_key` marks a sharded channel.
+    specs = [spec for spec in command.key_specs if "not_key" not in spec.flags]
     if not specs:
         raise CommandError("ERR The command has no key arguments")
     if not command.accepts(len(args)):

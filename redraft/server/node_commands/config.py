@@ -1,8 +1,8 @@
-"""CONFIG: the settings under Redis's names.
+"""CONFIG: reads and changes settings under their Redis names.
 
-All settings of `Config` are shown, with dashes for underscores and sizes as plain numbers; those marked live
-can be set.  Those marked `cluster_wide` go through the topology group, the others to all processes of the
-machine.  `redraft.base.configuration.redis_settings` has the other names of Redis.
+The fields of `Config` are shown with dashes for underscores, and with sizes as plain numbers.  Those marked
+`live` can be set.  A change to a `cluster_wide` setting goes through the topology group, and any other change
+goes to all processes of the machine.  `redraft.base.configuration.redis_settings` lists Redis's other names.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
 from redraft.topology.users import DEFAULT_USER
 
 SPREAD_MS_MAX = 2000.0
-"""How long CONFIG SET waits until all nodes that answer have a stored setting."""
+"""How long CONFIG SET waits for a cluster-wide change to reach all responsive nodes."""
 VALUE_BYTES_MAX = 4096
 
 log = logging.getLogger("redraft.server")
@@ -63,10 +63,10 @@ _ELSEWHERE = frozenset((*BUFFER_LIMITS["normal"], *BUFFER_LIMITS["pubsub"], "lis
 
 
 def parameters(connection: Session) -> dict[str, str]:
-    """Return all parameters with their values as text."""
+    """Return all CONFIG GET parameters, with their values as text."""
     config = connection.front.config
     shown = FIXED | IMMUTABLE | IGNORED | connection.front.ignored_settings
-    shown |= {"tls-key-file-pass": "", "tls-client-key-file-pass": ""}  # never shown
+    shown |= {"tls-key-file-pass": "", "tls-client-key-file-pass": ""}  # Passphrases are never shown.
     for setting in SETTINGS:
         if setting.name in _ELSEWHERE or setting.secret:
             continue
@@ -76,7 +76,7 @@ def parameters(connection: Session) -> dict[str, str]:
     shown["protected-mode"] = "yes" if logins.is_protected else "no"
     shown["client-port-mode"] = client_port_mode(connection.front)
     shown["hello-version"] = hello_version(connection.front)
-    if not logins.needs_password:  # of a password only the hash is known
+    if not logins.needs_password:  # A password can't be shown, because only its hash is stored.
         shown["requirepass"] = ""
     shown["availability-zone"] = zone_of(config.locality)
     shown["bind"] = config.host
@@ -105,7 +105,7 @@ def _get(connection: Session, args: list[bytes]) -> Value:
 
 
 def sets_password(args: list[bytes]) -> bool:
-    """Whether a CONFIG SET has the parameter `requirepass`, which is the cluster's and not this node's."""
+    """Return whether a CONFIG SET includes `requirepass`, which changes the whole cluster's default user."""
     return any(name.lower() == b"requirepass" for name in args[2::2])
 
 
@@ -157,7 +157,7 @@ def _has_spread(front: Services, epoch: int) -> bool:
 
 
 def _parse(connection: Session, args: list[bytes]) -> tuple[dict[str, object], dict[str, str]]:
-    """Return the fields of Config that change, and the parameters that have no effect."""
+    """Parse CONFIG SET into changes to `Config` fields, and parameters that are accepted but ignored."""
     shown, seen = parameters(connection), set()
     changes: dict[str, object] = {}
     ignored: dict[str, str] = {}
@@ -200,7 +200,10 @@ def _checked(front: Services, changes: dict[str, object], blamed: str) -> Config
 
 
 def _changes(name: str, value: str, now: str) -> dict[str, object]:
-    """Return the fields of Config that a parameter changes; none for a fixed one that is set to its value."""
+    """Return the `Config` fields that a parameter changes.
+
+    An immutable parameter may only be set to its current value, `now`, which changes nothing.
+    """
     if name == _LIMIT:
         return _limit_changes(value)
     setting = SETTING_BY_NAME.get(name.replace("-", "_"))
@@ -220,7 +223,7 @@ def _limit_changes(value: str) -> dict[str, object]:
         kind = words[at].lower()
         if kind not in ("normal", "slave", "replica", "pubsub"):
             raise _failed(_LIMIT, "Invalid client class specified in buffer limit configuration.")
-        if kind in BUFFER_LIMITS:  # there are no clients of the other kinds
+        if kind in BUFFER_LIMITS:  # The replica class has no limits of its own here.
             changes.update(zip(BUFFER_LIMITS[kind], words[at + 1 : at + 4], strict=True))
     return changes
 
@@ -242,14 +245,15 @@ def _change(connection: Session, changes: dict[str, object], ignored: dict[str, 
         front.machine_settings.tell()
         return
     for number, error in wait_for(connection, BlockedOn.PEERS, front.machine_settings.tell).items():
-        front.clients.audit.finish(connection, b"")  # The outcome differs between the processes.
+        # Only some processes have changed, so the audit log records an unknown outcome.
+        front.clients.audit.finish(connection, b"")
         raise CommandError(
             b"%b (in process %d; the others have the new value)" % (error[1:].rstrip(), number)
         )
 
 
 def take_changes(front: Services, message: ChangedSettings) -> int | bytes:
-    """Apply what another process of the machine has changed; return 0, or an error reply."""
+    """Apply the settings that a sibling process has changed.  Return 0, or an error reply."""
 
     def apply(values: dict[str, str]) -> None:
         ignored = {name: value for name, value in values.items() if name not in SETTING_BY_NAME}
@@ -265,7 +269,7 @@ def take_changes(front: Services, message: ChangedSettings) -> int | bytes:
 
 
 def _apply(front: Services, changes: dict[str, object], ignored: dict[str, str]) -> None:
-    """Change the settings of this node."""
+    """Validate and apply changed settings in this process only."""
     config = _checked(front, changes, _public(next(iter(changes), "")))
     if reloaded := [name for name in changes if name in RELOADABLE]:
         try:

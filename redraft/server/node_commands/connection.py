@@ -35,7 +35,7 @@ _LOGO = (
 
 
 def ping(connection: Session, args: list[bytes]) -> Value:
-    """PING [message]; in subscriber mode the reply has the form of a message."""
+    """PING [message].  In subscriber mode, the reply has the form of a pub/sub message."""
     if len(args) > 2:
         raise CommandError(wrong_arity(b"ping"))
     if connection.subscriber_mode:
@@ -44,23 +44,20 @@ def ping(connection: Session, args: list[bytes]) -> Value:
 
 
 def echo(_connection: Session, args: list[bytes]) -> Value:
-    """ECHO message."""
     return args[1]
 
 
 def time_(_connection: Session, _args: list[bytes]) -> Value:
-    """TIME: this node's wall clock in seconds and microseconds."""
+    """TIME: return this node's wall clock in seconds and microseconds."""
     seconds, microseconds = divmod(time.time_ns() // 1000, 1_000_000)
     return [str(seconds), str(microseconds)]
 
 
 def lolwut(connection: Session, _args: list[bytes]) -> Value:
-    """LOLWUT."""
     return Text(f"{_LOGO}\nRedis ver. {versions(connection.front.node.semantics).redis}\n")
 
 
 def select(connection: Session, args: list[bytes]) -> Value:
-    """SELECT index."""
     connection.database = connection.databases.select(args[1])
     return OK
 
@@ -77,7 +74,7 @@ def auth(connection: Session, args: list[bytes]) -> Value:
 
 
 def login_name(args: list[bytes]) -> bytes | None:
-    """Return the user as whom a command logs in, None if it is no login."""
+    """Return the name of the user that a command logs in as, or None if the command isn't a login."""
     command = args[0].lower()
     if command == b"auth":
         return args[1] if len(args) == 3 else DEFAULT_USER
@@ -89,9 +86,9 @@ def login_name(args: list[bytes]) -> bytes | None:
 
 
 def parse_hello(args: list[bytes], proto: int, name: bytes) -> tuple[int, bytes, tuple[bytes, bytes] | None]:
-    """Return the protocol and the name after a HELLO, given those before it, and its user and password.
+    """Parse HELLO into (RESP version, client name, credentials or None).  May raise CommandError.
 
-    Raises CommandError.
+    `proto` and `name` are the connection's current values, which serve as defaults.
     """
     at, login = 2, None
     if len(args) > 1:
@@ -115,7 +112,7 @@ def parse_hello(args: list[bytes], proto: int, name: bytes) -> tuple[int, bytes,
 
 
 def hello(connection: Session, args: list[bytes]) -> Value:
-    """HELLO [version [AUTH user password] [SETNAME name]]; an error leaves everything as it was."""
+    """HELLO [version [AUTH user password] [SETNAME name]].  An error leaves the connection unchanged."""
     proto, name, login = parse_hello(args, connection.proto, connection.name)
     if login is not None:
         authentication.log_in(connection, *login, args[0])
@@ -149,7 +146,7 @@ def quit_(connection: Session, _args: list[bytes]) -> Value:
 
 
 def readonly(connection: Session, _args: list[bytes]) -> Value:
-    """READONLY: let replicas answer reads, which are linearizable there, too."""
+    """READONLY: let replicas answer this client's reads, which remain linearizable."""
     connection.set_readonly(on=True)
     return OK
 
@@ -161,7 +158,7 @@ def readwrite(connection: Session, _args: list[bytes]) -> Value:
 
 
 def asking(_connection: Session, _args: list[bytes]) -> Value:
-    """ASKING: has no effect, as there are no ASK redirects; commands on a migrating slot wait."""
+    """ASKING: do nothing.  There are no ASK redirects, because commands on a migrating slot wait instead."""
     return OK
 
 

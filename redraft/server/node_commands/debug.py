@@ -1,4 +1,4 @@
-"""DEBUG: the subcommands with which clients and fail-overs are tested; it needs `enable_debug_command`."""
+"""DEBUG: subcommands for testing clients and failovers, which need `enable_debug_command`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,6 @@ _HELP: Final = (
 
 
 def debug(connection: Session, args: list[bytes]) -> Value | Reply:
-    """DEBUG subcommand [argument]."""
     if connection.front.config.enable_debug_command != "yes":
         raise CommandError("ERR DEBUG command not allowed. Start the node with --enable-debug-command yes.")
     match args[1].lower(), args[2:]:
@@ -96,7 +95,7 @@ def _reload(reload_all: Callable[[], str]) -> Value:
 
 
 def _sample(name: bytes, proto: int) -> Value:
-    """Return the reply that Redis gives for a type."""
+    """Return Redis's DEBUG PROTOCOL reply for the named RESP type."""
 
     def number(sign: bytes, digits: bytes) -> Encoded:
         return Encoded(b"%b%b\r\n" % (sign, digits) if proto == 3 else bulk(digits))

@@ -1,7 +1,7 @@
-"""DEBUG OBJECT, DIGEST and DIGEST-VALUE, from ordinary reads.
+"""DEBUG OBJECT, DIGEST and DIGEST-VALUE, implemented with ordinary reads.
 
-The digests are those of Redis, so they compare data with a redis-server's.  They are not of one instant:
-nobody should write meanwhile.
+The digests match Redis's, so they can compare a cluster's data with a redis-server's.  The reads aren't
+atomic, so no client should write while a digest is computed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from redraft.server.protocol.resp_encoder import Status, Value
 from redraft.server.sessions.session import Session
 
 SCANNED_KEYS: Final = 100
-"""How many values are in memory at a time, about."""
+"""The approximate number of values that DEBUG DIGEST holds in memory at a time."""
 _NOTHING: Final = bytes(20)
 _TYPES: Final = {
     b"string": (0, b"GET", []),
@@ -37,20 +37,20 @@ _TYPES: Final = {
     b"hash": (4, b"HGETALL", []),
     b"stream": (6, b"XRANGE", [b"-", b"+"]),
 }
-"""Redis's number for a type, and the command that reads a value, with its arguments."""
+"""Maps a type name to Redis's type number, and to the command and arguments that read a whole value."""
 _OTHER_TYPE: Final[tuple[int, bytes, list[bytes]]] = (5, b"DUMP", [])
-"""For Redis the others are modules, which have digests of their own."""
+"""How to digest the types that Redis implements as modules.  These digests don't match Redis's."""
 
 
 class KeyInspector:
-    """Runs in a task; methods raise CommandError."""
+    """Reads keys for DEBUG.  Its methods must run in a task, and may raise CommandError."""
 
     def __init__(self, connection: Session) -> None:
         self._connection = connection
         self._node = connection.front.node
 
     def describe(self, name: bytes) -> Value:
-        """DEBUG OBJECT key: a value has no address here."""
+        """DEBUG OBJECT key.  Unlike Redis's reply, this one has no memory address."""
         key = prefix_of(self._connection.database) + name
         has_clock = not self._node.config.maxmemory_policy.endswith("lfu")
         questions = [
@@ -62,7 +62,7 @@ class KeyInspector:
             raise CommandError(NO_SUCH_KEY)
         dump, references, encoding, use = found
         lru = (int(self._node.wall_ms() / 1000) - use) % (1 << 24) if has_clock else use
-        length = len(dump) - len(add_footer(b"")) - 1  # without the byte of its type
+        length = len(dump) - len(add_footer(b"")) - 1  # The length excludes the footer and the type byte.
         return Status(
             f"Value refcount:{references} encoding:{encoding.decode()} serializedlength:{length} "
             f"lru:{lru} lru_seconds_idle:{use if has_clock else 0}"
@@ -75,7 +75,7 @@ class KeyInspector:
         return [Status(digest.hex()) for (digest,) in found]
 
     def digest(self) -> Value:
-        """DEBUG DIGEST: of all databases."""
+        """DEBUG DIGEST: return a digest of all keys in all databases."""
         total = _NOTHING
         for database in range(self._node.config.databases if self._node.semantics >= RELEASE_0_2 else 1):
             for nth, digest in enumerate(self._digests_in(prefix_of(database))):
@@ -92,7 +92,7 @@ class KeyInspector:
                 return
 
     def _digests(self, starts: dict[bytes, bytes]) -> list[bytes]:
-        """Continue a digest for each key that exists."""
+        """Mix each existing key's value into its initial digest from `starts`, and return the results."""
         kinds = self._read([(key_slot(key), [b"TYPE", key]) for key in starts])
         found = {key: kind for key, kind in zip(starts, kinds, strict=True) if kind != b"none"}
         reads = {key: _TYPES.get(kind, _OTHER_TYPE) for key, kind in found.items()}
@@ -109,7 +109,7 @@ class KeyInspector:
         return digests
 
     def _expiring_fields(self, hashes: dict[bytes, list[bytes]]) -> dict[bytes, set[bytes]]:
-        """Return those of each hash's fields that have an expiry time."""
+        """Return the fields of each hash that have an expiry time."""
         asked = {
             key: [b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields]
             for key, fields in hashes.items()
@@ -122,7 +122,7 @@ class KeyInspector:
         }
 
     def _read(self, commands: list[tuple[int, list[bytes]]]) -> list[Any]:
-        """Return the parsed replies to commands, each for the group of a slot."""
+        """Send each (slot, command) to the group that owns the slot, and return the parsed replies."""
         requests = [(self._node.group_of_slot[slot], encode_request(words)) for slot, words in commands]
         if not requests:
             return []
@@ -159,12 +159,12 @@ def _with_value(digest: bytes, kind: bytes, value: Any, expiring_fields: Contain
 
 
 def _add(digest: bytes, data: bytes) -> bytes:
-    """Add data whose order does not count."""
+    """Add data to a digest so that the order of additions doesn't matter."""
     return (int.from_bytes(digest) ^ int.from_bytes(_sha1(data))).to_bytes(len(digest))
 
 
 def _mix(digest: bytes, data: bytes) -> bytes:
-    """Add data whose order counts."""
+    """Add data to a digest so that the order of additions matters."""
     return _sha1(_add(digest, data))
 
 

@@ -29,7 +29,6 @@ _BARS: Final = "_.-=#"
 
 
 def monitor(connection: Session, _args: list[bytes]) -> Value:
-    """MONITOR."""
     if not connection.may_wait:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     connection.front.monitors[connection] = None
@@ -86,7 +85,7 @@ def _samples(front: Services, _args: list[bytes]) -> list[tuple[int, int, bytes,
 
 
 def _with_histories(show: Callable[[Session, list[bytes], dict[bytes, History]], Value]) -> Handler:
-    """Return a handler that shows the latency events of all processes as if one had recorded them."""
+    """Return a handler that merges the latency events of the machine's processes and calls `show`."""
 
     def join(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
         histories: dict[bytes, History] = {}

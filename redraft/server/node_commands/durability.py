@@ -1,4 +1,7 @@
-"""WAIT, WAITAOF, SAVE and their kin.  Every acknowledged write is on the disks of a quorum without them."""
+"""WAIT, WAITAOF, SAVE, SHUTDOWN and related commands.
+
+None of them is needed for durability: every acknowledged write is already on the disks of a quorum.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 def _wait_for_replicas(
     connection: Session, wanted: int, timeout_ms: int, reply: Callable[[int], Value]
 ) -> Value | Reply:
-    """Reply with the replicas, besides one, that have all writes so far on their disks, in every group."""
+    """Wait until every group has synced all writes so far on `wanted` replicas, and reply with the count.
+
+    One replica plays the role of Redis's master, and isn't counted.
+    """
     front, node = connection.front, connection.front.node
     certain = node.quorum_size - 1
     if wanted <= certain or not connection.may_wait or node.semantics < semantics.RELEASE_0_2:
@@ -61,7 +67,7 @@ def wait(connection: Session, args: list[bytes]) -> Value | Reply:
 
 @in_task
 def waitaof(connection: Session, args: list[bytes]) -> Value | Reply:
-    """WAITAOF numlocal numreplicas timeout: one of the disks counts as the local one."""
+    """WAITAOF numlocal numreplicas timeout.  One of the quorum's disks counts as the local disk."""
     if arguments.integer(args[1]) not in {0, 1}:
         raise CommandError(NOT_BETWEEN % (0, 1))
     wanted = arguments.non_negative(args[2])
@@ -81,7 +87,7 @@ def _save_state(front: Services, _args: list[bytes]) -> dict[str, int]:
 
 
 def _lastsave(_connection: Session, _args: list[bytes], states: list[dict[str, int]]) -> Value:
-    """The oldest time is that by which every process had saved."""
+    """LASTSAVE: return the oldest of the last save times of the machine's processes."""
     return min(each["last_unix_s"] for each in states)
 
 
@@ -93,7 +99,7 @@ def _begin_save(front: Services, args: list[bytes]) -> dict[str, int]:
 
 
 def _wait_for_saves(connection: Session, args: list[bytes], begun: list[dict[str, int]]) -> Value | Reply:
-    """Reply to SAVE when each process that began a save has ended it, or has died."""
+    """Reply to SAVE once every process that began a save has finished it or has died."""
     front, states = connection.front, {each["node"]: each for each in begun}
 
     def received(results: list[Any]) -> None:
@@ -139,16 +145,16 @@ def _bgsave_reply(connection: Session, args: list[bytes], effects: list[bool]) -
 
 
 def _bgrewriteaof_reply(connection: Session, _args: list[bytes], _parts: list[None]) -> Value:
-    """BGREWRITEAOF is a save too, because the log is cut after a snapshot."""
+    """Reply to BGREWRITEAOF, which simply starts a save, because a snapshot also truncates the log."""
     return Status(
         f"Background append only file rewriting {'started' if connection.may_wait else 'scheduled'}"
     )
 
 
 def shutdown(connection: Session, args: list[bytes]) -> Reply:
-    """SHUTDOWN [option ...]: stops the node, and so its machine; there is no reply.
+    """SHUTDOWN [option ...]: stop the node, and with it the machine's other processes, without a reply.
 
-    FAILOVER changes nothing, as a node that stops always hands over the groups that it leads.
+    FAILOVER changes nothing, because a stopping node always transfers its leaderships.
     """
     options = {word.lower() for word in args[1:]}
     if options == {b"abort"}:
@@ -168,7 +174,7 @@ def shutdown(connection: Session, args: list[bytes]) -> Reply:
 
 
 def _group_at_risk(connection: Session) -> int | None:
-    """Return a group that has no quorum of answering voters without this machine."""
+    """Return a group that would have no quorum of responsive voters without this machine, if any."""
     node = connection.front.node
     leaving = {node.node_id, *(each.node_id for each in connection.front.siblings.processes)}
     staying = {

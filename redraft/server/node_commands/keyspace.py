@@ -1,9 +1,10 @@
-"""Commands on the whole keyspace: sent to every group in the port's scope, and answered with one reply.
+"""Commands on the whole keyspace, which go to every group in the port's scope and get one merged reply.
 
-Each group gets the slots that it owns by the current map.  If some have migrated, they are requested from
-their new group (`redraft.server.execution.redirects`), so each slot is counted once.  On the client port the
-scope is all groups.  On the primary and replica ports it is the groups that this node leads or follows, as
-cluster clients add up the replies of all nodes.
+Each group is asked about the slots that it owns in the current map.  Slots that have since migrated are
+requested from their new group (`redraft.server.execution.redirects`), so each slot is counted once.
+
+The client port's scope is all groups.  The scope of the primary or replica port is the groups that this node
+leads or follows, because cluster clients add up the replies of all nodes.
 """
 
 from __future__ import annotations
@@ -37,13 +38,13 @@ from redraft.transactions.split_commands import GroupRequest, for_slots, merge_r
 
 SCAN_COUNT_DEFAULT: Final = 10
 SCAN_REQUESTS_MAX: Final = 64
-"""To groups, for one call: each waits for the one before."""
+"""The most requests that one SCAN call sends to groups.  They are sent one after another."""
 _NO_NAMES: Final = b"*0\r\n"
 _SCAN: Final = COMMANDS_BY_NAME[b"scan"]
 
 
 def _scope(connection: Session, *, write: bool) -> Sequence[int]:
-    """Return the groups in the port's scope as of now, or clients that add up replies count keys twice."""
+    """Return the groups in the port's scope.  A stale scope would make cluster clients count keys twice."""
     connection.front.refresh()
     if write and connection.port.role != "master":
         raise CommandError(READ_ONLY)
@@ -51,14 +52,14 @@ def _scope(connection: Session, *, write: bool) -> Sequence[int]:
 
 
 def _requests(connection: Session, args: list[bytes], *, write: bool) -> list[GroupRequest]:
-    """Return a request for each group in scope that has slots; there may be none."""
+    """Return a request for each group in the port's scope that has slots.  The list may be empty."""
     groups = connection.port.leaders.groups
     in_scope = [groups[number] for number in _scope(connection, write=write)]
     return [(group.group_id, for_slots(group.slots, args)) for group in in_scope if group.slots]
 
 
 def read_all(connection: Session, args: list[bytes]) -> Value | Reply:
-    """DBSIZE and KEYS."""
+    """Execute DBSIZE or KEYS over all groups in the port's scope."""
     requests = _requests(connection, args, write=False)
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
@@ -114,7 +115,8 @@ def _write_all(connection: Session, args: list[bytes]) -> bytes:
 def randomkey(connection: Session, args: list[bytes]) -> Value:
     """RANDOMKEY: choose a group, weighted by its number of keys, and ask it for a key.
 
-    Others are asked if it has none, but only uploads (`redraft.commands.strings.uploads`), or none any more.
+    Another group is tried if the chosen group has since become empty, or holds only unfinished uploads
+    (`redraft.commands.strings.uploads`).
     """
     sizes = _requests(connection, [b"DBSIZE", *args[1:]], write=False)
     requests = _requests(connection, args, write=False)
@@ -136,7 +138,7 @@ def scan(connection: Session, args: list[bytes]) -> Value:
 
 @in_task
 def clusterscan(connection: Session, args: list[bytes]) -> Value:
-    """CLUSTERSCAN cursor [...] [SLOT slot]: a SCAN of all groups, so no port has to redirect it."""
+    """CLUSTERSCAN cursor [...] [SLOT slot]: scan all groups on any port, without redirecting the client."""
     slot: int | None = None
     options: list[bytes] = []
     if len(args) % 2:
@@ -163,10 +165,11 @@ def clusterscan(connection: Session, args: list[bytes]) -> Value:
 def _scan(
     connection: Session, args: list[bytes], scope: frozenset[int], only_slot: int | None = None
 ) -> Value:
-    """Go through the slots of some groups in order; the group that owns the cursor's slot answers.
+    """Scan the slots of the groups in `scope` in order, asking the group that owns the cursor's slot.
 
-    Until COUNT keys are found the next group is asked, where the slots of one end.  A group also stops at a
-    slot that a transaction has locked, without saying so: each gets a second request, which waits for that.
+    Where one group's slots end, the scan continues with the next group, until it has COUNT keys.  A group
+    also stops silently at a slot that a transaction has locked, so each group may get a second request, which
+    waits for the lock.
     """
     group_of_slot = connection.port.slot_map
     options = split_database(args)[1][2:]
@@ -180,7 +183,8 @@ def _scan(
         group = group_of_slot[parse_cursor(cursor)[0]]
         words = [args[0], cursor, *options, *count_option, *args[2 + len(options) :]]
         [reply] = ask_groups(connection, [(group, encode_request(words))], write=False)
-        if not reply.startswith(b"*2\r\n$"):  # A later group's error comes with the next call.
+        # An error after the first request is left for the next SCAN call.
+        if not reply.startswith(b"*2\r\n$"):
             return [cursor, found] if count_option else Encoded(reply)
         _two, _length, following, names = reply.split(b"\r\n", 3)
         if names != _NO_NAMES:
@@ -199,7 +203,7 @@ def _scan(
 
 
 def _scan_count(options: list[bytes]) -> int:
-    """Return the COUNT of options that a group has accepted."""
+    """Return the effective COUNT of a SCAN whose options a group has already validated."""
     given = [
         int(value)
         for name, value in zip(options[::2], options[1::2], strict=True)
@@ -209,7 +213,7 @@ def _scan_count(options: list[bytes]) -> int:
 
 
 def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset[int]) -> bytes | None:
-    """Advance a cursor over slots that no group in scope owns; return None if no others follow."""
+    """Advance a cursor past slots that no group in `scope` owns.  Return None if no slots remain."""
     slot = served = parse_cursor(cursor)[0]
     while served < SLOTS and group_of_slot[served] not in scope:
         served += 1
@@ -222,7 +226,7 @@ def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset
 def digest(connection: Session, args: list[bytes]) -> Value:
     """REDRAFT DIGEST [group ...]: make every replica compute a digest of its state at the same entry.
 
-    Replies with [[group, index of the entry], ...], without the groups that do not exist.
+    The reply is [[group, index of the entry], ...].  It omits groups that don't exist.
     """
     request, named = encode_request(args[:2]), set(map(arguments.non_negative, args[2:]))
     requests = [(group, request) for group in _scope(connection, write=True) if group in named or not named]
@@ -231,7 +235,7 @@ def digest(connection: Session, args: list[bytes]) -> Value:
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {b"digest": digest}
-"""Of REDRAFT."""
+"""This module's subcommands of REDRAFT."""
 
 HANDLERS: dict[bytes, Handler] = {
     b"clusterscan": clusterscan,

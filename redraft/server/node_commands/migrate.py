@@ -1,7 +1,7 @@
-"""MIGRATE: moves keys to another server, by DUMP, RESTORE there, and DEL.
+"""MIGRATE: moves keys to another server with a local DUMP, a remote RESTORE and a local DEL.
 
-The keys are locked as for a script, and a thread talks to the other server, so only commands on these keys
-wait.  Always true: a key is deleted only after the other server has acknowledged its last value.
+The keys are locked as they would be for a script, and a thread talks to the target, so only commands on these
+keys wait.  A key is deleted only after the target has acknowledged its latest value.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
 
 TTL_MS_MAX: Final = INT64_MAX - (1 << 43)
-"""A longer time to live is cut to this, so that the target can add its clock to it without overflow."""
+"""The longest TTL that MIGRATE sends, so that the target can add its clock without overflow."""
 TRANSFERS_MAX: Final = 32
-"""Of one node at a time."""
+"""The most MIGRATE commands that a node runs concurrently."""
 TRANSFER_MS_MAX: Final = 60_000
-"""How long the keys stay locked for the other server, whatever the timeout is."""
+"""The longest time that MIGRATE keeps keys locked while it waits for the target, whatever the timeout."""
 DEFAULT_TIMEOUT_MS: Final = 1000
 REPLY_BYTES_MAX: Final = 1024
 TOO_LARGE: Final = f"ERR MIGRATE may move {TRANSACTION_BYTES_MAX} bytes. Not executed"
@@ -56,7 +56,10 @@ _transfers: Final = threading.Semaphore(TRANSFERS_MAX)
 
 
 class _Target:
-    """The other server.  `replies` has those to RESTORE so far; `failure` says why the others are missing."""
+    """The target server of a MIGRATE.
+
+    `replies` holds the RESTORE replies received so far, and `failure` explains why any others are missing.
+    """
 
     def __init__(self, args: list[bytes], login: list[bytes]) -> None:
         self._host, self._port = args[1], arguments.integer(args[2])
@@ -70,7 +73,7 @@ class _Target:
         self.failure = b"IOERR error or timeout connecting to the client"
 
     def restore(self, requests: list[Words]) -> None:
-        """Send the requests, and wait for their replies."""
+        """Send the RESTORE requests from a thread, and wait for their replies."""
         if not _transfers.acquire(blocking=False):
             raise CommandError(f"TRYAGAIN This node runs {TRANSFERS_MAX} MIGRATE commands. Not executed")
         end_s = time.monotonic() + TRANSFER_MS_MAX / 1000
@@ -90,7 +93,8 @@ class _Target:
 
     def _exchange(self, sock: socket.socket, requests: list[Words]) -> None:
         with sock.makefile("rb") as file:
-            for words in self._greetings:  # one by one, or keys might get into the wrong database
+            # Wait for AUTH and SELECT to succeed, or the keys might land in the wrong database.
+            for words in self._greetings:
                 sock.sendall(encode_request(words))
                 if (reply := _read_status(file)) != _OK:
                     self.failure = _refusal(reply)
@@ -98,7 +102,8 @@ class _Target:
             _send(sock, requests)
             for _ in requests:
                 self.replies.append(_read_status(file))
-            for at, words in enumerate(requests):  # the newer formats of Redis are refused by other servers
+            # Other servers reject Redis's newer dump formats, so retry in Valkey's.
+            for at, words in enumerate(requests):
                 if self.replies[at] == _WRONG_VERSION and (other := _for_valkey(words)) != words:
                     _send(sock, [other])
                     self.replies[at] = _read_status(file)
@@ -106,7 +111,7 @@ class _Target:
 
 def _send(sock: socket.socket, requests: list[Words]) -> None:
     unsent = memoryview(b"".join(map(encode_request, requests)))
-    while unsent:  # the timeout is for each step
+    while unsent:  # Unlike with sendall, the timeout applies to each send.
         unsent = unsent[sock.send(unsent) :]
 
 

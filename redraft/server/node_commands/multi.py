@@ -1,4 +1,4 @@
-"""MULTI, DISCARD, WATCH and UNWATCH.  Queueing and EXEC are `redraft.server.execution.queued_commands`."""
+"""MULTI, DISCARD, WATCH and UNWATCH.  For EXEC, see `redraft.server.execution.queued_commands`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def multi(connection: Session, _args: list[bytes]) -> Value:
 
 
 def discard(connection: Session, _args: list[bytes]) -> Value:
-    """DISCARD: drop the queue and the watch."""
+    """DISCARD: drop the queued commands and unwatch all keys."""
     if connection.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
     connection.end_transaction()
@@ -32,20 +32,18 @@ def discard(connection: Session, _args: list[bytes]) -> Value:
 
 
 def exec_without_multi(connection: Session, _args: list[bytes]) -> Value:
-    """EXEC after MULTI does not come here."""
+    """Reject an EXEC outside a transaction.  The planner itself handles an EXEC after MULTI."""
     assert connection.transaction is None
     raise CommandError("ERR EXEC without MULTI")
 
 
 def unwatch(connection: Session, _args: list[bytes]) -> Value:
-    """UNWATCH: drop the watch."""
     connection.unwatch()
     return OK
 
 
 def watch(connection: Session, args: list[bytes]) -> Reply:
-    """WATCH key [key ...]: the groups reply with the indexes of their logs since when the keys are
-    watched."""
+    """WATCH key [key ...]: ask each group for its current log index, and watch the keys from that index."""
     if connection.transaction is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     keys = args[1:]
@@ -72,8 +70,9 @@ def watch(connection: Session, args: list[bytes]) -> Reply:
 
 
 def _groups_of(connection: Session, keys: list[bytes]) -> dict[int, list[bytes]]:
-    """Return the keys that are to be watched by group; other keys that are watched must be in the same one,
-    unless the port has transactions over several groups.
+    """Return the keys to watch, by group, or raise CommandError.
+
+    Unless the port allows transactions over several groups, all watched keys must be in one group.
     """
     port = connection.port
     slot_map = port.slot_map

@@ -1,10 +1,11 @@
-"""SUBSCRIBE, PUBLISH, PUBSUB and the like.  No group is involved, and nothing is logged.
+"""SUBSCRIBE, PUBLISH, PUBSUB and related commands.  They involve no group and write no log entry.
 
-A message reaches the clients that are subscribed when it arrives at their node, at most once.  PUBLISH and
-PUBSUB count the subscribers of all nodes; on the cluster ports those of this node, as Redis Cluster does.
+A message is delivered at most once, to the clients that are subscribed when it reaches their node.  PUBLISH
+and PUBSUB count the subscribers of all nodes, except on the cluster ports, where they count only this node's,
+as in Redis Cluster.
 
-Confirmations of subscriptions are pushed like messages, so they keep their place between those, and CLIENT
-REPLY does not suppress them.
+Subscription confirmations are pushed like messages, so they stay in order with messages, and CLIENT REPLY
+doesn't suppress them.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ from redraft.server.sessions.session import Session
 
 def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
     def subscribe(connection: Session, args: list[bytes]) -> Reply:
-        """(P|S)SUBSCRIBE name [name ...]; shard channels need a node that serves their slot."""
+        """(P|S)SUBSCRIBE name [name ...].  A shard channel needs a port that serves its slot."""
         group = _groups_serving(connection, args[1:])[0] if kind is ChannelKind.SHARD else 0
         user, slot_map = connection.user, connection.port.slot_map
 
         def add(names: Sequence[bytes]) -> None:
-            """The user's rights and the slot's group may have changed since the first slice."""
+            """Subscribe to one slice of the names, rechecking permissions and slots if they have changed."""
             if connection.user is not user and (not connection.user or connection.user.check([verb, *names])):
                 connection.close()
                 return
@@ -46,7 +47,7 @@ def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
 
 def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
     def unsubscribe(connection: Session, args: list[bytes]) -> Reply:
-        """(P|S)UNSUBSCRIBE [name ...]: of these names, or of all."""
+        """(P|S)UNSUBSCRIBE [name ...].  Without names, end all subscriptions of this kind."""
         names = args[1:] or subscriptions.names(connection, kind)
         if names:
             return _change_subscriptions(
@@ -62,7 +63,7 @@ def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
 def _change_subscriptions(
     connection: Session, names: Sequence[bytes], change: Callable[[Sequence[bytes]], None]
 ) -> Reply:
-    """Call `change` with a slice of the names at a time; the client's next command waits for the last."""
+    """Call `change` on one slice of the names at a time, and block the client until all are done."""
 
     def change_slice(some: slice) -> None:
         if connection.closed:
@@ -71,7 +72,7 @@ def _change_subscriptions(
             connection.front.peer_subscriptions.withhold(connection)
         change(names[some])
         if some.stop >= len(names):
-            connection.reply(b"")  # sends the pushed confirmations, unless they are withheld
+            connection.reply(b"")  # An empty reply flushes the confirmations, unless they are withheld.
 
     connection.block(BlockedOn.PEERS)
     subscriptions.in_slices(connection, len(names), change_slice)

@@ -26,12 +26,13 @@ def replconf(connection: Session, args: list[bytes]) -> Value:
         if option == b"rdb-only":
             connection.wants_rdb_only = bool(arguments.integer(value))
         elif option == b"rdb-filter-only" and value.lower() in {b"functions", b""}:
-            connection.wants_functions_only = True  # only with rdb-only
-        elif option == b"listening-port":  # any server sends it, and redis-cli does not
+            connection.wants_functions_only = True  # This takes effect only together with rdb-only.
+        elif option == b"listening-port":  # Every replica sends this option, but redis-cli doesn't.
             connection.dialect = connection.dialect or Dialect.REDIS_7
-        elif option == b"capa" and value.lower() == b"rdb-channel-repl":  # since Redis 8.0
+        # Redis sends this capability from version 8.0 on.
+        elif option == b"capa" and value.lower() == b"rdb-channel-repl":
             connection.dialect = Dialect.REDIS
-        elif option == b"version" and _VALKEY_9_OR_LATER.match(value):  # Redis sends no version
+        elif option == b"version" and _VALKEY_9_OR_LATER.match(value):  # Only Valkey sends its version.
             connection.dialect = Dialect.VALKEY
         elif option not in _IGNORED_OPTIONS:
             raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % option)
@@ -39,7 +40,7 @@ def replconf(connection: Session, args: list[bytes]) -> Value:
 
 
 def sync(connection: Session, _args: list[bytes]) -> Reply:
-    """SYNC; after REPLCONF rdb-only 1 the connection ends with the file."""
+    """SYNC.  After REPLCONF rdb-only 1, the connection is closed at the end of the RDB file."""
     front, mode = connection.front, "sync"
     if connection.wants_rdb_only:
         is_small = front.config.engine == "hash" and front.node.used_bytes() <= rdb_sync.IN_MEMORY_BYTES_MAX
@@ -49,16 +50,17 @@ def sync(connection: Session, _args: list[bytes]) -> Reply:
 
 
 def psync(connection: Session, _args: list[bytes]) -> Reply:
-    """PSYNC replicationid offset: no stream is ever continued."""
+    """PSYNC replicationid offset: always perform a full resynchronization."""
     try:
         connection.front.rdb_sync.add(connection, "psync", _server(connection))
-    except CommandError as refused:  # after this code a replica waits a second, after others not at all
+    # A replica waits a second after NOMASTERLINK, but retries at once after other errors.
+    except CommandError as refused:
         raise CommandError.of(refused.reply.replace(b"-ERR", b"-NOMASTERLINK", 1)) from None
     return Reply.LATER
 
 
 def _server(connection: Session) -> list[str]:
-    """Return what the process that makes the reply must know about the client, if that is a server."""
+    """Return a replica's RDB dialect and modules as arguments for the child process, or [] for redis-cli."""
     return [connection.dialect, *connection.front.config.replica_modules] if connection.dialect else []
 
 

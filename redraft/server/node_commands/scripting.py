@@ -1,6 +1,6 @@
-"""SCRIPT and FUNCTION.  All but KILL wait for the topology group, in a task.
+"""SCRIPT and FUNCTION.  Every subcommand except KILL runs in a task and waits for the topology group.
 
-They wait in a transaction too, because EXEC runs them in a task of its own.
+They can wait even inside a transaction, because EXEC runs them in a task of its own.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NO_SHA: Final = b"0" * 40
 
 
 def _kill(front: Services, args: list[bytes]) -> bytes | None:
-    """Return the error reply if this process has nothing to kill."""
+    """Kill this process's long-running script or function.  Return None, or the error reply on failure."""
     try:
         front.scripts.long_scripts.kill(args[0].upper().decode())
     except CommandError as failure:
@@ -77,7 +77,7 @@ def _script_flush(connection: Session, args: list[bytes]) -> Value:
 
 
 def _add(connection: Session, codes: Sequence[bytes], policy: bytes, clash: bytes) -> bytes:
-    """Store libraries; return the name of the last one.  `clash` is the error for a name that is taken."""
+    """Store function libraries, and return the last one's name.  `clash` is the error for a name in use."""
     scripts = connection.front.scripts
     if connection.front.node.is_over_memory:
         raise CommandError(OVER_MEMORY)
@@ -88,7 +88,7 @@ def _add(connection: Session, codes: Sequence[bytes], policy: bytes, clash: byte
             libraries.clear()
         for library in added:
             old = libraries.get(library.name)
-            # A client of Redis Cluster sends the command to every primary, and all but one find it done.
+            # A Redis Cluster client sends the command to every primary, so an identical library is no error.
             if old and policy != b"replace" and not (connection.port.cluster_enabled and old == library):
                 raise CommandError(clash % library.name)
             libraries[library.name] = library
@@ -117,7 +117,8 @@ def _restore(connection: Session, args: list[bytes]) -> Value:
 
 def _delete(connection: Session, args: list[bytes]) -> Value:
     def edit(libraries: dict[bytes, LibraryRecord]) -> None:
-        if libraries.pop(args[2], None) is None and not connection.port.cluster_enabled:  # as in `_add`
+        # A Redis Cluster client sends the command to every primary, so a missing library is no error.
+        if libraries.pop(args[2], None) is None and not connection.port.cluster_enabled:
             raise CommandError("ERR Library not found")
 
     connection.front.scripts.catalog.change_libraries(edit)
@@ -205,21 +206,21 @@ FUNCTION: Final[dict[bytes, Handler]] = {
 
 
 class QueuedScripts:
-    """Lets the calls in a transaction see its SCRIPT LOAD and SCRIPT FLUSH, which are executed after them."""
+    """Lets a transaction's script calls see its SCRIPT LOAD and SCRIPT FLUSH, which actually run later."""
 
     def __init__(self) -> None:
         self._sources: dict[bytes, bytes] = {}
         self._is_flushed = False
 
     def note(self, args: list[bytes]) -> None:
-        """Take the next SCRIPT."""
+        """Record the effect of the transaction's next SCRIPT command."""
         if args[1].lower() == b"load":
             self._sources[sha1hex(args[2])] = args[2]
         elif args[1].lower() == b"flush" and _is_flush_mode(args[2:]):
             self._sources, self._is_flushed = {}, True
 
     def resolved(self, request: bytes) -> bytes:
-        """Return what to execute for the next command that is for groups."""
+        """Return the transaction's next command, with EVALSHA rewritten for earlier loads and flushes."""
         if not (self._sources or self._is_flushed):
             return request
         name, *args = split_request(request)

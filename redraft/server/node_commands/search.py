@@ -36,7 +36,10 @@ _SETTINGS: Final = {
 
 
 def _guarded(handler: Callable[[Session, list[bytes]], Value]) -> Handler:
-    """Run a handler as a task.  It changes data only through the log, so a bug need not end the node."""
+    """Wrap a search handler to run as a task, and to turn unexpected exceptions into error replies.
+
+    Search changes data only through the log, so a bug in it needn't stop the node.
+    """
 
     def handle(connection: Session, args: list[bytes]) -> Value:
         try:
@@ -66,7 +69,7 @@ def _authorize(connection: Session, args: list[bytes], definition: Definition, a
 def _query(
     method: Callable[[Search], Callable[[Definition, list[bytes], int], bytes]], missing: bytes = b""
 ) -> Handler:
-    """Return the handler of a command that reads an index.  `missing` replaces the error for no index."""
+    """Return the handler of a command that reads an index.  `missing` overrides the "No such index" error."""
 
     def handle(connection: Session, args: list[bytes]) -> Value:
         def reply_for(definition: Definition) -> bytes:
@@ -81,7 +84,7 @@ def _query(
 
 
 def _change(method: Callable[[Search], Callable[[list[bytes], Authorize], None]]) -> Handler:
-    """Return the handler of a command that changes the definitions."""
+    """Return the handler of a command that changes index definitions."""
 
     def handle(connection: Session, args: list[bytes]) -> Value:
         if connection.port.role != "master":
@@ -118,7 +121,10 @@ def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) ->
 
 
 def _read_cursor(connection: Session, index_id: int, cursor_id: int, count: int | None) -> bytes:
-    """Read a cursor at its node.  A lost page ends the cursor, because the next read would skip rows."""
+    """Read a page from the node that owns a search cursor, or delete the cursor if `count` is None.
+
+    A lost page deletes the cursor, because the next read would skip rows.
+    """
     peer_clients = connection.front.peer_clients
     if not (peers := peer_clients.nodes_of([cursor_id])):
         return connection.front.search.cursors.read(index_id, cursor_id, count)

@@ -1,7 +1,7 @@
-"""CLUSTER SLOT-STATS: the keys and the bytes of each slot in the port's scope.
+"""CLUSTER SLOT-STATS: the number of keys and bytes in each slot of the port's scope.
 
-Groups keep both figures anyway, and each is asked for its slots.  Nothing counts CPU time or traffic by slot,
-so these metrics are left out, as in Redis without `cluster-slot-stats-enabled`.
+Groups already track both figures, so each group is simply asked about its slots.  CPU time and traffic aren't
+measured by slot and are left out, as in Redis without `cluster-slot-stats-enabled`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from redraft.topology.slots import SLOTS
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 _METRICS: Final = {b"key-count": 1, b"memory-bytes": 2}
-"""Their positions in `SLOT_FIGURES`."""
+"""Maps each ORDERBY metric to its position in a `SLOT_FIGURES` record."""
 _BAD_LIMIT: Final = f"ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
 _KEYS: Final = b"\r\n$9\r\nkey-count\r\n:%d\r\n"
 _BYTES: Final = b"$12\r\nmemory-bytes\r\n:%d\r\n"
@@ -57,7 +57,8 @@ def slot_stats(connection: Session, args: list[bytes]) -> Value:
         return []
     merged = merge_replies(SLOT_STATS, call_groups(connection, requests, write=False))
     rows = sorted(SLOT_FIGURES.iter_unpack(b"".join(split_request(merged))))
-    rows.sort(key=itemgetter(query.order_by), reverse=query.is_descending)  # stable: ties stay by slot
+    # The sort is stable, so ties stay in slot order.
+    rows.sort(key=itemgetter(query.order_by), reverse=query.is_descending)
     del rows[query.limit :]
     whole, short = _ROW[connection.proto], _ROW_WITHOUT_BYTES[connection.proto]
     lines = [whole % row if row[2] >= 0 else short % row[:2] for row in rows]
@@ -92,7 +93,7 @@ def _parse(args: list[bytes]) -> _Query:
 
 
 def parse_slot(word: bytes) -> int:
-    """Return the number of a slot; raises CommandError."""
+    """Parse a slot number, or raise CommandError."""
     slot = arguments.parse_integer(word)
     if slot is None or not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid or out of range slot")

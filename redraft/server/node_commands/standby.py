@@ -30,7 +30,6 @@ _NOT_OWNER: Final = "NOTOWNER The cluster is no standby, or has another owner"
 
 @in_task
 def standby(connection: Session, args: list[bytes]) -> Value:
-    """Execute REDRAFT STANDBY."""
     node = connection.front.node
     require_semantics(connection, RELEASE_0_4, b"redraft standby")
     begin_wait(connection)
@@ -64,7 +63,10 @@ def standby(connection: Session, args: list[bytes]) -> Value:
 
 
 def _name(word: bytes) -> str:
-    """INFO shows the source, so it must be one line, and must not have the password of a URL."""
+    """Validate the name of a standby's owner or source.
+
+    INFO shows the source, so it must be a single line, and must not contain a URL's password.
+    """
     text = word.decode(errors="surrogateescape")
     if len(word) > STANDBY_NAME_BYTES_MAX or not text.isprintable() or "@" in text:
         raise CommandError(
@@ -73,7 +75,7 @@ def _name(word: bytes) -> str:
     return text
 
 
-# ---- the next role ----
+# ---- role transitions ----
 
 
 def _owned(owner: str, role: ClusterRole) -> ClusterRole:
@@ -83,7 +85,7 @@ def _owned(owner: str, role: ClusterRole) -> ClusterRole:
 
 
 def _begun(owner: str, source: str, previous: list[str], wall_ms: int, role: ClusterRole) -> ClusterRole:
-    if previous not in ([], [role.owner]) and not role.may_write(owner):  # The owner may repeat it.
+    if previous not in ([], [role.owner]) and not role.may_write(owner):  # The owner may repeat BEGIN.
         raise CommandError(_NOT_OWNER)
     return replace(
         role,
@@ -123,7 +125,7 @@ def _wait(node: NodeApi, condition: Callable[[], bool]) -> None:
 
 
 def _current(node: NodeApi) -> ClusterRole:
-    """Return the role with all changes that were acknowledged so far."""
+    """Return the cluster's standby role, including every change that has been acknowledged so far."""
     index = read_groups(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP].index
     _wait(node, lambda: node.applied_index(TOPOLOGY_GROUP) >= index)
     node.role_fence.follow_log()
@@ -131,7 +133,7 @@ def _current(node: NodeApi) -> ClusterRole:
 
 
 def _change(node: NodeApi, edit: Callable[[ClusterRole], ClusterRole]) -> None:
-    """Store the next version of the role, unless another change comes first."""
+    """Store an edited version of the cluster's role.  Raises CommandError if another change came first."""
     before = _current(node)
     after = replace(edit(before), version=before.version + 1)
     _wait(node, lambda: not node.drains_writes)
@@ -141,13 +143,14 @@ def _change(node: NodeApi, edit: Callable[[ClusterRole], ClusterRole]) -> None:
 
 
 def _fence(connection: Session, edit: Callable[[ClusterRole], ClusterRole]) -> int:
-    """Change the role, and commit an entry in every group.  Return the latest of their clocks in Unix time.
+    """Change the cluster's role, commit an entry in every group, and return their latest clock in Unix ms.
 
-    The locks of the cut wait for the transactions that were decided under the old role.
+    Locking all slots waits for the transactions that were decided under the old role.
     """
     node = connection.front.node
     _change(node, edit)
     _wait(node, lambda: not node.drains_writes)
-    write(node, StoreNewer(ROLE_KEY, 0, b""))  # It has no effect, but follows any change of scripts or users.
+    # This write has no effect, but it commits after any pending change of scripts or users.
+    write(node, StoreNewer(ROLE_KEY, 0, b""))
     answers = read_groups(node, list(cut(connection.front.coordinator))).values()
     return max(node.role.held_ms, *(each.clock_ms - each.clock_offset_ms for each in answers))

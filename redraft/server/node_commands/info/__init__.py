@@ -1,1 +1,1 @@
-"""What a node says about itself: INFO, REDRAFT STATUS, its version, and whether it is a cluster."""
+"""What a node reports about itself in INFO, HELLO and REDRAFT STATUS.  Start with `sections`."""

@@ -1,13 +1,15 @@
-"""Which clients are told on the client port that there is no cluster.
+"""Decides which clients on the client port are told that cluster support is disabled.
 
-Some clients ask CLUSTER to find out what kind of server they have, and refuse commands on several slots once
-they get an answer.  Clients that were set up for a cluster ask the same, and need the answer.  Only the name
-that a client gives itself tells them apart.
+Some clients send CLUSTER to detect the kind of server, and refuse multi-slot commands once they get an
+answer.  Clients that are configured for a cluster send the same command, and need the answer.  Only the name
+that a client reports tells the two kinds apart.
 
-Releases before 0.3 answered everybody, and programs depend on that: so do their clusters, by default.
+Releases before 0.3 answered every client.  Programs depend on that, so clusters founded by those releases
+still do by default.
 
-A node in a container can't know which ports are published, or under which numbers.  Until it is told, it is a
-plain server to the clients outside, as a map of the cluster would send them to the wrong place.
+A node in a container can't know which of its ports are published, or under which numbers.  Until that is
+configured, it appears as a standalone server to outside clients, because a cluster map would send them to the
+wrong addresses.
 """
 
 from __future__ import annotations
@@ -26,18 +28,18 @@ _SEVERAL_ADDRESSES: Final = ". Give the client one address, or primary ports, or
 
 
 class Probe(NamedTuple):
-    """How a kind of client is recognized; the patterns are searched for."""
+    """The regular expressions that recognize a client library which probes for cluster mode."""
 
     lib_name: bytes
     name: bytes = b""
-    """The default name of its connections, for versions without CLIENT SETINFO."""
+    """A pattern for the library's default connection name, for versions without CLIENT SETINFO."""
     subcommand: bytes = b""
-    """The only one to refuse, if the same library also has a client for clusters."""
+    """The only CLUSTER subcommand to refuse, if the library also has a cluster client.  Empty means all."""
     remedy: str = ""
-    """Added to the error, for a client that may show it and does not compare the whole text."""
+    """Advice to append to the error, if the library may show the error and doesn't compare its whole text."""
 
     def matches(self, connection: Session, subcommand: bytes) -> bool:
-        """Whether the connection is of this kind, and must not get an answer."""
+        """Return whether the connection uses this library, and must be refused this CLUSTER subcommand."""
         return self.subcommand in {b"", subcommand} and bool(
             re.search(self.lib_name, connection.lib_name)
             or (self.name and re.search(self.name, connection.name))
@@ -45,14 +47,16 @@ class Probe(NamedTuple):
 
 
 PROBES: Final = (
-    Probe(rb"^(rueidis|valkey)($|\()", remedy=_SEVERAL_ADDRESSES),  # and valkey-go: CLUSTER SLOTS or SHARDS
-    Probe(rb"^SE\.Redis", name=rb"\(SE\.Redis-v"),  # StackExchange.Redis: CLUSTER NODES
-    Probe(rb"^go-redis\(", subcommand=b"info"),  # JuiceFS; the ClusterClient starts with CLUSTER SLOTS
+    # rueidis and valkey-go probe with CLUSTER SLOTS or SHARDS.
+    Probe(rb"^(rueidis|valkey)($|\()", remedy=_SEVERAL_ADDRESSES),
+    Probe(rb"^SE\.Redis", name=rb"\(SE\.Redis-v"),  # StackExchange.Redis probes with CLUSTER NODES.
+    # JuiceFS probes with CLUSTER INFO, whereas go-redis's ClusterClient starts with CLUSTER SLOTS.
+    Probe(rb"^go-redis\(", subcommand=b"info"),
 )
 
 
 def client_port_mode(front: Services) -> str:
-    """Return the setting, with `auto` resolved."""
+    """Return the `client_port_mode` setting, with `auto` resolved from the cluster's founding release."""
     if front.config.client_port_mode != "auto":
         return front.config.client_port_mode
     return "detect" if front.node.founding_semantics >= semantics.RELEASE_0_3 else "cluster"
@@ -65,7 +69,10 @@ def _has_no_address_for(connection: Session) -> bool:
 
 
 def cluster_refusal(connection: Session, subcommand: bytes = b"") -> str:
-    """Return a client's error for this subcommand of CLUSTER, or for all; empty if it gets an answer."""
+    """Return the error that hides a CLUSTER subcommand from a client, or "" if the client may use it.
+
+    Without `subcommand`, return an error only if all subcommands are hidden.
+    """
     mode = "standalone" if _has_no_address_for(connection) else client_port_mode(connection.front)
     if connection.port.cluster_enabled or mode == "cluster":
         return ""
@@ -76,7 +83,7 @@ def cluster_refusal(connection: Session, subcommand: bytes = b"") -> str:
 
 
 def unless_hidden(handler: Handler) -> Handler:
-    """Wrap the handler of CLUSTER."""
+    """Wrap the CLUSTER handler so that it fails for clients that should see a standalone server."""
 
     def handle(connection: Session, args: list[bytes]) -> Value | Reply:
         if refusal := cluster_refusal(connection, args[1].lower()):

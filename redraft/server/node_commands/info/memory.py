@@ -1,4 +1,7 @@
-"""The section `memory` of INFO, and MEMORY STATS.  `used_memory` is the estimate that `maxmemory` limits."""
+"""The `memory` section of INFO, and MEMORY STATS.
+
+`used_memory` is the estimate that `maxmemory` limits.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +33,17 @@ _STATS: Final = {
     "fragmentation": "mem_fragmentation_ratio",
     "fragmentation.bytes": "mem_fragmentation_bytes",
 }
-"""The fields of INFO, by their names in MEMORY STATS."""
+"""Maps each MEMORY STATS field to the INFO field that supplies its value."""
 
 
 def resident_bytes() -> int:
-    """Return the memory of this process."""
+    """Return the resident set size of this process."""
     with open("/proc/self/statm", "rb") as file:
         return int(file.read().split()[1]) * _PAGE_BYTES
 
 
 def memory_fields(connection: Requester) -> dict[str, object]:
-    """Return the fields that the node does not have itself."""
+    """Return the INFO memory fields that the front end adds to those from the node."""
     front, catalog = connection.front, connection.front.scripts.catalog
     used, resident, lua = front.node.used_bytes(), resident_bytes(), front.scripts.interpreters.memory_bytes
     front.counters.peak_bytes = max(front.counters.peak_bytes, used)
@@ -93,7 +96,6 @@ def _human(size: float) -> str:
 
 
 def memory_stats(connection: Session, _args: list[bytes]) -> Value:
-    """MEMORY STATS."""
     node = connection.front.node
     fields = {**node.info()["memory"], **memory_fields(connection)}
     stats: dict[str, Value] = {"replication.backlog": 0, "clients.slaves": 0, "aof.buffer": 0}

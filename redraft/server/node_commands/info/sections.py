@@ -1,6 +1,6 @@
-"""INFO with Redis's fields, and REDRAFT STATUS.
+"""INFO, with the same fields as Redis, and REDRAFT STATUS.
 
-The front end knows about clients and traffic.  Values on keys, memory and Raft come from
+The front end supplies the fields about clients and traffic.  Those about keys, memory and Raft come from
 `redraft.node.status.info_of`.
 """
 
@@ -183,7 +183,7 @@ def _replication(connection: Requester) -> Fields:
 
 
 def role(connection: Session, _args: list[bytes]) -> Value:
-    """ROLE: each group has a log of its own, so there is no offset."""
+    """ROLE.  The replication offset is always 0, because each group has its own log."""
     fields = _replication(connection)
     if fields["role"] == "master":
         return [
@@ -196,9 +196,9 @@ def role(connection: Session, _args: list[bytes]) -> Value:
 
 
 def _replicas(connection: Requester, *, redirecting: bool = True) -> list[tuple[str, int]]:
-    """Return the replica port of each peer that answers, or without `redirecting` its client port.
+    """Return the host and replica port of each responsive peer, or its client port without `redirecting`.
 
-    Some standard clients send their reads to the addresses in INFO, and could not follow MOVED.
+    Some standalone clients send their reads to the addresses in INFO, and can't follow MOVED.
     """
     node = connection.front.node
     peers = [
@@ -277,7 +277,7 @@ def _cpu(_connection: Requester) -> Fields:
 
 
 def _cluster(connection: Requester) -> Fields:
-    """`redis-cli --cluster` looks here whether CLUSTER is answered."""
+    """Return INFO's cluster section, which `redis-cli --cluster` checks before it sends CLUSTER."""
     is_standalone = connection.front.config.client_port_mode == "standalone"
     return {"cluster_enabled": int(connection.port.cluster_enabled or not is_standalone)}
 
@@ -323,7 +323,7 @@ def info(connection: Session, args: list[bytes]) -> Value:
 
 
 def sections(connection: Requester, wanted: set[str]) -> Iterator[tuple[str, Fields]]:
-    """Yield the title and the fields of each section that is wanted."""
+    """Yield the title and fields of each requested INFO section."""
     node_fields, offsets = connection.front.node.info(), connection.front.stats.offsets
     for title, fields_of in SECTIONS.items():
         section = title.lower()
@@ -363,7 +363,7 @@ def _check(connection: Session, check: Check) -> Value:
 
 
 def _whole_status(connection: Session) -> Value:
-    """The rows of many groups are made in slices, between which other clients are served."""
+    """Return REDRAFT STATUS as JSON.  With many groups, yield to other clients while building it."""
     node = connection.front.node
     if len(node.cluster.groups) <= STATUS_SLICE_GROUPS or not connection.may_wait:
         return json.dumps(_with_tls_ports(connection, node.status()))

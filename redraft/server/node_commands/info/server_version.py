@@ -1,8 +1,9 @@
-"""The version in the reply to HELLO, and the modules in HELLO, INFO and MODULE LIST.
+"""The server version that HELLO reports, and the modules that HELLO, INFO and MODULE LIST report.
 
-rueidis and valkey-go read CLUSTER SHARDS if HELLO says 8 or more, and keep one shard for each primary.  So
-these two go together: a node that says so in HELLO lists one shard for each primary.  Releases before 0.3
-listed one for each group, and programs may depend on that: so do their clusters by default, and say 7.4.
+If HELLO reports version 8 or later, rueidis and valkey-go read CLUSTER SHARDS and keep only one shard per
+primary.  A node that reports such a version therefore lists one shard per primary.  Releases before 0.3
+listed one shard per group.  Programs may depend on that, so by default, clusters founded by those releases
+still do, and report version 7.4.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from redraft.server.sessions.session import Services
 
 
 def hello_version(front: Services) -> str:
-    """Return the setting, with `auto` resolved."""
+    """Return the Redis version that HELLO reports: the `hello_version` setting, with `auto` resolved."""
     if front.config.hello_version != "auto":
         return front.config.hello_version
     if front.node.founding_semantics < RELEASE_0_3 <= front.node.semantics:
@@ -24,7 +25,7 @@ def hello_version(front: Services) -> str:
 
 
 def has_shards_by_primary(front: Services) -> bool:
-    """Whether CLUSTER SHARDS joins the groups that one node leads."""
+    """Return whether CLUSTER SHARDS merges all groups that one node leads into a single shard."""
     major = hello_version(front).partition(".")[0]
     return major.isdecimal() and float(major) >= 8
 
@@ -38,7 +39,7 @@ def module_list(connection: Requester) -> Value:
 
 
 def module_lines(connection: Requester) -> str:
-    """Return the lines of INFO modules, whose fields all have one name."""
+    """Return INFO's modules section as text.  It can't be a dict, because every field is named `module`."""
     return "".join(
         f"module:name={each.name},ver={each.version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
         for each in claims.modules(connection.front.node.semantics)

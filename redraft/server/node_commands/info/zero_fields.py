@@ -1,6 +1,6 @@
-"""Fields of INFO that are always 0: what they count does not exist here, or is not measured.
+"""The INFO fields that are always 0, because what they count doesn't exist here or isn't measured.
 
-The templates of monitoring systems report an error for a field that is missing.
+They are included because the templates of monitoring systems report an error for a missing field.
 """
 
 from __future__ import annotations
