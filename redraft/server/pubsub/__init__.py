@@ -1,1 +1,1 @@
-"""Messages that clients get unasked: pub/sub, keyspace notifications and invalidations."""
+"""Pushed messages: pub/sub, keyspace notifications and cache invalidations.  Start with `channels`."""

@@ -1,12 +1,12 @@
-"""The subscriptions of one node's clients, and how messages reach them.
+"""Keeps the subscriptions of this node's clients, and delivers messages to them.
 
-There are three kinds: channels, patterns of channels, and shard channels (SSUBSCRIBE), which are apart from
-the others.  A message goes to everybody who is subscribed at that moment, channels before patterns, each in
-the order of subscribing.  Nobody is waited for, and nothing is kept.
+There are three kinds of subscriptions: channels, patterns, and shard channels (SSUBSCRIBE), which have their
+own namespace.  A message goes to all current subscribers: first to those of the channel, and then to those of
+patterns, each in order of subscription.  Publishing never waits and stores nothing.
 
-Always true: a name is here exactly as long as it has subscribers.
+Invariant: a name is in the table exactly as long as it has subscribers.
 
-Must not know: connections, slots, other nodes.
+This module knows nothing about connections, slots or other nodes.
 """
 
 from __future__ import annotations
@@ -22,13 +22,16 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
 
 BATCHED_SUBSCRIPTIONS_MAX = 16
-"""With more, it is cheaper to encode each message once than all messages for each subscriber."""
+"""The most subscriptions for which `publish_many` encodes a batch separately for each subscriber.
+
+With more subscriptions, it is cheaper to encode each message once.
+"""
 KEY_EVENTS_PREFIX = b"__key"
-"""How the channels of keyspace notifications begin."""
+"""The common prefix of the channels for keyspace notifications."""
 
 
 class ChannelKind(IntEnum):
-    """What a subscription's name is.  The numbers are sent to peers."""
+    """The kind of a subscription.  The numeric values are part of the peer protocol."""
 
     CHANNEL = 1
     PATTERN = 2
@@ -40,40 +43,43 @@ _FOR_KEY_EVENTS = {
     ChannelKind.CHANNEL: re.compile(KEY_EVENTS_PREFIX),
     ChannelKind.PATTERN: re.compile(rb"%b|(?:%b)[*?[\\]" % (KEY_EVENTS_PREFIX, _HEADS)),
 }
-"""Notifications may reach a name with the prefix, and a pattern with a wildcard after a part of it."""
+"""Regular expressions for the subscriptions that keyspace notifications might reach.
+
+These are names that start with `__key`, and patterns that have a wildcard within that prefix.
+"""
 
 
 class Subscriber(Protocol):
-    """A receiver of messages, in RESP `proto`."""
+    """A receiver of pub/sub messages.  `proto` is its RESP version."""
 
     proto: int
 
     def push(self, data: bytes) -> None:
-        """Take an encoded message; must not subscribe or unsubscribe in this call."""
+        """Deliver an encoded message.  The implementation must not subscribe or unsubscribe."""
         ...
 
 
 Subscribers = dict[Subscriber, None]
-"""In the order of subscribing."""
+"""The subscribers of one name, in order of subscription."""
 Counts = defaultdict[ChannelKind, dict[bytes, int]]
-"""Numbers of subscribers by kind and name; a kind without names is absent."""
+"""Maps a subscription's kind and name to its number of subscribers.  A kind without names is absent."""
 
 
 class Channels:
-    """All subscriptions of a node: `subscribers` by kind and name."""
+    """All subscriptions of a node's clients, indexed by kind and name."""
 
     def __init__(self) -> None:
         self.changed: Counts = defaultdict(dict)
-        """The counts that have changed; the owner empties it."""
+        """The subscriber counts that have changed since the owner last cleared this mapping."""
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
         self.wants_key_events: Callable[[bool], None] = lambda _wants: None
-        """Called when the first name comes that keyspace notifications may reach, and when the last goes."""
+        """The callback for when the node gains its first or loses its last subscriber to keyspace events."""
         self._subscriptions = self._for_key_events = 0
         self._patterns: Patterns | None = None
-        """All patterns; None after a change, until the next message."""
+        """A matcher for all subscribed patterns, or None if the next message must rebuild it."""
 
     def add(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
-        """Subscribe to distinct names; there must be no such subscriptions yet."""
+        """Subscribe to `names`, which must be distinct and new to this subscriber."""
         by_name, changed = self.subscribers[kind], {}
         for name in names:
             subscribers = by_name.setdefault(name, {})
@@ -82,7 +88,7 @@ class Channels:
         self._note_change(kind, changed, 1)
 
     def remove(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
-        """Unsubscribe from distinct names; there must be such subscriptions."""
+        """Unsubscribe from `names`, which must be distinct and currently subscribed to."""
         by_name, changed = self.subscribers[kind], {}
         for name in names:
             subscribers = by_name[name]
@@ -106,11 +112,11 @@ class Channels:
                 self.wants_key_events(not wanted)
 
     def count(self, kind: ChannelKind, name: bytes) -> int:
-        """Return how many subscribers a name has."""
+        """Return the number of local subscribers of a channel or pattern."""
         return len(self.subscribers[kind].get(name, ()))
 
     def publish(self, channel: bytes, message: bytes) -> int:
-        """Send a message to the subscribers of a channel and of matching patterns; return how many."""
+        """Send a message to a channel's subscribers, including patterns, and return their number."""
         subscribers = self.subscribers[ChannelKind.CHANNEL].get(channel)
         count = _send(subscribers, (b"message", channel, message))
         by_pattern = self.subscribers[ChannelKind.PATTERN]
@@ -139,11 +145,11 @@ class Channels:
             subscriber.push(_encode_many(messages, own, subscriber.proto))
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
-        """Return how many would get a message now."""
+        """Return how many local subscriptions would receive a message on this channel."""
         return sum(self.count(*name) for name in self.names_for(channel, shard=shard))
 
     def names_for(self, channel: bytes, *, shard: bool) -> list[tuple[ChannelKind, bytes]]:
-        """Return the names by which a message may be received."""
+        """Return the channel and all subscribed patterns that match it, as (kind, name) pairs."""
         if shard:
             return [(ChannelKind.SHARD, channel)]
         return [
@@ -157,7 +163,7 @@ class Channels:
         return self._patterns.matching(channel)
 
     def publish_shard(self, channel: bytes, message: bytes) -> int:
-        """Send a message to the subscribers of a shard channel; return how many."""
+        """Send a message to the subscribers of a shard channel, and return their number."""
         subscribers = self.subscribers[ChannelKind.SHARD].get(channel)
         return _send(subscribers, (b"smessage", channel, message))
 
@@ -177,7 +183,10 @@ def _send(subscribers: Subscribers | None, words: tuple[bytes, ...]) -> int:
 def _encode_many(
     messages: Sequence[tuple[bytes, bytes]], heads: list[tuple[bytes, list[bytes]]], proto: int
 ) -> bytes:
-    """`heads` has, for each subscription, how its messages begin and its channels."""
+    """Encode a batch of messages for one subscriber.
+
+    For each subscription, `heads` holds the encoded start of its messages and the channels that it matches.
+    """
     by_channel: dict[bytes, tuple[bytes, ...]] = {}
     for head, channels in heads:
         own = ((b">" if proto == 3 else b"*") + head,)

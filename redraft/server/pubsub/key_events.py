@@ -1,7 +1,7 @@
-"""Takes the changes of all groups (`node.keys.change_feed`) to this node's subscribers and tracking table.
+"""Turns the key changes of all groups (`node.keys.change_feed`) into notifications and invalidations.
 
-Every node with a subscriber for notifications gets every change, so a notification goes to this node's
-subscribers only.
+Every node with a subscriber to notifications receives every change, so each node notifies only its own
+subscribers.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from redraft.server.pubsub.channels import Channels
 from redraft.server.pubsub.tracking import TrackingTable
 
 LINGER_MS: Final = 10_000.0
-"""How long a node goes on listening after its last tracking client: the next one need not wait."""
+"""How long a node follows key changes after its last tracking client leaves, so the next needn't wait."""
 
 
 class KeyEvents:
-    """Implements `redraft.node.keys.change_feed.ChangeListener`."""
+    """The front end's `redraft.node.keys.change_feed.ChangeListener`."""
 
     def __init__(
         self,
@@ -46,12 +46,12 @@ class KeyEvents:
             channels.publish_many(self._notifications(change.events))
 
     def missed(self, keys: list[bytes]) -> None:
-        """Publish the misses of reads to all nodes, since no other one knows of them."""
+        """Publish keymiss events to all nodes, because only this node knows about the reads."""
         for channel, message in self._notifications([(b"keymiss", key) for key in keys]):
             self._publish(Published(False, channel, message))
 
     def lost(self) -> None:
-        """Invalidate all keys, since changes may have gone unnoticed."""
+        """Invalidate all tracked keys, because the node may have missed some changes."""
         self._tracking.invalidate_all()
 
     def _notifications(self, events: list[KeyEvent]) -> list[tuple[bytes, bytes]]:
@@ -68,12 +68,12 @@ class KeyEvents:
         return found
 
     def keep_listening(self) -> None:
-        """A client tracks keys."""
+        """Start following key changes for CLIENT TRACKING, and continue for at least LINGER_MS."""
         self._listens_until_ms = self._node.now_ms() + LINGER_MS
         self._feed.set_tracking(on=True)
 
     def review_tracking(self) -> None:
-        """Keep the table's limits, and stop listening when nobody has tracked keys for a while."""
+        """Enforce the tracking table's limits, and stop following changes after LINGER_MS without clients."""
         now_ms = self._node.now_ms()
         if self._tracking.clients:
             self._listens_until_ms = now_ms + LINGER_MS

@@ -1,16 +1,16 @@
-"""How many subscribers each name has at the other nodes: where messages go, and what PUBSUB counts.
+"""Tracks the subscriber counts of other nodes, to route messages and to answer PUBLISH and PUBSUB.
 
-A node tells each peer all its counts when their link opens, and then those that change.  Until it has told
-them all, it gets every message.  What a peer has told is dropped with that link, and is left out of the
-counts while the peer is silent.
+A node sends each peer all its counts when their link opens, and afterwards only the changes.  Until the peer
+has all counts, it forwards every message.  A peer's counts are dropped when its link closes, and are left out
+of totals while the peer is silent.
 
-The confirmation of a (un)subscription is withheld until the peers that answer know of it, unless the client
-can't wait (`Connection.withhold`).  So the changes that a client waits for are told in their cycle.  Other
-changes, the counts for a new link, and those that there was no room for, follow at a message for each tick;
-meanwhile the peer is asked for every message.
+The confirmation of a subscribe or unsubscribe is withheld until all responsive peers know of the change,
+unless the client can't wait (`Connection.withhold`).  Changes that a client waits for are therefore sent in
+the same flush cycle.  Other changes, the counts for a new link, and those that didn't fit into a congested
+link follow at one message per tick.  In the meantime, the node asks the peer for every message.
 
-A peer that learns of a subscription late, be it confirmed or not, sends the messages that it has kept.  Those
-are delivered that would have arrived after the subscription began, had they been sent at once.
+A peer that learns of a subscription late, confirmed or not, sends the recent messages that it has kept.  The
+node delivers those that would have arrived after the subscription began, had they been sent immediately.
 """
 
 from __future__ import annotations
@@ -31,27 +31,30 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.pubsub.channels import ChannelKind, Channels, Counts
 
 TOLD_BYTES_MAX: Final = 256 << 10
-"""The size of a message, besides its last name."""
+"""The size limit of one message of subscriber counts.  The last name in the message may exceed it."""
 _COUNT_BYTES: Final = 16
 MATCHED_PATTERNS_MAX: Final = 16
-"""A peer that names more new patterns at once gets all kept messages: that is cheaper than matching them."""
+"""The most new patterns from a peer that are matched against recent messages.
+
+With more patterns, it is cheaper to send the peer all recent messages.
+"""
 
 Key = tuple[ChannelKind, bytes]
 
 
 class _Peer:
-    """What has passed over one link."""
+    """The state of the exchange of subscriber counts over one peer link."""
 
     def __init__(self, unsent: Counts) -> None:
         self.unsent = unsent
         self.names: dict[int, set[bytes]] = {kind: set() for kind in ChannelKind}
-        """Those with subscribers at the peer."""
+        """The names that have subscribers on the peer, by kind."""
         self.sends_all = True
-        """Whether the peer sends this node every message, as it was last told."""
+        """Whether this node has last asked the peer to forward every message."""
 
 
 class PeerSubscriptions:
-    """One node's view of its peers' subscribers; `takes_all` says whether it needs every message itself."""
+    """This node's view of its peers' subscribers.  `takes_all` returns whether it needs every message."""
 
     def __init__(
         self,
@@ -66,27 +69,27 @@ class PeerSubscriptions:
         self._peers: dict[int, _Peer] = {}
         self._silent: set[int] = set()
         self._counts: dict[int, dict[bytes, dict[int, int]]] = {kind: {} for kind in ChannelKind}
-        """By kind, name and peer; none is 0."""
+        """Maps kind, name and peer to a number of subscribers, which is never 0."""
         self._patterns: Patterns | None = None
         self._releases: list[Callable[[], None]] = []
         self._since_ms: dict[ChannelKind, dict[bytes, float]] = {kind: {} for kind in ChannelKind}
-        """Since when each of this node's names has had subscribers."""
+        """Maps each locally subscribed kind and name to the time at which it got its first subscriber."""
         self._changed_ms = inf
-        """When the first change was made that is not told yet."""
+        """The time of the oldest subscription change that hasn't been sent to the peers."""
         questions.on_link_down.append(self._forget)
 
     # ---- the peers' subscribers ----
 
     def count(self, kind: ChannelKind, name: bytes) -> int:
-        """Return how many subscribers a name has."""
+        """Return the number of subscribers that a channel or pattern has on responsive peers."""
         return self._total(self._counts[kind].get(name, {}))
 
     def names(self, kind: ChannelKind) -> set[bytes]:
-        """Return the names with subscribers."""
+        """Return the channels or patterns that have subscribers on responsive peers."""
         return {name for name, by_peer in self._counts[kind].items() if not self._silent.issuperset(by_peer)}
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
-        """Return how many would get a message now."""
+        """Return how many subscriptions on responsive peers would receive a message on this channel."""
         return self._total(self.peers_for(channel, shard=shard))
 
     def _total(self, by_peer: dict[int, int]) -> int:
@@ -95,7 +98,7 @@ class PeerSubscriptions:
         return sum(count for peer, count in by_peer.items() if peer not in self._silent)
 
     def peers_for(self, channel: bytes, *, shard: bool) -> dict[int, int]:
-        """Return how many subscribers would get a message now at each peer, silent ones included."""
+        """Return the number of subscriptions that match a channel on each peer, including silent peers."""
         found = self._counts[ChannelKind.SHARD if shard else ChannelKind.CHANNEL].get(channel, {})
         by_pattern = self._counts[ChannelKind.PATTERN]
         if by_pattern and not shard:
@@ -108,7 +111,7 @@ class PeerSubscriptions:
         return found
 
     def received(self, peer: int, message: Subscribed) -> None:
-        """A peer tells of its subscribers."""
+        """Record a peer's subscriber counts, and send it the recent messages that it may have missed."""
         self._linked(peer)
         self._silent.discard(peer)
         self._publisher.catch_up(peer, self._newly_wanted(peer, message))
@@ -116,7 +119,7 @@ class PeerSubscriptions:
         (self._publisher.take_all.add if message.takes_all else self._publisher.take_all.discard)(peer)
 
     def _newly_wanted(self, peer: int, message: Subscribed) -> list[bytes]:
-        """Return the channels whose kept messages a peer may need for its new names."""
+        """Return the channels whose recent messages a peer may need for its new subscriptions."""
         known, kept = self._peers[peer].names, self._publisher.kept
         wanted: list[bytes] = []
         patterns: list[bytes] = []
@@ -170,7 +173,7 @@ class PeerSubscriptions:
             self._reactor.wake()
 
     def owed(self, peer: int, late: CatchUp) -> list[Published]:
-        """Return those of a peer's kept messages that subscribers of this node have missed."""
+        """Return the messages in a peer's catch-up that this node's subscribers have missed."""
         since_ms: dict[tuple[bool, bytes], float] = {}
         found = []
         for age_ms, shard, channel, text in late.messages:
@@ -186,18 +189,18 @@ class PeerSubscriptions:
         return self._since_ms[kind].get(name, self._changed_ms) if self._channels.count(kind, name) else inf
 
     def await_confirmations(self, connection: Connection) -> None:
-        """Take no command of a client until the peers know its subscriptions: a reply would confirm them."""
+        """Block a client until the peers know its subscriptions, because any reply would confirm them."""
         connection.block(BlockedOn.PEERS)
         self._releases += (connection.withhold(), connection.unblock)
         self._reactor.wake()
 
     def flush(self) -> None:
-        """Tell the peers what has changed in this cycle."""
+        """Send the peers the subscription changes of this flush cycle."""
         if self._channels.changed or self._releases:
             self._tell()
 
     def review_peers(self) -> None:
-        """Find the silent peers, and send the counts that are owed to new or congested links."""
+        """Detect silent peers, and send the backlog of subscriber counts on new or congested links."""
         self._silent = {
             peer
             for peer, known in self._peers.items()
@@ -213,7 +216,7 @@ class PeerSubscriptions:
         releases, self._releases = self._releases, []
         self._note_times(changed)
         takes_all = self._takes_all()
-        subjects = {}  # the last message for each peer
+        subjects = {}  # The last message for each peer, whose answer releases the waiting clients.
         for peer, known in self._peers.items():
             backlog = _size(known.unsent)
             for kind, names in changed.items():
@@ -227,7 +230,8 @@ class PeerSubscriptions:
                     subjects[peer] = subject
                     break
                 self._questions.ask({peer: subject}, lambda _results: None)
-            if releases and peer in linked and peer not in subjects:  # no room for the names
+            # The link is congested, so ask for every message instead of sending names.
+            if releases and peer in linked and peer not in subjects:
                 known.sends_all = True
                 subjects[peer] = Subscribed([], True)
 
@@ -251,7 +255,7 @@ class PeerSubscriptions:
 
 
 def _take(unsent: Counts) -> list[tuple[int, bytes, int]]:
-    """Remove and return the counts for one message."""
+    """Remove and return as many unsent subscriber counts as fit into one message."""
     counts, size = [], 0
     for kind, names in list(unsent.items()):
         number = kind.value

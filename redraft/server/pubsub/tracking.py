@@ -1,12 +1,13 @@
-"""Client-side caching: which clients may have copies of which keys, and their invalidations.
+"""Client-side caching: tracks which clients may have cached which keys, and sends invalidations.
 
-Changes come from `redraft.node.keys.change_feed`, and may overtake the reply to an older read.  So a key
-enters the table when its reply is sent, and is first compared with what has changed since the command began.
+Changes come from `redraft.node.keys.change_feed`, and may overtake the reply to an earlier read.  A key
+therefore enters the table only when its reply is sent, after it has been checked against the changes since
+the command began.
 
-Always true: when a key changes after a client has read it, an invalidation follows that reply.  As in Redis,
-keys are tracked by name, whatever their database.
+Invariant: if a key changes after a client has read it, an invalidation follows the reply to that read.  As in
+Redis, keys are tracked by name, whatever their database.
 
-Must not know: sockets.  The simulator has clients of its own.
+This module knows nothing about sockets, so the simulator can use it with its own clients.
 """
 
 from __future__ import annotations
@@ -22,16 +23,19 @@ from redraft.base.limits import TRACKED_BYTES_MAX
 
 RECENT_BYTES_MAX: Final = 16 << 20
 RECENT_CHANGES_MAX: Final = 4096
-"""A reply that takes longer than these is invalidated at once."""
+"""The number of recent key changes that are remembered, within RECENT_BYTES_MAX.
+
+If a read began before the oldest remembered change, its keys are invalidated right after the reply.
+"""
 HELD_MS_MAX: Final = 100.0
-"""How long invalidations wait for the replies of a busy client."""
+"""The longest time that invalidations are delayed so that they follow a client's pending replies."""
 ITEM_BYTES: Final = 100
-"""The memory for a key in the table, besides its own bytes, or for one more of its clients."""
+"""The estimated memory of one (key, client) pair in the tracking table, excluding the key's bytes."""
 TRIMMED_KEYS_MAX: Final = 10_000
-"""The number of keys that one `trim` invalidates."""
+"""The most keys that one call of `trim` evicts from the tracking table."""
 
 Invalidation = list[bytes] | None
-"""Some keys, or all."""
+"""The keys of one invalidation message, or None to invalidate all keys."""
 
 
 class Receiver(Protocol):
@@ -39,62 +43,65 @@ class Receiver(Protocol):
 
     @property
     def is_busy(self) -> bool:
-        """Whether replies are due before which it should get nothing."""
+        """Whether the client is waiting for replies that should arrive before any invalidation."""
 
     def send(self, invalidations: list[Invalidation]) -> None:
-        """Send a message for each."""
+        """Send the client one message per invalidation."""
 
 
 class TrackingClient:
-    """One client, from CLIENT TRACKING ON until OFF."""
+    """A client's tracking state, from CLIENT TRACKING ON until OFF."""
 
     def __init__(self, table: TrackingTable, number: int, receiver: Receiver) -> None:
         self._table = table
         self.number = number
         self.receiver = receiver
         self.prefixes: tuple[bytes, ...] = ()
-        """Empty unless in the mode BCAST."""
+        """The sorted key prefixes that the client tracks in BCAST mode.  In other modes this is empty."""
         self.noloop = False
         self.unsent: list[Invalidation] = []
         self.reads: dict[bytes, bool] = {}
-        """The keys that commands in flight read, and whether a later one of these may write them."""
+        """Maps each key read by the commands in flight to whether a later command among them may write it."""
         self.since: int | None = None
-        """The number of changes before the commands in flight began."""
+        """The table's `change_count` when the commands in flight began, or None if there are none."""
 
     def begin(self) -> None:
-        """A command is about to be executed."""
+        """Note that a command is starting, so that later changes can be checked against its reads."""
         if self.since is None:
             self.since = self._table.change_count
 
     def read(self, keys: Iterable[bytes], *, may_be_written: bool = False) -> None:
-        """It reads keys, of which the client may keep copies."""
+        """Record that a command in flight reads keys that the client may cache."""
         for key in keys:
             if not self.prefixes or key.startswith(self.prefixes):
                 self.reads[key] = may_be_written or self.reads.get(key, False)
 
     def write(self, keys: Iterable[bytes]) -> None:
-        """It may write keys."""
+        """Record that a command in flight may overwrite keys that earlier commands in flight have read."""
         self.reads.update((key, True) for key in keys if key in self.reads)
 
 
 class TrackingTable:
-    """The tracking clients of a node, by number, and their keys."""
+    """A node's tracking clients, by id, and the keys that they may have cached."""
 
     def __init__(self, keys_max: Callable[[], int]) -> None:
         self._keys_max = keys_max
         self.clients: dict[int, TrackingClient] = {}
         self.broadcasts: dict[int, TrackingClient] = {}
         self.keys: dict[bytes, int | dict[int, None]] = {}
-        """The numbers of clients, which may be gone.  The garbage collector has nothing to visit in these."""
+        """Maps each tracked key to one client id or a dict of ids.  The clients may have disconnected.
+
+        Ids are stored instead of objects so that the garbage collector has nothing to traverse.
+        """
         self.items = self.change_count = 0
         self._key_bytes = self._recent_bytes = 0
         self._recent: deque[tuple[frozenset[bytes], int, int]] = deque()
-        """The keys of the last changes, their author, and their bytes."""
+        """The most recent changes, each as (keys, id of the writing client, estimated memory)."""
         self._due: dict[TrackingClient, None] = {}
         self._sent_ms = 0.0
 
     def remove(self, client: TrackingClient) -> None:
-        """A client no longer tracks."""
+        """Forget a client that has turned tracking off."""
         del self.clients[client.number]
         self.broadcasts.pop(client.number, None)
         self._due.pop(client, None)
@@ -104,7 +111,7 @@ class TrackingTable:
     # ---- reads ----
 
     def answered(self, client: TrackingClient, *, is_complete: bool = True) -> list[Invalidation]:
-        """A client gets replies: track what it has read, and return what has to follow them."""
+        """Track the keys that a client has just read, and return the invalidations to follow its replies."""
         changed = self._changed_meanwhile(client) if client.reads else set()
         if not client.prefixes:
             for key in client.reads.keys() - changed if changed else client.reads:
@@ -144,7 +151,7 @@ class TrackingTable:
     # ---- changes ----
 
     def changed(self, stored_keys: list[bytes] | None, author: int) -> None:
-        """Keys have changed, or any (None); `author` is the number of the client that did it, or 0."""
+        """Invalidate changed keys, or all keys if None.  `author` is the id of the writing client, or 0."""
         if not self.clients:
             return
         if stored_keys is None:
@@ -179,7 +186,11 @@ class TrackingTable:
                 self._due[client] = None
 
     def _broadcast(self, client: TrackingClient, names: list[bytes]) -> None:
-        """Prefixes are sorted and none begins with another, so a name has the last one not above it."""
+        """Queue one invalidation for each of a BCAST client's prefixes that matches a changed key.
+
+        The prefixes are sorted and don't overlap, so a key's prefix is the last one that sorts at or before
+        it.
+        """
         by_prefix: dict[int, list[bytes]] = {}
         for name in dict.fromkeys(names):
             if name.startswith(client.prefixes):
@@ -189,7 +200,7 @@ class TrackingTable:
             self._due[client] = None
 
     def invalidate_all(self) -> None:
-        """Any key may have changed."""
+        """Empty the tracking table, and tell all tracking clients to drop their whole caches."""
         self.keys, self._recent = {}, deque()
         self.items = self._key_bytes = self._recent_bytes = 0
         self.change_count += 1
@@ -212,7 +223,7 @@ class TrackingTable:
     def trim(self) -> None:
         """Invalidate the oldest keys while the table is too large."""
         keys_max, size = self._keys_max() or len(self.keys), self._key_bytes + ITEM_BYTES * self.items
-        if size > 2 * TRACKED_BYTES_MAX:  # reads outrun this
+        if size > 2 * TRACKED_BYTES_MAX:  # Reads add keys faster than trimming removes them.
             self.invalidate_all()
         count = len(self.keys) // 16 + 1 if size > TRACKED_BYTES_MAX else len(self.keys) - keys_max
         if count > 0:

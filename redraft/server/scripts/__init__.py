@@ -1,1 +1,4 @@
-"""Scripts and functions: the client's node runs them, and the groups store what they have written."""
+"""Lua scripts and functions.  The client's node runs them, and the groups store their writes.
+
+Start with `runner`, and then read `host`.
+"""

@@ -1,4 +1,4 @@
-"""Jobs: calls of scripts and functions, transactions with such calls, and the clients that send them."""
+"""The jobs that the script runner executes, and the interface to the clients that send them."""
 
 from __future__ import annotations
 
@@ -19,23 +19,27 @@ from redraft.transactions.scripting.programs import NO_WRITES, Program
 from redraft.transactions.transaction import WatchedKey
 
 FIRST_KEY: Final = 3
-"""After the command, the script or its name, and the number of keys."""
+"""The position of the first key in EVAL or FCALL: after the command, the script and the key count."""
 READ_ONLY_CALLS: Final = frozenset(call.name for call in SCRIPT_CALLS if "readonly" in call.flags)
 _FEW_KEYS: Final = {b"%d" % count: count for count in range(1, 33)}
 
 Answer = Callable[[Sequence["Job"], Sequence[Outcome]], None]
-"""Takes those of the jobs submitted with it that have ended together, and their outcomes."""
+"""The callback for submitted script jobs.  It receives jobs that finished together, and their outcomes."""
 
 
 class Caller(Protocol):
-    """The client of a script."""
+    """The interface through which a running script consults the client that called it."""
 
     is_checked: bool
-    """False: only its user's rules restrict it, its port may write, and it is not observed or `no_touch`."""
+    """Whether every command of the script must be checked in Python.
+
+    If this is False, only ACL rules restrict the client: it may write, and MONITOR, tracking and CLIENT
+    NO-TOUCH are off.
+    """
     no_touch: bool
-    """Whether it has set CLIENT NO-TOUCH."""
+    """Whether the client has set CLIENT NO-TOUCH."""
     permits: tuple[Permit, ...] | None
-    """Some of what these rules allow; None: they allow everything."""
+    """The commands and keys that the user's ACL rules definitely allow, or None if they allow everything."""
 
     @property
     def is_on_cluster_port(self) -> bool: ...
@@ -48,24 +52,24 @@ class Caller(Protocol):
 
     @property
     def author(self) -> int:
-        """As in `Request`."""
+        """The client's id if it uses CLIENT TRACKING, so that its own writes are recognized, or else 0."""
 
     @property
     def is_observed(self) -> bool:
-        """Whether `executed` is to be called."""
+        """Whether MONITOR or CLIENT TRACKING needs a call of `executed` for each of the script's commands."""
 
     @property
     def databases(self) -> Databases:
-        """Those that it may select."""
+        """The databases that the client's scripts may select."""
 
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
-        """Return the text of the error if its user may not execute a command; `record`: for ACL LOG."""
+        """Return the error text if the user may not run a command.  With `record`, add it to ACL LOG."""
 
     def execute_local(self, words: list[bytes], proto: int, /) -> bytes:
-        """Return the reply to a command of the node; PUBLISH only counts the subscribers."""
+        """Execute a node-local command and return its reply.  PUBLISH only counts the subscribers."""
 
     def executed(self, words: list[bytes], database: int, /) -> None:
-        """A committed script has executed a command."""
+        """Report a command of a committed script to MONITOR and CLIENT TRACKING."""
 
     def audit(self, words: list[bytes], database: int, reply: bytes, /) -> bool:
         """Keep a command for the audit log until the script has ended.  Return whether it was kept."""
@@ -77,21 +81,20 @@ class Caller(Protocol):
 class _Job:
     __slots__ = ("caller", "keys", "then")
     is_wanted = None
-    """A script runs even if its client has left."""
+    """Script jobs are never cancelled: a script runs even if its client has disconnected."""
     caller: Caller
     keys: list[bytes]
-    """Those that are known beforehand."""
+    """The keys that are known before the job runs."""
     then: Answer
-    """Set when it is submitted."""
+    """The callback for the job's outcome.  The runner sets it on submission."""
 
     @property
     def author(self) -> int:
-        """As in `Request`."""
         return self.caller.author
 
 
 class Call(_Job):
-    """An EVAL, EVALSHA or FCALL; `failure` is its reply if it can't be run."""
+    """An EVAL, EVALSHA or FCALL.  If the call can't be run, `failure` holds its error reply."""
 
     __slots__ = ("database", "failure", "is_unavailable", "name", "program", "proto", "request", "words")
 
@@ -119,27 +122,27 @@ class Call(_Job):
                 self.keys = [prefix_of(database) + key for key in self.keys]
 
     def refuse(self, reply: bytes) -> None:
-        """Have it answered without being run."""
+        """Make the call fail with `reply` instead of running."""
         self.failure, self.keys = reply, []
 
     @property
     def is_function(self) -> bool:
-        """Whether it is FCALL or FCALL_RO."""
+        """Whether the command is FCALL or FCALL_RO."""
         return self.name.startswith(b"f")
 
     @property
     def is_read_only(self) -> bool:
-        """Whether it is one of the commands with _RO."""
+        """Whether the command is EVAL_RO, EVALSHA_RO or FCALL_RO."""
         return self.name in READ_ONLY_CALLS
 
     @property
     def may_write(self) -> bool:
-        """Whether it has a program, and neither the command nor that promises to write nothing."""
+        """Whether the script was found, isn't flagged `no-writes`, and wasn't called by an _RO command."""
         return not (self.program is None or self.is_read_only or NO_WRITES in (self.program.flags or ()))
 
 
 class ScriptedExec(_Job):
-    """The commands between MULTI and EXEC, of which at least one is a call or reads usage statistics."""
+    """A MULTI ... EXEC transaction that calls a script, or that uses OBJECT IDLETIME or OBJECT FREQ."""
 
     __slots__ = ("calls", "commands", "watched")
 
@@ -156,4 +159,4 @@ class ScriptedExec(_Job):
 
 
 Job = Call | ScriptedExec
-"""What is atomic for a client."""
+"""A unit that the script runner executes atomically: one script call, or one whole transaction."""

@@ -1,9 +1,10 @@
-"""The cluster's scripts and libraries, as a node finds and changes them (`redraft.replica.stored_scripts`).
+"""Looks up, caches and changes the cluster's scripts and libraries (`redraft.replica.stored_scripts`).
 
-A script is named by its contents, so a cached one is never wrong; NOSCRIPT is said only after a linearizable
-read.  A function can be replaced, so each batch that calls one reads the version of the libraries first.
+A script is named by its hash, so a cached script never has the wrong code, and NOSCRIPT is returned only
+after a linearizable read.  A function can be replaced, so each batch that calls a function first reads the
+version of the libraries.
 
-Methods run in a task, and raise CommandError.
+The methods that ask the topology group must run in a task, and may raise CommandError.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ from redraft.transactions.scripting.programs import Program, parse_script, sha1h
 from redraft.transactions.versioned_hash import GroupError, VersionedHash, read, write
 
 Edit = Callable[[dict[bytes, LibraryRecord]], None]
-"""Changes libraries, or raises CommandError; is called again if another change came first."""
+"""A function that edits the libraries in place or raises CommandError.  It is rerun after a conflict."""
 
 _BY_DIGEST: Final = [call.name for call in SCRIPT_CALLS if call.name.startswith(b"evalsha")]
 
 
 class Libraries(NamedTuple):
-    """The libraries, at least as new as `version`."""
+    """A copy of the cluster's function libraries that is at least as new as `version`."""
 
     version: int
     by_name: Mapping[bytes, LibraryRecord]
     functions: Mapping[bytes, Program]
-    """By name in lower case."""
+    """The functions of all libraries, by lowercase name."""
 
 
 class Catalog:
@@ -49,7 +50,7 @@ class Catalog:
         self._node = node
         self._interpreters = interpreters
         self._scripts: dict[bytes, Program] = {}
-        """Some of those that the cluster has stored."""
+        """A cache of scripts that the cluster has stored, by SHA1."""
         self._flushes: bytes | None = None
         self._libraries = Libraries(0, {}, {})
         self._stored = VersionedHash(
@@ -61,9 +62,9 @@ class Catalog:
         )
 
     def resolve(self, calls: Sequence[Call]) -> None:
-        """Give each call its program, or its failure.
+        """Look up the script or function of each call, and set the call's `program` or `failure`.
 
-        A call `is_unavailable` if the group did not answer.
+        `is_unavailable` is also set if the topology group didn't answer.
         """
         if (flushes := self._node.script_record(FLUSHES)) != self._flushes:
             self._scripts, self._flushes = {}, flushes
@@ -75,7 +76,8 @@ class Catalog:
             if name not in found:
                 try:
                     program = self._find(call)
-                    for other in _BY_DIGEST:  # An EVAL may have brought what was missing.
+                    # An EVAL may have supplied a script that an earlier EVALSHA didn't find.
+                    for other in _BY_DIGEST:
                         found.pop((other, program.sha), None)
                     found[name] = program
                 except CommandError as failure:
@@ -98,7 +100,7 @@ class Catalog:
         return self._scripts.get(sha1hex(name)) or self.store_script(name, is_loaded=False)
 
     def known_flags(self, command: bytes, name: bytes) -> tuple[bytes, ...]:
-        """Return the flags of what an EVAL, EVALSHA or FCALL calls, as far as this node knows them."""
+        """Return the flags of the script that an EVAL, EVALSHA or FCALL names, or () if it isn't cached."""
         program = (self._libraries.functions if command == b"fcall" else self._scripts).get(name.lower())
         if command == b"eval":
             with suppress(CommandError):
@@ -106,26 +108,28 @@ class Catalog:
         return tuple(program.flags or ()) if program is not None else ()
 
     def stored(self, *keys: bytes) -> tuple[int, int]:
-        """Return how many scripts or libraries this node's replica has under some keys, and their bytes."""
+        """Return the number and total size of the scripts or libraries under `keys` in the local replica."""
         records = list(filter(None, map(self._node.script_record, keys)))
         return sum(collection_size(record)[0] for record in records), sum(map(memory_bytes, records))
 
     @property
     def function_count(self) -> int:
-        """As of this node's last use of a library."""
+        """The number of stored functions, as of this node's last use of the libraries."""
         return len(self._libraries.functions)
 
     # ---- scripts ----
 
     def _fetch_script(self, sha: bytes) -> Program:
-        scripts = self._scripts  # not the next cache, if scripts are flushed meanwhile
+        # If SCRIPT FLUSH replaces the cache during the read, the script must not enter the new cache.
+        scripts = self._scripts
         if (source := self.source_of(sha)) is None:
             raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
         return scripts.setdefault(sha, parse_script(source))
 
     def source_of(self, sha: bytes) -> bytes | None:
-        """Return the source of a stored script, None if there is none."""
-        for key in (EVALUATED, LOADED):  # in the direction in which scripts move
+        """Return the source of the stored script with this SHA1, or None if there is none."""
+        # Scripts move from EVALUATED to LOADED, so reading in this order can't miss one.
+        for key in (EVALUATED, LOADED):
             (reply,) = read(self._node, [b"HGET", key, sha])
             if reply not in NIL:
                 return payload(reply)
@@ -138,25 +142,25 @@ class Catalog:
         return scripts.setdefault(script.sha, script)
 
     def have_scripts(self, shas: Sequence[bytes]) -> list[bool]:
-        """Return whether each is stored."""
+        """Return, for each SHA1, whether the cluster has stored that script."""
         replies = [
             read(self._node, *([b"HEXISTS", key, sha.lower()] for sha in shas)) for key in (EVALUATED, LOADED)
         ]
         return [ONE in both for both in zip(*replies, strict=True)]
 
     def flush_scripts(self) -> None:
-        """Delete all scripts.  Other nodes forget theirs when they apply the entry."""
+        """Delete all stored scripts.  Other nodes clear their caches once they have applied the entry."""
         write(self._node, FlushScripts())
         self._scripts = {}
 
     def catch_up(self) -> None:
-        """Wait until this node's replica, which INFO shows, has the changes so far."""
+        """Wait until the local topology replica has all script changes so far, so that INFO shows them."""
         ask(self._node.submit, TOPOLOGY_GROUP, encode_request([b"GET", FLUSHES]), write=False)
 
     # ---- libraries ----
 
     def libraries(self) -> Libraries:
-        """Return the current ones."""
+        """Return the cluster's current function libraries, after checking their version."""
         self._stored.current()
         return self._cached_libraries()
 
@@ -167,7 +171,7 @@ class Catalog:
         return self._libraries
 
     def change_libraries(self, edit: Edit) -> None:
-        """Change them atomically."""
+        """Edit the cluster's function libraries atomically, and reject duplicate function names."""
 
         def edit_and_check(libraries: dict[bytes, LibraryRecord]) -> None:
             edit(libraries)

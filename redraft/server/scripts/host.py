@@ -1,6 +1,7 @@
-"""Runs calls on a workspace, one after the other, and has the rules for the commands that they execute.
+"""Runs script calls one after another on a workspace, and checks the commands that they issue.
 
-A script that takes long lets the node work in between, can be killed, and makes the node answer -BUSY.
+A long-running script yields to the node from time to time, can be killed, and eventually makes the node
+answer other clients with -BUSY.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ _ALLOWED: Final = frozenset(
     for name, row in ROWS.items()
     if "noscript" not in row.flags and (row.kind is not CommandKind.LOCAL or row.in_scripts)
 )
-"""Of the node's own commands only those that change nothing, as a script may be run again."""
+"""The commands that scripts may call.
+
+A script may be rerun, so node-local commands are included only if they have no immediate side effects.
+"""
 REJECTED: Final = None
 _STREAM_READS: Final = frozenset(row.name for row in COMMANDS if row.blocks and row.group == "stream")
 
@@ -48,9 +52,10 @@ _CHECKED: Final[_Rules] = {}, unchecked(())
 
 @cache
 def _plain(version: int, may_write: bool) -> _Rules:
-    """Return the commands to which no rule objects, unless the caller or the call is restricted.
+    """Return the commands that an unrestricted script may run without checks, for Python and for C.
 
-    C leaves options that are newer than the version to Python.
+    The table for C may include commands with options newer than `version`, because C leaves those options to
+    Python.
     """
     rows = [
         row
@@ -65,18 +70,21 @@ def _plain(version: int, may_write: bool) -> _Rules:
 
 
 class ScriptHost(Host):
-    """Implements `redraft.transactions.scripting.interpreter.Host`; keeps an interpreter until `close`."""
+    """Implements `redraft.transactions.scripting.interpreter.Host`.
 
-    # Of the call that is running:
+    It holds an interpreter until `close`.
+    """
+
+    # These attributes describe the call that is currently running.
     _caller: Caller
     _database: int
     _deny_oom: bool
     _may_write: bool
     _time: bytes
     _unchecked: dict[bytes, Command]
-    """The commands that it may execute without a look at the rules."""
+    """The commands that the running script may execute in Python without any checks."""
     _in_c: Unchecked
-    """Those for which its user's permits are the only rule."""
+    """The commands that the running script may execute in C, subject only to its user's permissions."""
 
     def __init__(
         self,
@@ -97,11 +105,11 @@ class ScriptHost(Host):
         return self._workspace.shortcut(self._call)
 
     def run(self, job: Job, now_ms: float) -> Outcome:
-        """Return the outcome that a call or an EXEC has if the workspace is committed."""
+        """Run a script call or a transaction, and return the outcome that holds if the workspace commits."""
         if isinstance(job, Call):
             return Executed([self._counted(job.failure or self.run_call(job, now_ms))])
         for call in job.calls:
-            if call.is_unavailable:  # no transaction goes on without it
+            if call.is_unavailable:  # A transaction must not run without a script that couldn't be fetched.
                 return Failed(call.failure)
         self._caller = job.caller
         return self._run_commands(job.commands, job.watched)
@@ -119,7 +127,7 @@ class ScriptHost(Host):
                 uses[words[at]] += 1
 
     def run_call(self, call: Call, now_ms: float) -> bytes:
-        """Return the reply to a call that has its program; raises what the workspace does."""
+        """Run a call whose program has been resolved, and return its reply.  Workspace errors propagate."""
         interpreter, script, program = self._interpreter, self._script, call.program
         assert program is not None
         if interpreter is None:
@@ -139,16 +147,17 @@ class ScriptHost(Host):
                 self.close()
             if script.is_long:
                 script.end()
-                script.check_killed()  # also after its last wait, and in place of a conflict
+                # A kill also counts after the script's last wait, and it overrides a conflict.
+                script.check_killed()
 
     def close(self) -> None:
-        """Give the interpreter back."""
+        """Return the interpreter to the pool."""
         if self._interpreter is not None:
             self._interpreters.give_back(self._interpreter)
             self._interpreter = None
 
     def _set_rules(self, call: Call, flags: tuple[bytes, ...] | None) -> None:
-        """Raises CommandError if the program's flags forbid the call."""
+        """Determine what a call may do.  Raises CommandError if its script's flags forbid the call."""
         self._caller = caller = call.caller
         self._database, self._time = call.database, b""
         self._deny_oom, self._may_write = self._is_over_memory, call.name not in READ_ONLY_CALLS
@@ -169,7 +178,7 @@ class ScriptHost(Host):
     # ---- what a script calls ----
 
     def _call(self, proto: int, words: list[bytes]) -> bytes:
-        """Take the commands that the workspace's shortcut does not."""
+        """Check and execute a `redis.call` that the workspace's native shortcut has declined."""
         command = self._unchecked.get(words[0].lower())
         self._script.checkpoint()
         if command is None or not command.accepts(len(words)):
@@ -187,12 +196,13 @@ class ScriptHost(Host):
 
     def _audited(self, words: list[bytes], reply: bytes) -> bytes:
         if self._caller.audit(words, self._database, reply):
-            self._workspace.after_commit(lambda: None, AUDIT_ENTRY_BYTES)  # This only counts the memory.
+            # The empty callback only accounts for the audit entry's memory.
+            self._workspace.after_commit(lambda: None, AUDIT_ENTRY_BYTES)
         return reply
 
     def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:
         if command.kind is CommandKind.WRITE:
-            self._deny_oom = False  # as in Redis, a script that has begun to write may finish
+            self._deny_oom = False  # As in Redis, a script that has begun to write may finish.
         try:
             if command.name == b"select":
                 self._database = self._caller.databases.select(words[1])
@@ -215,7 +225,10 @@ class ScriptHost(Host):
         return self._caller.execute_local(words, proto)
 
     def _observe(self, command: Command, words: list[bytes]) -> None:
-        """A monitor must not make a long script fail: it misses what there is no room for."""
+        """Arrange to report a script's command to MONITOR and CLIENT TRACKING after the commit.
+
+        MONITOR must not make a long script fail, so it misses commands once the workspace is half full.
+        """
         is_tracked = self._caller.author and command.key_specs
         if is_tracked or self._workspace.size < SCRIPT_BATCH_BYTES // 2:
             executed = partial(self._caller.executed, words, self._database)
@@ -240,7 +253,7 @@ class ScriptHost(Host):
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 
     def seed(self) -> int:
-        """Return 32 random bits."""
+        """Return a 32-bit seed for the script's random number generator."""
         return self._workspace.random.below(1 << 32)
 
     def is_allowed(self, words: list[bytes]) -> bytes:
@@ -254,17 +267,17 @@ class ScriptHost(Host):
 
 
 class LongScripts:
-    """The scripts of a node that have run for more than a slice, the oldest first."""
+    """The node's scripts that have been running for longer than SCRIPT_SLICE_MS, oldest first."""
 
     def __init__(self, node: NodeApi, busy_changed: Callable[[], None]) -> None:
         self.node = node
         self.running: list[RunningScript] = []
         self.is_busy = False
-        """Whether one has run for more than `busy_reply_threshold`."""
+        """Whether any script has been running for longer than `busy_reply_threshold`."""
         self._busy_changed = busy_changed
 
     def refresh(self) -> None:
-        """Update `is_busy`."""
+        """Recompute whether a script makes the node busy, and call `busy_changed` if that has changed."""
         is_busy = (
             bool(self.running) and 0 < self.node.config.busy_reply_threshold < self.running[0].duration_ms
         )
@@ -273,12 +286,12 @@ class LongScripts:
             self._busy_changed()
 
     def busy_error(self) -> CommandError:
-        """Return the error for other clients."""
+        """Return the BUSY error that other clients get while a long script runs."""
         kind = self.running[0].kind
         return CommandError(f"BUSY Redis is busy running a script. You can only call {kind} KILL.")
 
     def kill(self, kind: str) -> None:
-        """End the oldest SCRIPT or FUNCTION; raises CommandError if there is none."""
+        """Kill the oldest long-running SCRIPT or FUNCTION.  Raises CommandError if there is none."""
         script = next((each for each in self.running if each.kind == kind), None)
         if script is None:
             raise (
@@ -291,7 +304,7 @@ class LongScripts:
 
 
 class RunningScript:
-    """The call that a batch is running."""
+    """Times the script that a batch is currently running, so that it can yield and be killed."""
 
     def __init__(self, long_scripts: LongScripts, reads: ReadSet) -> None:
         self._long = long_scripts
@@ -299,37 +312,46 @@ class RunningScript:
         self._task = current_task()
         self._reads = reads
         self.is_killed = False
-        """Then no other call follows on this workspace."""
+        """Whether the script was killed.
+
+        It is never reset, because no other call follows on the workspace.
+        """
 
     def begin(self, call: Call, now_ms: float) -> None:
-        """The next call begins."""
+        """Start timing the batch's next call."""
         self.call = call
         self._since_ms = now_ms
         self._validate_ms: float = SCRIPT_SLICE_MS
         self.is_long = False
-        """Whether it was ever among the `LongScripts`; only then it needs an `end`."""
+        """Whether the call was ever registered in `LongScripts`, in which case `end` must be called."""
 
     @property
     def kind(self) -> str:
-        """The command whose KILL ends it."""
+        """SCRIPT or FUNCTION: the command whose KILL subcommand stops this call."""
         return "FUNCTION" if self.call.is_function else "SCRIPT"
 
     @property
     def duration_ms(self) -> float:
-        """How long it has run."""
         return self._now_ms() - self._since_ms
 
     def computes(self) -> None:
-        """Called by the machine's CPU time; so that a simulation repeats, only the node's clock decides."""
+        """Yield from a script that is only computing, if its time slice has ended.
+
+        Real CPU time triggers this hook, but only the node's clock decides, which keeps simulations
+        deterministic.
+        """
         if self._now_ms() > self._task.slice_end_ms:
             self.checkpoint()
 
     def checkpoint(self) -> None:
-        """Give way if it is time; raises AbortError if the script was killed, or what the `ReadSet` does."""
+        """Yield to the node if the time slice has ended, and periodically validate a long script's reads.
+
+        Raises AbortError if the script was killed.  Errors from the `ReadSet` propagate.
+        """
         now_ms = self._now_ms()
         duration_ms = now_ms - self._since_ms
         if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
-            return  # only a long script can have been killed
+            return  # Only a long script can have been killed.
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
             if not self.is_long:
                 self.is_long = True
@@ -337,7 +359,7 @@ class RunningScript:
             self._long.refresh()
         pause_if_due()
         if duration_ms > self._validate_ms and not self.is_killed:
-            # It may loop only because it has read two groups at different times.
+            # The script may be looping only because it read two groups at different times.
             self._validate_ms = 2 * duration_ms
             self._reads.validate()
         self.check_killed()
@@ -348,7 +370,7 @@ class RunningScript:
             raise AbortError(error(f"ERR Script killed by user with {self.kind} KILL. Not executed"))
 
     def end(self) -> None:
-        """It does not count as running any more."""
+        """Remove the script from the node's list of long-running scripts."""
         if self in self._long.running:
             self._long.running.remove(self)
             self._long.refresh()

@@ -1,4 +1,4 @@
-"""The interpreters of a node.  A script that waits keeps its own, so there may be several."""
+"""A node's pool of Lua interpreters.  A waiting script keeps its interpreter, so several may be in use."""
 
 from __future__ import annotations
 
@@ -16,8 +16,6 @@ from redraft.transactions.scripting.programs import Program, library_name, parse
 
 
 class Interpreters:
-    """A pool."""
-
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._idle: list[Interpreter] = []
@@ -25,15 +23,15 @@ class Interpreters:
 
     @property
     def memory_bytes(self) -> int:
-        """What the idle ones have allocated."""
+        """The memory allocated by the idle interpreters."""
         return sum(interpreter.memory_bytes for interpreter in self._idle)
 
     def take(self) -> Interpreter:
-        """Return one that nobody uses; wait if there are too many."""
+        """Return an idle or new interpreter, waiting while INTERPRETERS_MAX are in use."""
         while self._taken >= INTERPRETERS_MAX:
             sleep()
         self._taken += 1
-        # The budget is rounded down to a power of two, so that interpreters are rarely replaced for it.
+        # Round the memory limit down to a power of two, because each change replaces the interpreters.
         limit = min(self._node.config.script_memory_limit, 1 << self._node.request_memory.bit_length() - 1)
         claimed = versions(self._node.semantics)
         while self._idle:
@@ -44,7 +42,7 @@ class Interpreters:
         return Interpreter(limit, claimed)
 
     def give_back(self, interpreter: Interpreter) -> None:
-        """Its program has ended."""
+        """Return an interpreter to the pool, or close it if it can't be reused."""
         self._taken -= 1
         interpreter.release()
         if interpreter.is_reusable:
@@ -63,14 +61,14 @@ class Interpreters:
             self.give_back(interpreter)
 
     def check_script(self, source: bytes) -> Program:
-        """Return a script if it compiles; raises CommandError."""
+        """Parse and compile a script.  Raises CommandError if it is invalid."""
         script = parse_script(source)
         with self._borrowed() as interpreter:
             interpreter.compile(script, lambda: None)
         return script
 
     def check_library(self, code: bytes) -> LibraryRecord:
-        """Return a library if it loads; raises CommandError."""
+        """Load a library to discover its functions.  Raises CommandError if that fails or takes too long."""
         name = library_name(code)
 
         def checkpoint() -> None:

@@ -1,4 +1,4 @@
-"""Where the scripts of a node begin: they run in batches on a workspace (`redraft.transactions.optimistic`).
+"""The entry point for scripts, which run in batches on a workspace (`redraft.transactions.optimistic`).
 
 Scripts share a batch if their declared keys are in the same groups.
 """
@@ -33,8 +33,6 @@ _THEN: Final = attrgetter("then")
 
 
 class ScriptRunner:
-    """Runs the scripts of a node's clients."""
-
     def __init__(
         self,
         coordinator: Coordinator,
@@ -49,20 +47,20 @@ class ScriptRunner:
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
-        """How often a batch had to be run again."""
+        """The number of times that a batch of scripts was rerun because of a conflict."""
         self._batches = coordinator.new_batches(
             lambda jobs, running: _ScriptBatch(self, coordinator, jobs, running).run()
         )
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
-        """Run the jobs of one client in this order."""
+        """Run one client's script jobs in the order given."""
         slot_map = self.node.group_of_slot
         for job in jobs:
             job.then = then
         self._batches.add(frozenset([slot_map[key_slot(key)] for job in jobs for key in job.keys]), jobs)
 
     def submit_each(self, jobs: Sequence[Job], then: Answer) -> None:
-        """Run jobs of which each has another client."""
+        """Run script jobs that each come from a different client, and so need no particular order."""
         group_of = self.node.group_of_slot.__getitem__
         by_groups: defaultdict[frozenset[int], list[Job]] = defaultdict(list)
         for job in jobs:
@@ -89,7 +87,8 @@ class _ScriptBatch(Batch):
 
     def _new_host(self, workspace: Workspace) -> ScriptHost:
         for job in self._jobs if self._runner.audit.pending else ():
-            self._runner.audit.pending.pop(job.caller, None)  # An earlier try had no effect.
+            # Discard the audit entries of an earlier attempt, which had no effect.
+            self._runner.audit.pending.pop(job.caller, None)
         return ScriptHost(
             self._runner.interpreters, self._runner.long_scripts, workspace, self._is_over_memory
         )

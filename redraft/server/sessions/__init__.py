@@ -1,1 +1,4 @@
-"""What a command works with: the session of its client, and the services of the node."""
+"""What a command handler works with: its client's session and the node's services.
+
+Start with `session`, and then read `handler`.
+"""

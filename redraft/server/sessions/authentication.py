@@ -1,8 +1,9 @@
-"""Which user a session is: logins, and what a change of users does to those who are logged in.
+"""Logs sessions in, and applies ACL changes to the sessions that are already logged in.
 
-Always true: a session's `user` is None until it has logged in, and then this node's newest version of that
-user.  Unless the user may do everything, `is_restricted` is set, and each command passes `command_checks`
-or is allowed by the user's `permits`.  The fast path has those of the session's `user`.
+Invariants: a session's `user` is None until it logs in, and afterwards is this node's latest version of that
+user.  Unless the user may do everything, `is_restricted` is set, and each command either passes
+`command_checks` or is allowed by the user's `permits`.  The fast path always has the `permits` of the
+session's current user.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from redraft.server.sessions.session import Services, Session
 
 
 def log_in(connection: Session, name: bytes, password: bytes, command: bytes) -> None:
-    """Make a session a user's; raises CommandError, also where a queued AUTH would have to wait."""
+    """Authenticate a session.  Raises CommandError on failure, or if an AUTH in MULTI would have to wait."""
     user = connection.front.logins.authenticate(connection, name, password)
     if user is None:
         record(connection, "auth", command, name)
@@ -30,7 +31,7 @@ def log_in(connection: Session, name: bytes, password: bytes, command: bytes) ->
 
 
 def is_open_sentinel(connection: Session) -> bool:
-    """Whether a client is served without a login, though the cluster has a password."""
+    """Return whether a Sentinel client is served without a login, although the cluster has a password."""
     front = connection.front
     return (
         connection.port is front.sentinel_port
@@ -40,14 +41,14 @@ def is_open_sentinel(connection: Session) -> bool:
 
 
 def record(connection: Session, reason: str, subject: bytes, name: bytes, context: str = "") -> None:
-    """Add a refusal to ACL LOG."""
+    """Add a denied command or failed login to ACL LOG."""
     context = context or ("toplevel" if connection.transaction is None else "multi")
     client = "" if connection.closed else describe(connection)
     connection.front.logins.record(client, reason, subject, name, context)
 
 
 def update_users(front: Services) -> None:
-    """Put the node's newest users in force, also for those who are logged in."""
+    """Load the node's latest ACL users, and update or close the sessions of users that have changed."""
     logins = front.logins
     for connection in list(front.connections.values()) if logins.refresh() else ():
         old = connection.user
@@ -62,7 +63,8 @@ def _update(connection: Session, old: User, user: User | None) -> None:
         or not _may_stay_subscribed(connection, user)
     ):
         connection.set_user(None)
-        if connection.blocked_on is BlockedOn.USERS:  # it gets the reply to its own change
+        # The client still gets the reply to its own ACL command.
+        if connection.blocked_on is BlockedOn.USERS:
             connection.close_after_reply()
         else:
             connection.close()

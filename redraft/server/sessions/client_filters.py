@@ -1,6 +1,6 @@
-"""The filters of CLIENT LIST and CLIENT KILL: those of Redis 8 and of Valkey 9, for both commands.
+"""The filters of CLIENT LIST and CLIENT KILL.  Both accept all filters of Redis 8 and Valkey 9.
 
-A client is chosen if it passes all filters.  Of a filter that is given twice the last one counts.
+A client is selected if it passes all filters.  If a filter is given twice, the last occurrence wins.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from redraft.server.sessions.session import Services, Session
 
 Test = Callable[["Session"], bool]
 _MakeTest = Callable[["Services", bytes, bytes], Test]
-"""(the node's services, the filter's name in lower case, its argument); raises CommandError."""
+"""A function that builds a filter from (services, lowercase name, argument), or raises CommandError."""
 
 _FLAGS: Final = b"AbBcdeEiIMNOPrRStTuUx"
-"""The letters that Valkey knows; no client here has those that `flags_of` lacks."""
+"""The client flags that Valkey's FLAGS filter accepts.  Flags that `flags_of` never sets match no client."""
 _BAD_ID: Final = "ERR client-id should be greater than 0"
 
 
 class ClientFilter(NamedTuple):
-    """The parsed filters of one command."""
+    """The parsed filters of a CLIENT LIST or CLIENT KILL command."""
 
     ids: list[int] | None
     tests: list[Test]
     skips_me: bool
 
     def choose(self, front: Services, me: Session | None) -> list[Session]:
-        """Return this node's clients that pass; `me` is the one that asks, if it is among them."""
+        """Return this node's matching clients.  `me` is the requesting client, or None if it is remote."""
         everyone = front.connections
         named: Iterable[Session] = everyone.values()
         if self.ids is not None:
@@ -41,7 +41,7 @@ class ClientFilter(NamedTuple):
 
 
 def parse_filters(front: Services, words: list[bytes], *, kills: bool) -> ClientFilter:
-    """Return the filter that the words after the subcommand describe; raises CommandError."""
+    """Parse the arguments of CLIENT LIST, or of CLIENT KILL if `kills` is set.  May raise CommandError."""
     ids, skips_me, at = None, kills, 0
     tests: dict[bytes, Test] = {}
     while at < len(words):
@@ -68,7 +68,7 @@ def parse_filters(front: Services, words: list[bytes], *, kills: bool) -> Client
 
 
 def _ids(words: list[bytes], first: int, *, kills: bool) -> list[int]:
-    """Return the numbers from a position on, up to the next filter; there is at least one."""
+    """Parse one or more client ids, from position `first` up to the next filter."""
     ids: list[int] = []
     for at in range(first, len(words)):
         number = parse_integer(words[at])
@@ -89,7 +89,7 @@ def _negated(test: Test) -> Test:
 
 
 def _equal(field_of: Callable[[Session], bytes]) -> _MakeTest:
-    """A field that is not set equals nothing."""
+    """Return a filter that compares a session field with its argument.  An empty field never matches."""
     return lambda _front, _name, value: lambda each: bool(value) and field_of(each) == value
 
 

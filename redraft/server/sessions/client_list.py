@@ -11,18 +11,18 @@ from redraft.server.sessions.subscriptions import names
 
 
 def age_s(connection: Session) -> int:
-    """Return the whole seconds since a client has connected."""
+    """Return the number of whole seconds since a client connected."""
     return int((connection.front.now_ms - connection.connected_ms) / 1000)
 
 
 def idle_s(connection: Session) -> int:
-    """Return the whole seconds since its last command."""
+    """Return the number of whole seconds since a client was last active."""
     connection.leave_fast_path()
     return int((connection.front.now_ms - connection.active_ms) / 1000)
 
 
 def flags_of(connection: Session) -> str:
-    """Return the letters of its field `flags`."""
+    """Return the `flags` field of a client's line in CLIENT LIST."""
     connection.leave_fast_path()
     front, transaction = connection.front, connection.transaction
     flags = (
@@ -46,7 +46,8 @@ def describe(connection: Session) -> str:
     connection.leave_fast_path()
     transaction, watched, tracking = connection.transaction, connection.watched, connection.tracking
     waiting, unread = connection.output.waiting, connection.reader.size
-    if connection.calls is not None and not connection.blocked_on:  # the command that is being executed
+    # Count the command that is being executed as input, too.
+    if connection.calls is not None and not connection.blocked_on:
         unread += len(connection.calls.answered)
     fields = {
         "id": connection.number,
@@ -81,7 +82,7 @@ def describe(connection: Session) -> str:
         "lib-ver": connection.lib_version.decode("ascii"),
         "watch": len(watched.keys) if watched is not None else 0,
     }
-    # Only if they say something: go-redis long refused a CLIENT INFO with a field that Redis does not have.
+    # Omit non-Redis fields when they are empty, because older go-redis rejects unknown fields in CLIENT INFO.
     if connection.capabilities:
         fields["capa"] = connection.capabilities
     if connection.blocked_on:
@@ -90,7 +91,7 @@ def describe(connection: Session) -> str:
 
 
 def _last_command(connection: Session) -> bytes:
-    """Return the name of the last command, `container|name` for a subcommand."""
+    """Return the name of a client's last command, in the form `container|name` for a subcommand."""
     if connection.last_command < 0:
         return b"NULL"
     return COMMANDS[connection.last_command].resolve((b"", connection.last_subcommand)).name

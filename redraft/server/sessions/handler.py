@@ -1,8 +1,8 @@
-"""Handlers of local commands: those that a node answers itself, without a group or with several.
+"""Support for the handlers of local commands, which a node answers itself or by asking several groups.
 
-`node_commands` has the handlers.  Most return a value, which is encoded in the connection's protocol.  A
-handler that waits for groups or peers is marked `in_task`.  A wait that the client can make as long as it
-likes ends the handler with `reply_when`, so that it keeps no task.
+The handlers themselves are in `node_commands`.  Most return a value, which is encoded in the connection's
+RESP version.  A handler that waits for groups or peers is decorated with `in_task`.  If the client can make a
+wait arbitrarily long, the handler returns `reply_when(...)` instead, so that the wait doesn't occupy a task.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _Result = TypeVar("_Result")
 
 
 class Requester(Protocol):
-    """What logins and INFO need of a client: a `Connection`, or a client of the HTTP port."""
+    """What logins and INFO need to know about a client, which may be a `Session` or an HTTP client."""
 
     front: Services
     port: Port
@@ -45,20 +45,20 @@ class Requester(Protocol):
 
 
 class Reply(Enum):
-    """What a handler returns that has no value to reply with."""
+    """The special results of a handler that has no reply value to return."""
 
     LATER = auto()
-    """The handler replies itself, at once or when groups have replied."""
+    """The handler sends the reply itself, either immediately or later."""
     NONE = auto()
     """The command has no reply."""
 
 
 Handler = Callable[["Session", list[bytes]], Value | Reply]
-"""Executes a local command: (connection, [name, argument, ...]); raises CommandError."""
+"""A function that runs a local command, given (session, [name, argument, ...]), or raises CommandError."""
 
 
 def run(connection: Session, handler: Handler, args: list[bytes]) -> bytes | None:
-    """Execute a local command; return its reply, or None when there is none now."""
+    """Execute a local command, and return its encoded reply, or None if there is nothing to send now."""
     try:
         value = handler(connection, args)
     except CommandError as error:
@@ -67,7 +67,7 @@ def run(connection: Session, handler: Handler, args: list[bytes]) -> bytes | Non
 
 
 def run_at_once(connection: Session, handler: Handler, args: list[bytes]) -> bytes:
-    """Execute a local command of a transaction or a script."""
+    """Execute a local command inside a transaction or a script, where it isn't allowed to wait."""
     connection.may_wait = False
     try:
         reply = run(connection, handler, args)
@@ -99,7 +99,7 @@ def in_task(handler: Handler) -> Handler:
 
 
 def begin_wait(connection: Session, reason: BlockedOn = BlockedOn.GROUPS) -> None:
-    """Say why a handler's task is about to wait.  Raises CommandError in a transaction or a script."""
+    """Block the connection before its handler waits.  Raises CommandError in a transaction or a script."""
     if not connection.may_wait:
         raise CommandError(NOT_IN_TRANSACTION)
     connection.block(reason)
@@ -125,7 +125,7 @@ def ask_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, wr
 
 
 def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, write: bool) -> list[bytes]:
-    """Do what `ask_groups` does, but raise CommandError if a group replies with an error."""
+    """Send commands to groups and wait for their replies, raising CommandError if any is an error."""
     replies = ask_groups(connection, requests, write=write)
     if failure := merge_errors(replies, write=write):
         raise CommandError.of(failure)
@@ -133,7 +133,7 @@ def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, w
 
 
 def ask_peers(connection: Session, peers: list[int], args: list[bytes]) -> list[Any]:
-    """Let peers do their parts of a command, and wait for their results.
+    """Forward a command to peers, and wait for their partial results.
 
     A transaction or a script can't wait, so it gets no results.
     """
@@ -158,7 +158,10 @@ def reply_when(
     reply: Callable[[], Value],
     timeout_ms: float,
 ) -> Value | Reply:
-    """Return the result of a handler that replies when a condition holds, or after a time (0: never)."""
+    """Reply with `reply()` once `holds()` is true, or after `timeout_ms`, where 0 means no timeout.
+
+    The handler must return this function's result.
+    """
     if holds() or not connection.may_wait:
         return reply()
 
@@ -171,7 +174,10 @@ def reply_when(
 
 
 def siblings_for(connection: Session, since: int = semantics.RELEASE_0_3) -> list[int]:
-    """Return the other processes that share a client's port, if the cluster has this semantics version."""
+    """Return the ids of the other processes that share a client's port.
+
+    The list is empty until the cluster has reached semantics version `since`.
+    """
     if connection.port.cluster_enabled or connection.front.node.semantics < since:
         return []
     return connection.front.siblings.linked()
@@ -181,15 +187,17 @@ class MachineCommand(msgspec.Struct, frozen=True):
     """The handler of a command that every process executes when it arrives on a machine's shared port."""
 
     part: Callable[[Services, list[bytes]], Any]
-    """Does one process's work and returns plain data.  A CommandError in the client's own process is the
-    reply, and no other process is asked.  Any other process that raises one is left out."""
+    """The function that does one process's share of the work and returns plain data.
+
+    If it raises CommandError in the client's own process, that error is the reply and no other process is
+    asked.  Any other process in which it raises CommandError is left out of the result.
+    """
     join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK
-    """Makes the reply from the parts, of which the first is that of the client's own process."""
+    """The function that builds the reply from all processes' results.  The local result comes first."""
     since: int = semantics.RELEASE_0_4
-    """The semantics version from which other processes understand the question."""
+    """The first semantics version in which other processes can execute their part of this command."""
 
     def __call__(self, connection: Session, args: list[bytes]) -> Value | Reply:
-        """Execute the command for a client."""
         return in_task(self._execute)(connection, args)
 
     def _execute(self, connection: Session, args: list[bytes]) -> Value | Reply:
@@ -199,16 +207,16 @@ class MachineCommand(msgspec.Struct, frozen=True):
         return self.join(connection, args, [own, *others])
 
     def answer(self, front: Services, args: list[bytes]) -> int | bytes:
-        """Execute this process's part for another one."""
+        """Execute this process's part of a command that a sibling process has received."""
         part = self.part(front, args)
         return part if type(part) is int else msgspec.msgpack.encode(part)
 
 
 def container(name: bytes, handlers: Mapping[bytes, Handler], *, alone: Handler | None = None) -> Handler:
-    """Return the handler of a command with subcommands (CLIENT, CONFIG), given the subcommands' handlers.
+    """Return a handler that dispatches a command such as CLIENT or CONFIG to its subcommands' handlers.
 
-    `alone` handles the command without a subcommand.  HELP follows from the command table; every other
-    subcommand in the table must have a handler.
+    `alone` handles the command without a subcommand.  HELP is generated from the command table, and every
+    other subcommand in the table must have a handler.
     """
     rows = {row.name.partition(b"|")[2]: row for row in COMMANDS_BY_NAME[name].subcommands}
     assert rows.keys() - {b"help"} == handlers.keys(), f"{name!r}: handlers and table differ"

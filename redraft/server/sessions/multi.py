@@ -24,35 +24,38 @@ class ScannedCommand(Struct, gc=False):
 
     sent: bytes
     request: bytes
-    """What its group gets, which has the prefix of the database before each key."""
+    """The encoded command as its group receives it, with the database prefix on each key."""
     number: int
-    """Its index in the command table, which is negative if there is no such command."""
+    """The command's index in the command table, or a negative number if the command is unknown."""
     kind: int
     slot: int
     argc: int
     group: int
-    """This may be NO_KEY or SEVERAL, like `slot`.  A queued command that the node answers itself has 0."""
+    """The group that owns the command's keys, NO_KEY or SEVERAL.  A queued local command has 0."""
     database: int = 0
     is_refused: bool = False
     is_queued: bool = False
     denial: bytes = b""
-    """The reply to a queued command that its user may no longer execute."""
+    """The error reply of a queued command that the user is no longer allowed to execute."""
 
 
 class CommandQueue(Struct):
-    """The commands since MULTI."""
+    """The commands that a client has queued since MULTI."""
 
     slot_map: Sequence[int]
-    """The map by which the commands got their groups."""
+    """The slot map that was used to find the groups of the queued commands."""
     database: int
     """The database of the next command, after any queued SELECT."""
     commands: list[ScannedCommand] = []
     failed: bool = False
     """Whether a command was refused, so that EXEC will fail."""
     runs_as_script: bool = False
-    """Whether it has scripts or asks how keys were used.  A script counts the uses of its keys one by one."""
+    """Whether the transaction calls scripts or uses OBJECT IDLETIME or FREQ, and so needs the script runner.
+
+    The script runner records key accesses command by command.
+    """
     size: int = 0
-    """The bytes of the requests."""
+    """The total size of the queued requests, in bytes."""
     memory: int = 0
 
     def add(self, command: ScannedCommand) -> int:
@@ -66,14 +69,14 @@ class CommandQueue(Struct):
 
 
 class WatchedKeys(Struct):
-    """The watched keys, each with its group and the index of the group's log since when it is watched."""
+    """A client's watched keys, each with its group and the log index at which the watch began."""
 
     keys: dict[bytes, WatchedKey] = {}
     size: int = 0
 
     @property
     def groups(self) -> set[int]:
-        """The groups of the keys."""
+        """The groups that owned the keys when they were watched."""
         return {key.group for key in self.keys.values()}
 
     def is_lost(self, slot_map: Sequence[int]) -> bool:
@@ -82,7 +85,10 @@ class WatchedKeys(Struct):
 
 
 def with_executed(requests: bytes, queue: CommandQueue | None, watched: WatchedKeys | None) -> bytes:
-    """Return whole requests, and if one is EXEC also the queued ones and a WATCH of the watched keys."""
+    """Return `requests`, preceded by a WATCH of the watched keys and by the queue if they include EXEC.
+
+    A scan of the result finds every key that the requests will touch.
+    """
     if (queue or watched) is None or EXEC not in scan_args(requests)[0][::3]:
         return requests
     watch = encode_request([b"WATCH", *watched.keys]) if watched is not None else b""

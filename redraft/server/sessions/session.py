@@ -1,4 +1,4 @@
-"""A client as commands see it: its connection, what its commands have set up, and the node's services."""
+"""Defines `Session`, a connection with its per-client state, and `Services`, which all sessions share."""
 
 from __future__ import annotations
 
@@ -56,25 +56,25 @@ from redraft.transactions.transaction import WatchedKey
 if TYPE_CHECKING:
     from redraft.search.commands import Search
 
-# CLIENT REPLY
+# These are the modes of CLIENT REPLY.
 REPLIES_ON: Final = 0
 REPLIES_OFF: Final = 1
 REPLIES_SKIP: Final = 2
-"""The next reply is not sent."""
+"""The CLIENT REPLY mode that suppresses only the next reply."""
 
 
 class FastPath(Protocol):
-    """`redraft.server.execution.fast_path`."""
+    """The part of `redraft.server.execution.fast_path.FastPath` that a session uses."""
 
     def attach(self, connection: Session) -> None:
-        """Serve an idle connection."""
+        """Hand an idle connection's socket to the multiplexer."""
 
     def detach(self, connection: Session) -> bool:
-        """Bring a connection up to date; return whether its socket was read for the event that follows."""
+        """Take a connection back from the multiplexer, and return whether pending input was already read."""
 
 
 class Subscriptions:
-    """A session's channels and patterns.  A shard channel has its group, or 0 on the client port."""
+    """A session's channels and patterns.  A shard channel maps to its group, or to 0 on the client port."""
 
     __slots__ = ("end", "names", "size")
 
@@ -85,7 +85,11 @@ class Subscriptions:
 
 
 class Session(Connection):
-    """Whoever changes what `_attach` uses of another client's session calls its `leave_fast_path` first."""
+    """A connection, together with the state that the client's commands have set up.
+
+    The fast path keeps a copy of some of this state.  Call `leave_fast_path` on another client's session
+    before changing anything that `_attach` uses.
+    """
 
     __slots__ = (
         "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
@@ -109,30 +113,30 @@ class Session(Connection):
         self.front = front
         self._fast_path = fast_path
         self.connected_ms = self.active_ms
-        self.last_command = -1  # index in the command table
-        self.last_subcommand = b""  # as it was sent, if that command has subcommands
-        self.has_waited = False  # for woken clients, with the commands that come next
-        self.transaction: multi.CommandQueue | None = None  # from MULTI to EXEC
+        self.last_command = -1  # The last command's index in the command table.
+        self.last_subcommand = b""  # The last subcommand, as the client spelled it.
+        self.has_waited = False  # Whether the next commands have already yielded to woken blocked clients.
+        self.transaction: multi.CommandQueue | None = None  # This is set between MULTI and EXEC.
         self.watched: multi.WatchedKeys | None = None
         self.subscriptions: Subscriptions | None = None
         self.tracking: Tracking | None = None
-        self.author = 0  # of its requests
-        self.capabilities = ""  # the letters of what CLIENT CAPA has announced; RESET keeps them
-        self.user: User | None = None  # until it has logged in
-        self.is_restricted = True  # each command is checked
-        self.is_checked = True  # for more than its user's permissions
+        self.author = 0  # With CLIENT TRACKING on, the client's id, which marks its requests.  Otherwise 0.
+        self.capabilities = ""  # The letters of the capabilities from CLIENT CAPA.  RESET keeps them.
+        self.user: User | None = None  # The user is None until the client has logged in.
+        self.is_restricted = True  # Whether each command must pass `command_checks`.
+        self.is_checked = True  # Whether commands need checks beyond the user's permissions.
         self.reset()
 
     def reset(self) -> None:
         """Return to the state of a new connection (RESET)."""
         self.proto = 2
         self.database = 0
-        self.standby_owner = ""  # REDRAFT STANDBY ATTACH sets it.
+        self.standby_owner = ""  # The owner name that the client gave to REDRAFT STANDBY ATTACH.
         self.reply_mode = REPLIES_ON
         self.name = self.lib_name = self.lib_version = b""
         self.no_evict = self.no_touch = False
-        self.wants_rdb_only = self.wants_functions_only = False  # as the reply to SYNC
-        self.dialect: Dialect | None = None  # of a server that is about to become a replica
+        self.wants_rdb_only = self.wants_functions_only = False  # REPLCONF sets these options for SYNC.
+        self.dialect: Dialect | None = None  # The RDB dialect of a server that is about to become a replica.
         self.set_readonly(on=False)
         self._forget()
         self.set_user(self.front.logins.without_login(self))
@@ -171,7 +175,7 @@ class Session(Connection):
 
     @property
     def needs_planner(self) -> bool:
-        """Whether even plain commands have to be taken one by one."""
+        """Whether the session's state requires the planner to inspect even plain commands one by one."""
         return bool(
             self.transaction
             or self.subscriber_mode
@@ -184,22 +188,22 @@ class Session(Connection):
 
     @property
     def is_fenced(self) -> bool:
-        """Whether the cluster's role forbids it to write."""
+        """Whether the cluster's standby role forbids this client to write."""
         return not self.front.node.role.may_write(self.standby_owner)
 
     @property
     def is_cluster_client(self) -> bool:
-        """Whether it is connected to a primary or a replica port."""
+        """Whether the client is connected to the primary port or the replica port."""
         return self.port.cluster_enabled
 
     @property
     def user_name(self) -> bytes:
-        """The user that is shown for the connection; as in Redis, the default one before a login."""
+        """The user name to display.  As in Redis, this is the default user until the client logs in."""
         return DEFAULT_USER if self.user is None else self.user.name
 
     @property
     def databases(self) -> Databases:
-        """Those that the client can use."""
+        """The databases that the client may select."""
         clients = self.clients
         return Databases(
             clients.config.databases, self.port.cluster_enabled, clients.node.semantics >= RELEASE_0_2
@@ -208,7 +212,10 @@ class Session(Connection):
     def fan_out(
         self, requests: Sequence[tuple[int, bytes]], *, write: bool, then: Callable[[list[bytes]], None]
     ) -> None:
-        """Send requests to groups, for the one command that is executed; `then` must reply or fan out."""
+        """Block the connection, and send (group, command) requests on behalf of the current command.
+
+        `then` receives the replies, and must either reply to the client or fan out again.
+        """
         self.block(BlockedOn.GROUPS)
         fan_out(
             single_commands(requests, self.proto, write=write, author=self.author),
@@ -217,13 +224,13 @@ class Session(Connection):
         )
 
     def route(self, slot: int, group: int, *, write: bool) -> int | bytes:
-        """Return the group that gets a command with this result of a scan, or the port's error reply."""
+        """Return the group for a command with the scanned `slot` and `group`, or an error such as MOVED."""
         return self.port.route(RouteQuery(slot, group, write, self.readonly, self.audience))
 
     # ---- WATCH and MULTI, whose bytes count as client memory ----
 
     def watch(self, group: int, keys: Sequence[bytes], index: int) -> None:
-        """Watch keys since an index of their group's log.  A key that is watched already keeps its index."""
+        """Watch keys from an index of their group's log.  A key that is already watched keeps its index."""
         watched = self.watched = self.watched or multi.WatchedKeys()
         for key in keys:
             if key not in watched.keys:
@@ -232,19 +239,18 @@ class Session(Connection):
                 self.memory.buffered_bytes += len(key) + multi.WATCHED_KEY_COST
 
     def unwatch(self) -> None:
-        """End the watch."""
         if self.watched is not None:
             self.memory.buffered_bytes -= self.watched.size
             self.watched = None
 
     def end_transaction(self) -> None:
-        """Drop the queued commands and end the watch."""
+        """Drop the queued commands and unwatch all keys."""
         if self.transaction is not None:
             self.memory.buffered_bytes -= self.transaction.memory
             self.transaction = None
         self.unwatch()
 
-    # ---- for the connection ----
+    # ---- the abstract methods of Connection ----
 
     @property
     def is_logged_in(self) -> bool:
@@ -296,7 +302,7 @@ class Session(Connection):
 
 
 class Services:
-    """The sessions of a node, and the parts that their commands use.  `FrontEnd` drives them."""
+    """A node's sessions, and the shared components that their commands use.  `FrontEnd` drives them."""
 
     startup_bytes: int
     stop_node: Callable[[], None]
@@ -350,11 +356,15 @@ class Services:
         self.scripts = ScriptRunner(coordinator, self._update_restrictions, clients.audit)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = lambda: True
-        """Returns whether `search` can be used at once.  A real server begins to load it in a thread."""
+        """A function that returns whether search is loaded.
+
+        In a real server, it starts loading in a thread.
+        """
         self.blocked_clients = BlockedClients(coordinator)
         self.rdb_sync = RdbSync(lambda sock: adopt(sock, "127.0.0.1:0", self.client_port))
 
-        self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
+        # The values that CONFIG SET has given to Redis settings that have no effect here.
+        self.ignored_settings: dict[str, str] = {}
         self.siblings = Siblings(node, reactor)
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
         self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
@@ -362,7 +372,7 @@ class Services:
 
     @property
     def search(self) -> Search:
-        """The search commands are loaded at their first use, for which the calling task may have to wait."""
+        """The implementation of the search commands.  On first use, the calling task waits while it loads."""
         if not self.load_search():
             wait_until(self.load_search)
         if self._search is None:
@@ -373,7 +383,8 @@ class Services:
     def _search(self) -> Search | None:
         try:
             from redraft.search.commands import Search  # noqa: PLC0415
-        except (ImportError, MemoryError):  # Otherwise a stored definition would end the node at every start.
+        # Without this handler, a stored index definition would crash the node at every start.
+        except (ImportError, MemoryError):
             logging.getLogger("redraft.search").exception("search is off until this node restarts:")
             return None
         return Search(
@@ -382,16 +393,15 @@ class Services:
 
     @property
     def config(self) -> Config:
-        """The settings in force."""
         return self.clients.config
 
     @property
     def now_ms(self) -> float:
-        """The node's clock as of this cycle."""
+        """The node's monotonic time, as of the current flush cycle."""
         return self.clients.now_ms
 
     def reconfigure(self, config: Config) -> None:
-        """Apply changed settings, here and in the node."""
+        """Apply changed settings to the front end and the node."""
         self.clients.config = config
         self.node.reconfigure(config)
         self.tracking.trim()
@@ -404,12 +414,15 @@ class Services:
         return SETTING_BY_NAME[name].show(getattr(self.config, name))
 
     def _update_restrictions(self) -> None:
-        """Have everybody's commands checked for as long as a pause, a long script or a role needs it."""
+        """Recompute which sessions need checks because of a pause, a busy script or the standby role."""
         for connection in list(self.connections.values()):
             connection.set_user(connection.user)
 
     def refresh(self) -> None:
-        """Use what the node knows now of groups and their leaders; cheap when nothing has changed."""
+        """Update the ports from the node's current groups and leaders.
+
+        This is cheap if nothing has changed.
+        """
         if self.leaders.refresh():
             for port in self.ports:
                 port.refresh()
@@ -419,13 +432,13 @@ class Services:
         raise NotImplementedError
 
     def publish(self, message: Published) -> int:
-        """Send a client's message to the subscribers of all nodes; return how many there are here."""
+        """Send a message to the subscribers on all nodes, and return the number of local receivers."""
         peers = self.peer_subscriptions.peers_for(message.channel, shard=message.shard)
         self.node.publisher.publish(message, peers)
         return self.published(message)
 
     def published(self, message: Published) -> int:
-        """Send a message to the subscribers of this node; return how many there are."""
+        """Deliver a message to this node's subscribers and Redis replicas.  Return the subscriber count."""
         if self.rdb_sync.messages:
             self.rdb_sync.published(message)
         publish = self.channels.publish_shard if message.shard else self.channels.publish

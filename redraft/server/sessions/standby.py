@@ -1,4 +1,4 @@
-"""What a new role of the cluster does to the sessions and their commands under way."""
+"""Applies a change of the cluster's standby role to sessions and their commands in flight."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from redraft.server.sessions.session import Services, Session
 
 
 def update_role(front: Services) -> None:
-    """Put the node's role in force for all connections."""
+    """Enforce the current standby role: fail blocked pops, and close clients with unsafe work in flight."""
     (old, was_draining), role = front.role_in_force, front.node.role
     front.role_in_force = role, front.node.drains_writes
     if not (was_draining or front.node.drains_writes or role.loads != old.loads):
@@ -20,7 +20,8 @@ def update_role(front: Services) -> None:
         blocked = front.blocked_clients.of(connection)
         if blocked is not None and blocked.command.written:
             blocked.end(error(READ_ONLY))
-        # The rest of a pipeline would not be checked again, and a read might see half-loaded data.
+        # Close the client, because the rest of its pipeline wouldn't be checked again, or its read might see
+        # half-loaded data.
         if connection.unfinished or (role.loads != old.loads and _may_be_reading(connection)):
             connection.close()
 

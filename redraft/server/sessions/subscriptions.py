@@ -1,13 +1,14 @@
-"""The subscriptions of one connection, and what follows from them.
+"""Manages one connection's subscriptions, including subscriber mode and shard channels.
 
-Always true: `Services.channels` has an open connection under exactly these names; the bytes kept here
-are counted in `ClientMemory`; a connection without subscriptions has `subscriptions` None.
-A RESP2 connection with subscriptions is in *subscriber mode*: messages look like replies there, so Redis
-allows few other commands.
+Invariants: `Services.channels` lists an open connection under exactly the names in its `subscriptions`.
+Their memory is counted in `ClientMemory`.  If there are no subscriptions, `subscriptions` is None.
 
-A shard channel is subscribed to at a node that serves its slot.  On the cluster ports `end_migrated` ends
-the subscription when the slot has another group, and tells the client.  A change of leader ends nothing, as
-a message reaches its subscribers at any node.
+A RESP2 connection with subscriptions is in *subscriber mode*.  Messages look like replies in RESP2, so Redis
+allows only a few commands in this mode.
+
+A client subscribes to a shard channel on a node that serves its slot.  On the cluster ports, `end_migrated`
+ends the subscription and notifies the client when the slot moves elsewhere.  A leader change ends nothing,
+because messages reach subscribers on any node.
 """
 
 from __future__ import annotations
@@ -26,23 +27,23 @@ from redraft.server.pubsub.channels import ChannelKind, Channels
 from redraft.server.sessions.session import Services, Session, Subscriptions
 
 SUBSCRIPTION_COST = 128
-"""Bytes that a subscription counts for, besides its name."""
+"""The estimated memory of a subscription in bytes, excluding its name."""
 SLICE_NAMES = 4096
-"""A connection's subscriptions change by this many names in one tick, which takes about 10 ms."""
+"""The most names that a connection subscribes to or unsubscribes from per tick, taking about 10 ms."""
 ALLOWED = ids_of(lambda command: command.while_subscribed)
 """The commands that are allowed in subscriber mode."""
 CONFIRMED = ids_of(lambda command: command.while_subscribed and command.group == "pubsub")
-"""Those whose replies are confirmations, which keep their place behind withheld ones."""
+"""The subscribe and unsubscribe commands.  Their replies queue up behind withheld confirmations."""
 
 
 def names(connection: Session, kind: ChannelKind) -> Sequence[bytes]:
-    """Return what a connection has subscribed to."""
+    """Return the channels or patterns of one kind that a connection is subscribed to."""
     subscriptions = connection.subscriptions
     return tuple(subscriptions.names[kind]) if subscriptions is not None else ()
 
 
 def count(connection: Session, kind: ChannelKind) -> int:
-    """Return the count that clients are sent: of shard channels, or of channels and patterns together."""
+    """Return the count for a confirmation: either shard channels, or channels plus patterns."""
     subscriptions = connection.subscriptions
     if subscriptions is None:
         return 0
@@ -57,7 +58,7 @@ def _channels_of(connection: Session) -> Channels:
 
 
 def in_slices(connection: Session, size: int, change: Callable[[slice], None], start: int = 0) -> None:
-    """Call `change` with the first slice of `size` names now, and with another one in each tick."""
+    """Call `change` on successive slices of `range(size)`: the first now, and then one per tick."""
     end = start + SLICE_NAMES
     change(slice(start, end))
     if end < size:
@@ -65,13 +66,13 @@ def in_slices(connection: Session, size: int, change: Callable[[slice], None], s
 
 
 def _confirmation(connection: Session, verb: bytes) -> bytes:
-    """Return the format of the message that confirms a name; it takes the length, the name and the count."""
+    """Return the %-template of a confirmation, to be filled with (name length, name, count)."""
     head = encode(Push((verb, b"", 0)), connection.proto).partition(b"$0\r\n")[0]
     return head + b"$%d\r\n%b\r\n:%d\r\n"
 
 
 def add(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes], group: int = 0) -> None:
-    """Subscribe to names and confirm each to the client; doing so twice has no further effect."""
+    """Subscribe to the names, and confirm each one to the client, even if it was already subscribed."""
     subscriptions = connection.subscriptions or Subscriptions(forget)
     confirmation, before = _confirmation(connection, verb), count(connection, kind)
     held, added, confirmations = subscriptions.names[kind], [], []
@@ -86,7 +87,7 @@ def add(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[byt
 
 
 def remove(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes]) -> None:
-    """Unsubscribe from names, if there are such subscriptions, and confirm each to the client."""
+    """Unsubscribe from the names, and confirm each one to the client, even if it wasn't subscribed."""
     subscriptions = connection.subscriptions or Subscriptions(forget)
     confirmation, before = _confirmation(connection, verb), count(connection, kind)
     held, removed, confirmations = subscriptions.names[kind], [], []
@@ -100,7 +101,7 @@ def remove(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[
 
 
 def confirm_none(connection: Session, verb: bytes, kind: ChannelKind) -> None:
-    """Tell a client that wants to end all subscriptions that it has none."""
+    """Send the confirmation for an UNSUBSCRIBE without arguments that found nothing to remove."""
     connection.push(encode(Push((verb, None, count(connection, kind))), connection.proto))
 
 
@@ -114,7 +115,11 @@ def forget(connection: Session) -> None:
 
 
 def _leave(connection: Session, kind: ChannelKind, names: list[bytes]) -> None:
-    """A closed connection drops its messages, so it can leave in slices.  One that was RESET cannot."""
+    """Remove a connection from the node's channel table.
+
+    A closed connection discards messages, so it can be removed over several ticks.  After RESET, the removal
+    must be immediate.
+    """
     channels = _channels_of(connection)
     if connection.closed:
         in_slices(connection, len(names), lambda some: channels.remove(kind, names[some], connection))
@@ -137,12 +142,12 @@ def _update(connection: Session, subscriptions: Subscriptions, grown_bytes: int)
 
 
 def update_subscriber_mode(connection: Session) -> None:
-    """Enter or leave subscriber mode; to be called when subscriptions or the protocol have changed."""
+    """Enter or leave subscriber mode.  Call this when the subscriptions or the RESP version change."""
     connection.subscriber_mode = connection.subscriptions is not None and connection.proto == 2
 
 
 def subscriber_mode_error(request: list[bytes], number: int) -> bytes | None:
-    """Return the error of a command that is not allowed in subscriber mode, None for others."""
+    """Return an error if subscriber mode forbids a command, or else None."""
     if number in ALLOWED or not COMMANDS[number].accepts(len(request)):
         return None
     try:
@@ -155,7 +160,7 @@ def subscriber_mode_error(request: list[bytes], number: int) -> bytes | None:
 
 
 def groups_serving(connection: Session, channels: Sequence[bytes]) -> list[int] | bytes:
-    """Return the group of each shard channel, 0 on the client port, which serves all; or an error reply."""
+    """Return each shard channel's group, or an error reply.  The client port serves all, and uses group 0."""
     port = connection.port
     if not port.cluster_enabled:
         return [0] * len(channels)
@@ -164,7 +169,7 @@ def groups_serving(connection: Session, channels: Sequence[bytes]) -> list[int] 
         return error(CROSSSLOT)
     (slot,) = slots
     group = port.slot_map[slot]
-    # a replica serves its master's shard channels, also without READONLY
+    # A replica serves its master's shard channels even without READONLY.
     where = port.route(RouteQuery(slot, group, write=False, readonly=True, audience=connection.audience))
     return where if isinstance(where, bytes) else [where] * len(channels)
 

@@ -1,4 +1,4 @@
-"""A session that tracks keys: its options, and the invalidations that it gets."""
+"""A session's side of CLIENT TRACKING: its options, and the delivery of its invalidations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CHANNEL: Final = b"__redis__:invalidate"
 
 
 class Tracking:
-    """The options of a connection; implements `redraft.server.pubsub.tracking.Receiver`."""
+    """A connection's CLIENT TRACKING options.  It implements `redraft.server.pubsub.tracking.Receiver`."""
 
     def __init__(self, connection: Connection, table: TrackingTable, peer_clients: PeerClients) -> None:
         self._connection = connection
@@ -24,14 +24,14 @@ class Tracking:
         self.modes: set[bytes] = set()
         self.redirect = 0
         self.is_remote = False
-        """Whether `redirect` is a client of another node."""
+        """Whether invalidations are redirected to a client of another node."""
         self.is_broken = False
         self.is_excepted = False
-        """Whether CLIENT CACHING has made an exception of the next command."""
+        """Whether CLIENT CACHING has inverted the OPTIN or OPTOUT default for the next command."""
         self._tracks_scripts = False
 
     def on_command(self, words: list[bytes], *, in_multi: bool = False, in_script: bool = False) -> None:
-        """A command is about to be executed, or a script has executed it."""
+        """Record the keys of a command that is about to run, or that a script has already run."""
         self.client.begin()
         row = find_row(words)
         if row is None or not row.accepts(len(words)):
@@ -46,12 +46,13 @@ class Tracking:
         elif row.kind is CommandKind.READ and (self._tracks_scripts if in_script else is_tracked):
             self.client.read(keys, may_be_written=in_script)
         if row.name == b"client|caching" and in_multi:
-            self.is_excepted |= b"optin" in self.modes  # it is executed after the reads that it is about
+            # In a transaction, CLIENT CACHING runs only after the reads that it applies to.
+            self.is_excepted |= b"optin" in self.modes
         elif row.name == b"exec" or not (row.name.startswith(b"client|") or in_multi):
             self.is_excepted = False
 
     def answered(self, *, is_complete: bool) -> bytes:
-        """Return the messages that follow the replies which the connection is about to send."""
+        """Return the encoded invalidations to append to the replies that are about to be sent."""
         self._tracks_scripts = False
         invalidations = self._table.answered(self.client, is_complete=is_complete)
         if not invalidations:
@@ -68,14 +69,17 @@ class Tracking:
         return self._connection.calls is not None and not self.redirect
 
     def send(self, invalidations: list[Invalidation]) -> None:
-        """Send invalidations at once, and so before the writer gets its reply."""
+        """Send invalidations immediately, so that they go out before the writer's reply."""
         target, data = self._messages(invalidations)
         if data:
             target.push(data)
             target.send_pushed()
 
     def _messages(self, invalidations: list[Invalidation]) -> tuple[Connection, bytes]:
-        """Return a client of this node, and the messages for it."""
+        """Return the local client that gets the invalidations, and the bytes to send it.
+
+        If the target is on another node, the invalidations are forwarded there, and the bytes are empty.
+        """
         own = self._connection
         target = own.clients.by_number.get(self.redirect) if self.redirect else own
         if target is not None:
@@ -97,7 +101,7 @@ class Tracking:
 
 
 def messages(target: Connection, invalidations: list[Invalidation], *, is_redirected: bool) -> bytes:
-    """Return invalidations as a client gets them; nothing if it can't get messages."""
+    """Encode invalidations for a client, or return b"" if it can't receive pushed messages."""
     if target.proto == 2 and not (is_redirected and target.subscriber_mode):
         return b""
     head = (b"invalidate",) if target.proto == 3 else (b"message", CHANNEL)
