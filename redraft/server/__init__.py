@@ -1,1 +1,5 @@
-"""The client side: connections, rounds, routing, local commands."""
+"""The front end: accepts client connections, routes their commands to groups and sends the replies.
+
+Start with `frontend`, which assembles the parts.  Then follow a command through `clients.connection`,
+`execution.planner` and `clients.pipeline`.
+"""

@@ -1,8 +1,8 @@
-"""The front end: drives the services of a node's clients from the reactor, the ticker and the node.
+"""The front end: connects the client-facing services to the reactor, the ticker and the node.
 
-The reactor reports sockets that are ready; at the end of each of its cycles `_flush` gives their turn to
-connections that have more to do.  That comes after the node's own flush, so that the replies of this cycle go
-out first.  The node's ticker calls `tick`.
+The reactor reports ready sockets.  At the end of each of its cycles, `_flush` advances the connections that
+have more to do.  It runs after the node's own flush, so that the cycle's replies go out first.  The node's
+ticker calls `tick`.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ log = logging.getLogger("redraft.server")
 
 
 class FrontEnd(Services):
-    """All clients of a node; implements `redraft.node.runtime.context.Clients`."""
+    """Serves all clients of a node.  It implements `redraft.node.runtime.context.Clients`."""
 
     def __init__(self, node: NodeApi, reactor: Reactor, security: Security | None = None) -> None:
         configure(scan_table())
@@ -76,10 +76,10 @@ class FrontEnd(Services):
         self._last_number = id_before_first(node.node_id, node.incarnation)
         self._commands_seen = 0
         self.tick_interval_ms: Callable[[], float] = lambda: IDLE_TICK_MS
-        """Returns how long the driver may have slept before this tick."""
+        """A function that returns the expected time between ticks.  Any excess is event-loop latency."""
         self._ticked_ms = self.now_ms
         self.chores = Periodic([
-            # The cluster and its other nodes
+            # ---- the cluster and its other nodes ----
             (LEADERS_REFRESH_MS, self.refresh),
             (LEADERS_REFRESH_MS, self.peer_subscriptions.review_peers),
             (EVERY_TICK, self.peer_clients.send_owed),
@@ -88,7 +88,7 @@ class FrontEnd(Services):
             (sentinel.ASK_MS, self.sentinel_port.ask_for_ports),
             (CLIENTS_CRON_MS, self.machine_settings.restate),
             (INDEXES_REVIEW_MS, self._review_indexes),
-            # Clients
+            # ---- clients ----
             (CLIENTS_CRON_MS, self._sample),
             (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),
             (CLIENTS_CRON_MS, self.memory.check),
@@ -108,7 +108,7 @@ class FrontEnd(Services):
             return failure.reply
 
     def _review_indexes(self) -> None:
-        """Keep the search indexes warm.  Search is loaded only once there is a definition."""
+        """Keep the search indexes warm.  The search package is imported only once an index is defined."""
         is_loaded = "_search" in vars(self) or (self.index_catalog.stored() and self.load_search())
         if is_loaded and self._search:
             self.search.groups.indexes.review()
@@ -116,9 +116,9 @@ class FrontEnd(Services):
     # ---- connections ----
 
     def listen(self, unix_socket: socket.socket | None = None) -> None:
-        """Bind the ports, plain, with TLS or both, and accept connections; raises AddressError.
+        """Bind the plain and TLS ports, and start accepting connections.  May raise AddressError.
 
-        `unix_socket` is that of a supervisor.
+        `unix_socket` is a listening socket inherited from the supervisor.
         """
         config, listeners = self.config, self.listeners
         machine = [(self.client_port, config.machine_port, config.machine_tls_port)]
@@ -153,7 +153,10 @@ class FrontEnd(Services):
             self._open_default_sentinel_replica_port()
 
     def _open_default_sentinel_replica_port(self) -> None:
-        """Nobody has asked for this port, so the node also runs without it."""
+        """Try to open the default Sentinel replica port.
+
+        It wasn't configured, so failure is only a warning.
+        """
         config = self.config
         if number := config.default_sentinel_replica_port:
             with suppress(AddressError):
@@ -167,7 +170,7 @@ class FrontEnd(Services):
         )
 
     def adopt(self, sock: AnySocket, address: str, port: Port) -> Session | None:
-        """Serve a connected socket; None when there are `maxclients` already."""
+        """Start serving a connected socket.  Return None if `maxclients` is reached or the socket fails."""
         if not self.listeners.admit(sock, len(self.connections)):
             return None
         try:
@@ -176,7 +179,7 @@ class FrontEnd(Services):
                 self, port, sock, address, self._last_number + ID_STEP, execute, self.fast_path
             )
             self.reactor.register(connection.fd, connection.on_event, EVENTS)
-        except OSError as failure:  # the client may be gone already, or epoll has no memory
+        except OSError as failure:  # The client may already be gone, or epoll may be out of memory.
             log.info("can't serve the client at %s: %s", address, failure.strerror)
             sock.close()
             return None
@@ -185,7 +188,7 @@ class FrontEnd(Services):
         self._last_number = connection.number
         self.connections[connection.number] = connection
         if connection.tls:
-            connection.on_event(select.EPOLLIN)  # commands may have been read with the handshake
+            connection.on_event(select.EPOLLIN)  # Commands may have been read along with the handshake.
         else:
             connection.join_fast_path()
         return connection
@@ -218,12 +221,12 @@ class FrontEnd(Services):
         self.reply_cache.flush()
 
     def is_quiet(self) -> bool:
-        """Whether no client waits, and none has sent a command since the last call."""
+        """Return whether no client is waiting and none has sent a command since the previous call."""
         before, self._commands_seen = self._commands_seen, self.stats.commands
         return before == self._commands_seen and not (self.clients.waiting or self.clients.scheduled)
 
     def tick(self) -> None:
-        """Run what is due; to be called every few milliseconds."""
+        """Run the periodic work that is due.  Call this at every tick of the node."""
         clients = self.clients
         now = clients.now_ms = self.node.now_ms()
         self.chores.run(now)
@@ -244,23 +247,22 @@ class FrontEnd(Services):
 
     @property
     def over_memory(self) -> bool:
-        """Whether more is kept for clients than `maxmemory_clients`."""
+        """Whether the memory used for clients exceeds `maxmemory_clients`."""
         return self.memory.is_over
 
     @property
     def held_bytes(self) -> int:
-        """The memory of the clients' buffers."""
         return self.memory.held_bytes
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Redirect the last commands of a request: their group does not serve their slots."""
+        """Resend the commands at the end of a request that their group has refused."""
         self.redirects.refused(request, replies)
 
     def _on_new_leaders(self) -> None:
         subscriptions.end_migrated(self)
 
     def map_changed(self) -> None:
-        """Use the node's new map of slots, its users, its role and its settings from now on."""
+        """Adopt the node's current slot map, users, standby role and settings."""
         self.clients.config = self.node.config
         authentication.update_users(self)
         standby.update_role(self)
@@ -287,7 +289,8 @@ class FrontEnd(Services):
                 return (
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
                 )
-            case Metrics() | Readiness():  # answered later by others: the HTTP port, if any, and `siblings`
+            # The HTTP port, if there is one, and `siblings` answer these later.
+            case Metrics() | Readiness():
                 return None
             case Invalidate(number, invalidations):
                 target = self.connections.get(number)

@@ -1,1 +1,4 @@
-"""The way of a client's commands from its session to the groups, the scripts or a handler."""
+"""Routes a client's commands to groups, scripts or local handlers.
+
+Start with `planner`, which can handle every command.  `fast_path` is a shortcut for the common ones.
+"""

@@ -1,7 +1,7 @@
 """Passes the outcomes of logins, audited commands and their transactions to the audit log.
 
-None of these take the fast path.  Each is either refused at once or executed alone, so the connection's next
-reply is its own.  The node also gets that reply if the client has left.
+These commands never take the fast path.  Each is either rejected at once or executed alone, so the
+connection's next reply belongs to it.  The node sees that reply even if the client has disconnected.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ AUDITED: Final = {EXEC} | ids_of(
 
 
 def with_audit(connection: Session, command: ScannedCommand, queue: CommandQueue | None, way: Way) -> Way:
-    """Return a way that has the same effect as `way`, and also logs the command."""
+    """Wrap the planner's decision for a command, so that the command is also written to the audit log."""
     if queue is not None and command.number == EXEC:
         entry = _transaction_entry(connection, queue)
     else:

@@ -1,7 +1,7 @@
-"""The checks before a command of a restricted connection, and before a login.
+"""Checks logins, permissions and pauses before a restricted connection's commands, and before logins.
 
-The planner calls `check` before it queues, routes or executes a command, so it does not matter which
-groups have the keys.  Queued commands are checked again at EXEC.
+The planner calls `check` before it queues, routes or executes a command, so the result doesn't depend on
+which groups own the keys.  Queued commands are checked again at EXEC.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.scripting.programs import NO_WRITES
 
 LOGINS: Final = ids_of(lambda command: command.logs_in)
-"""Commands that are checked on any connection."""
+"""The login commands, which are checked even on unrestricted connections."""
 _SELECT: Final = COMMAND_IDS[b"select"]
 
 _RULES_CHANGED: Final = (
@@ -46,11 +46,11 @@ _SCRIPTS: Final = frozenset(call.name for call in SCRIPT_CALLS if "readonly" not
 
 
 Disconnect = Callable[[], None]
-"""Executed in place of a command: an error, and the end of the connection."""
+"""An action that replaces a command: it sends an error and closes the connection."""
 
 
 def check(connection: Session, request: bytes, number: int) -> bytes | Postponed | Disconnect | None:
-    """Return None if a command may go on, else its error reply or what to do instead."""
+    """Return None if a command may proceed, or else the reply or action that replaces it."""
     if text := connection.exceeded_limit(request):
         return partial(connection.reply_and_close, text)
     words, front = split_request(request), connection.front
@@ -58,7 +58,7 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
         if connection.port is front.sentinel_port:
             front.sentinel_port.check(words)
             needs_login = connection.user is None and not authentication.is_open_sentinel(connection)
-            if words[0].lower() in sentinel.OWN_COMMANDS:  # any user may ask where to connect
+            if words[0].lower() in sentinel.OWN_COMMANDS:  # Any user may ask where to connect.
                 instead = _check_login(connection, [b"PING"]) if needs_login else None
                 return instead or encode(front.sentinel_port.execute(words), connection.proto)
             if connection.user is None and not needs_login and command_of(words).open_on_sentinel:
@@ -88,7 +88,7 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
 
 
 def permits(connection: Session, request: bytes) -> bool:
-    """Whether a well-formed command may be executed together with one that has passed `check`."""
+    """Return whether a well-formed command may run in one batch with a command that passed `check`."""
     user = connection.user
     return (
         user is not None and not connection.front.pause.is_on and user.check(split_request(request)) is None
@@ -96,7 +96,7 @@ def permits(connection: Session, request: bytes) -> bool:
 
 
 def refusal(connection: Session, words: list[bytes]) -> bytes | None:
-    """Return the error if the connection's user may not execute a command, or if that is malformed."""
+    """Return an error reply if a command is malformed, or if the connection's user may not run it."""
     assert connection.user is not None
     try:
         _check_permissions(connection, connection.user, words)
@@ -106,7 +106,10 @@ def refusal(connection: Session, words: list[bytes]) -> bytes | None:
 
 
 def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconnect | None:
-    """Return None for a login that need not wait, and for what needs no login; raises CommandError."""
+    """Return None if a login can be checked now or the command needs none, or else what to do instead.
+
+    Raises CommandError if the client must authenticate first.
+    """
     logins, command = connection.front.logins, command_of(words)
     if command.name == b"quit":
         return None
@@ -126,11 +129,15 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
 
 
 def _waits_for_role(connection: Session, words: list[bytes]) -> bool:
-    """Whether a command waits until the node has drained; raises CommandError if the role forbids it."""
+    """Return whether a command must wait for commands that began before the standby role changed.
+
+    Raises CommandError if the cluster's current role forbids the command.
+    """
     rows = [command_of(words)]
     if rows[0].name == b"exec" and connection.transaction is not None:
         rows = [command_of(split_request(each.sent)) for each in connection.transaction.commands]
-    if connection.is_fenced and any(row.changes_data for row in rows):  # A script is checked as it runs.
+    # A script's commands are checked as the script runs.
+    if connection.is_fenced and any(row.changes_data for row in rows):
         raise CommandError(READ_ONLY)
     if connection.is_fenced and connection.front.node.role.is_loading and any(row.uses_data for row in rows):
         raise CommandError(LOADING)
@@ -138,7 +145,7 @@ def _waits_for_role(connection: Session, words: list[bytes]) -> bool:
 
 
 def _is_paused(connection: Session, words: list[bytes]) -> bool:
-    """Whether a command has to wait during a pause; raises CommandError if it is malformed."""
+    """Return whether CLIENT PAUSE delays a command.  Raises CommandError if the command is malformed."""
     row = command_of(words)
     if connection.front.pause.includes_reads:
         return not (
@@ -179,7 +186,8 @@ def _check_queue(connection: Session, user: User, queue: CommandQueue) -> None:
     for command in queue.commands:
         if not command.denial and (denial := user.check(split_request(command.sent))):
             _record(connection, user, denial)
-            queue.failed |= command.number == _SELECT  # Later commands have the keys of its database already.
+            # The keys of later commands already carry the selected database's prefix.
+            queue.failed |= command.number == _SELECT
             what = _NO_LONGER.get(denial.reason)
             command.denial = error(_RULES_CHANGED + what if what else denial.error(user.name))
             command.group = 0

@@ -1,18 +1,46 @@
-"""The fast path: commands go from their sockets to their groups and back without Python per client.
+"""The fast path: moves commands from sockets to groups and back without running Python per client.
 
-An idle connection is attached to the multiplexer (`redraft.accel.multiplexer`), which gets the reactor's
-events first.  What all attached clients have sent for one group becomes one request, a `Bundle`.  Anything
-that the multiplexer can't plan detaches the connection, and so do a redirect, large replies, and a socket
-that is full or broken.  It then goes on in Python, in the state that it would have there by now.  `Session`
-decides who is attached, and `fast_path_rules` what is taken.
+An idle connection is attached to the native multiplexer (`redraft.accel.multiplexer`), which sees the
+reactor's events first.  Everything that attached clients have sent for one group becomes a single request, a
+`Bundle`.  On a TLS connection, the multiplexer reads and writes through the `TlsSocket`.
 
-Commands and transactions over several groups have bundles of their own (`redraft.transactions.bundles`).
-Scripts that come alone and local commands such as PING are bundled too, for the node itself.  The scripts
-that end together are answered together.
+The multiplexer accepts the input of one socket read entirely or not at all, as `fast_path_rules` directs:
 
-Always true: an attached connection buffers no output, and at most FAST_PATH_KEPT_BYTES_MAX of input, so no
-limit on clients concerns it.  Its `blocked_on`, `active_ms`, `last_command` and `transaction` are out of
-date: detach it before using them or sending anything.
+- A command with keys in one group joins that group's bundle, with the database prefix added to its keys.
+- MULTI ... EXEC on one group, also after WATCH, becomes one request in that bundle.  Commands that arrive
+  before their EXEC are acknowledged and kept.
+- A command or transaction with keys in several groups joins a bundle over several groups
+  (`redraft.transactions.bundles`), along with the rest of its pipeline.
+- WATCH on one group, at the start of a pipeline, joins that group's bundle.  The rest of the pipeline follows
+  its reply.
+- PING, ECHO, TIME and PUBLISH are answered by the node in the same turn.  A PUBLISH at the end of a pipeline
+  or transaction on one group runs after the group has replied.
+- A script outside a pipeline goes to the node's script runner.  Scripts that finish together are answered
+  together.
+
+`Session` keeps a connection off the fast path before login, on the Sentinel port, during a client pause or a
+busy script, and while the standby role forbids or delays its writes.  A connection also stays off while it
+uses subscriptions, tracking, MONITOR, CLIENT NO-TOUCH or CLIENT REPLY, or while Python holds its open MULTI.
+
+These events detach a connection until it is idle again:
+
+- The client sends any other command, such as SELECT, BLPOP or a RENAME between groups, or a command that the
+  node would reject.
+- An incomplete command or transaction exceeds FAST_PATH_KEPT_BYTES_MAX, or the input ends.
+- The replies exceed FAST_PATH_REPLY_BYTES_MAX, or the socket is full or broken.
+- A bundle must be split by connection, because of a migrating slot, a locked or expired key, or a long read.
+- During an unfinished upgrade, the input names a newer command or option
+  (`redraft.commands.table.version_gate`).
+- The node is overloaded, the client's user changes, or CLIENT LIST or the idle `timeout` inspects the client.
+- A transaction or a local command arrives while MONITOR is running or SLOWLOG logs every command.
+- A transaction's group is over `maxmemory`.
+
+The connection then continues in Python as if it had been there all along.  Its pipeline in flight and any
+incomplete input move with it.
+
+Invariant: an attached connection buffers no output and at most FAST_PATH_KEPT_BYTES_MAX of input, so it can't
+exceed any client limit.  Its `blocked_on`, `active_ms`, `last_command` and `transaction` are stale: detach it
+before using them or sending it anything.
 """
 
 from __future__ import annotations
@@ -68,15 +96,18 @@ class FastPath:
             front.config.ordered_pipelines,
         )
         self._continued: dict[tuple[int, int], Part] = {}
-        """By connection number and group: who takes the replies that a bundle owes a detached connection."""
+        """Maps (client id, group) to the `Part` that awaits a bundle's replies for a detached client."""
 
     def attach(self, connection: Session) -> None:
-        """Serve an idle connection."""
+        """Hand an idle connection's socket to the multiplexer."""
         stream = connection.sock if connection.tls else None
         self._multiplexer.attach(connection.fd, connection.number, profile_of(connection), stream)
 
     def detach(self, connection: Session) -> bool:
-        """Bring a connection up to date; return whether its socket was read for the event that follows."""
+        """Take a connection back from the multiplexer, and restore its state in Python.
+
+        Return whether the multiplexer has already read the input of the event that is about to be handled.
+        """
         last_command, active_ms, inflight, queued, rest, unread, readable = self._multiplexer.detach(
             connection.fd
         )
@@ -86,7 +117,8 @@ class FastPath:
         if rest or unread:
             self._front.counters.bytes_in += len(unread)
             connection.reader.put_back(rest + unread, 0)
-        if (readable or rest) and not (inflight or unread):  # no event tells of what was read already
+        # No event will announce input that has already arrived.
+        if (readable or rest) and not (inflight or unread):
             self._front.clients.schedule(connection)
         if queued:
             queued_commands.continue_transaction(connection, split_requests(queued))
@@ -95,7 +127,7 @@ class FastPath:
         return bool(unread)
 
     def _continue_pipeline(self, connection: Session, inflight: Sequence[tuple[int, bytes | None]]) -> None:
-        """Take over a pipeline in flight, given the group of each command and its reply if that has come."""
+        """Take over a pipeline in flight.  `inflight` has each command's group, and its reply or None."""
         counts = Counter([group for group, reply in inflight if reply is None])
         parts = {group: Part((group, b"", count, False), connection.proto) for group, count in counts.items()}
         received = deque([reply for _, reply in inflight if reply is not None])
@@ -107,10 +139,10 @@ class FastPath:
         for part in Pipeline(list(parts.values()), order, submit, connection.send_replies).expect():
             self._continued[connection.number, part.group] = part
 
-    # ---- the way in ----
+    # ---- requests ----
 
     def receive(self, events: Events) -> Events:
-        """Submit what attached clients have sent; return the other events."""
+        """Submit what attached clients have sent, and return the events that Python must handle."""
         front = self._front
         clients = front.clients
         if clients.paused or not events:
@@ -131,7 +163,10 @@ class FastPath:
         return events
 
     def _begin(self, bundles: list[Bundled], begin: Callable[[Bundle], None], left: Events) -> None:
-        """A push or a PUBLISH must not overtake a BLPOP or a SUBSCRIBE among the events that are left."""
+        """Start the bundles, but only after Python has handled the events in `left`.
+
+        Otherwise an LPUSH or a PUBLISH could overtake a BLPOP or a SUBSCRIBE among those events.
+        """
         for bundled in bundles:
             bundle = Bundle(self, bundled)
             if afterwards := bundled[-1]:
@@ -153,7 +188,8 @@ class FastPath:
         if bundle.group == SCRIPTS:
             self._submit_scripts(bundle)
             return
-        if bundle.write:  # reads are counted when no client waits for that; a new key must not look unused
+        # Count writes now, so that a new key never looks unused.  Reads are counted after the reply is sent.
+        if bundle.write:
             bundle.calls = front.stats.begin(bundle.data, is_folded=bundle.has_transactions)
         if front.monitors:
             for number, data in bundle.shares():
@@ -174,7 +210,7 @@ class FastPath:
         end = 0
         for number, _fd, count, size in MEMBER.iter_unpack(bundle.members):
             begin, end = end, end + size
-            if (connection := connections.get(number)) is None:  # it was closed since it was read
+            if (connection := connections.get(number)) is None:  # The client was closed after the read.
                 replies += [b""] * count
             elif count == 1:
                 replies.append(execute(connection, data[begin:end]))
@@ -188,7 +224,7 @@ class FastPath:
         begin = 0
         for number, fd, count, size in MEMBER.iter_unpack(bundle.members):
             if (connection := front.connections.get(number)) is None:
-                self.request_of(number, SCRIPTS)  # it was closed since it was read
+                self.request_of(number, SCRIPTS)  # The client was closed after the read.
             else:
                 call = make_call(connection, bundle.data[begin : begin + size])
                 members[call] = MEMBER.pack(number, fd, count, size)
@@ -213,15 +249,15 @@ class FastPath:
         else:
             front.scripts.submit_each(calls, answer)
 
-    # ---- the way back ----
+    # ---- replies ----
 
     def update_watch(self, connection: Session) -> None:
-        """A connection may watch more keys now."""
+        """Tell the multiplexer which keys an attached connection now watches."""
         if connection.state is FAST_PATH and connection.watched is not None:
             self._multiplexer.watch(connection.fd, watch_of(connection.watched))
 
     def count(self, bundle: Bundle, replies: list[bytes]) -> None:
-        """A bundle is answered."""
+        """Record the command statistics of a bundle that has been answered."""
 
         def client_of(nth: int) -> Session | None:
             numbers = (
@@ -236,7 +272,10 @@ class FastPath:
         self._front.stats.end(calls, replies, client_of)
 
     def follow_share(self, bundle: Bundle, number: int, request: Part, last: Afterwards | None) -> None:
-        """A bundle is split: count a connection's share with its first replies, and end it with `last`."""
+        """Arrange the bookkeeping for one connection's share of a bundle that was split.
+
+        The share's statistics are recorded with its first replies, and `last` runs after its final reply.
+        """
         stats, connection = self._front.stats, self._front.connections.get(number)
         calls = stats.begin(request.data, uses_keys=not bundle.write, is_folded=bundle.has_transactions)
         calls.began_ms, is_counted = bundle.began_ms, False
@@ -253,7 +292,7 @@ class FastPath:
         request.on_replies = on_replies
 
     def reply(self, bundle: Bundle, replies: list[bytes]) -> None:
-        """Send the clients of a bundle their replies."""
+        """Send a bundle's replies to its clients, and detach those that the multiplexer can't finish."""
         front = self._front
         _answered, sent, left, readable = self._multiplexer.reply(bundle.group, bundle.members, replies)
         front.counters.bytes_out += sent
@@ -282,7 +321,7 @@ class FastPath:
 
 
 class Bundle(Request):
-    """The commands of attached connections for one group; `members` says which are whose."""
+    """The commands of many attached connections for one group.  `members` records each client's share."""
 
     __slots__ = (
         "_fast_path",
@@ -297,18 +336,19 @@ class Bundle(Request):
     began_ms: float
 
     def __init__(self, fast_path: FastPath, bundled: Bundled) -> None:
-        # the hot path: saves the call of Request.__init__
+        # This is a hot path, so it skips the call to Request.__init__.
         self._fast_path = fast_path
         self.group, self.data, self.count, self.proto, self.write, self.members, self.has_transactions, _ = (
             bundled
         )
         self.calls: Calls | None = None
-        self.afterwards: dict[int, Afterwards] | None = None  # by the request that they wait for
+        # Maps a request's position to the local work that must follow its reply.
+        self.afterwards: dict[int, Afterwards] | None = None
         self.connections = len(self.members) // MEMBER.size
         self.submitted_ms = 0.0
 
     def complete(self, replies: list[bytes]) -> None:
-        """Send the replies."""
+        """Run the local commands that waited for the group, send the replies, and record statistics."""
         sent = replies
         if self.afterwards:
             sent = replies.copy()
@@ -320,18 +360,21 @@ class Bundle(Request):
         self._fast_path.count(self, replies)
 
     def named(self, requests: bytes) -> bytes:
-        """Return some of its requests in a form in which a scan finds all their keys."""
+        """Rewrite requests from this bundle so that a scan also finds the keys inside transactions."""
         return with_keys_named(requests) if self.has_transactions else requests
 
     def shares(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the number of each connection, and its commands."""
+        """Yield each client's id and its encoded commands."""
         begin = 0
         for number, _fd, _count, size in MEMBER.iter_unpack(self.members):
             yield number, self.data[begin : begin + size]
             begin += size
 
     def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
-        """Return smaller bundles, so that the clients stay attached, unless local commands wait for it."""
+        """Give each client for which `is_apart` holds its own bundle, so that all clients stay attached.
+
+        If local commands wait for the replies, the clients are detached instead.
+        """
         if self.afterwards:
             return super().partition(is_apart)
         others: list[tuple[tuple[int, ...], bytes]] = []
@@ -353,7 +396,7 @@ class Bundle(Request):
         return part
 
     def split(self) -> list[Request]:
-        """Return a request for each connection, which leaves the fast path."""
+        """Detach the bundle's connections, and return a separate request for each."""
         requests: list[Request] = []
         afterwards, end = self.afterwards or {}, 0
         for number, data in self.shares():

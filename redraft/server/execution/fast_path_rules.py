@@ -1,6 +1,7 @@
-"""What the fast path may take: the tables for the multiplexer, made from the command table and a session.
+"""Builds the tables that tell the multiplexer which commands the fast path may accept.
 
-Whatever they leave out goes through the planner, which has the last word on every command.
+The tables give each command's role and, for a restricted user, the commands and key patterns that the user's
+first few ACL selectors definitely allow.  Everything else goes to the planner, which alone rejects commands.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ def _role(command: Command) -> Role:
         return Role.DIVISIBLE if command.divides_by_key else Role.JOINABLE
     if command.kind is not CommandKind.LOCAL:
         return Role.CONTAINER if command.subcommands or command.no_multi else Role.PLAIN
-    if command.in_scripts and not (command.subcommands or command.databases):  # it changes no session
+    # Such a command changes no session state.
+    if command.in_scripts and not (command.subcommands or command.databases):
         assert command.channels or not command.keys[0], "the multiplexer would not check its keys"
         return Role.EARLY if command.runs_early else Role.LATE if command.pipelined else Role.OTHER
     return {_MULTI: Role.MULTI, _EXEC: Role.EXEC, _WATCH: Role.WATCH}.get(command, Role.OTHER)
@@ -42,11 +44,14 @@ OBSERVED_ROLES: Final = bytes(
     role if role in {Role.PLAIN, Role.JOINABLE, Role.DIVISIBLE, Role.CONTAINER, Role.SCRIPT} else Role.OTHER
     for role in ROLES
 )
-"""While MONITOR or SLOWLOG shows every command: bundles keep neither order nor words of the others."""
+"""The command roles while MONITOR or SLOWLOG shows every command.
+
+Transactions and local commands are excluded, because bundles preserve neither their order nor their words.
+"""
 
 
 def profile_of(connection: Session) -> Profile:
-    """Return what the client of a session has set up; it has logged in."""
+    """Return the session state that the multiplexer needs for a logged-in client."""
     scanner, user, watched = connection.scanner, connection.user, connection.watched
     assert user is not None
     return Profile(
@@ -62,7 +67,7 @@ def profile_of(connection: Session) -> Profile:
 
 
 def watch_of(watched: WatchedKeys) -> Watch:
-    """Return what the next EXEC has to say of watched keys."""
+    """Encode the watched keys for the multiplexer's next EXEC, or leave that EXEC to the planner."""
     if watched.size > CLIENT_READ_BYTES or len(groups := watched.groups) > 1:
         return _FOR_THE_PLANNER
     data = b"".join([bulk(b"%d" % each.since) + bulk(key) for key, each in watched.keys.items()])

@@ -1,7 +1,7 @@
-"""Executes the local commands that the fast path has taken, such as PING and PUBLISH, and ends a WATCH.
+"""Executes the local commands that the fast path accepts, such as PING and PUBLISH, and completes WATCH.
 
-The multiplexer has checked their number of words and their user's permissions.  They reply at once, and
-only WATCH changes its session (`redraft.server.execution.fast_path_rules`).
+The multiplexer has already checked arity and permissions.  These commands reply immediately, and only WATCH
+changes the session (`redraft.server.execution.fast_path_rules`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from redraft.server.sessions.session import Session
 
 
 def execute(connection: Session, request: bytes) -> bytes:
-    """Return the reply to a command."""
+    """Execute a local command and return its encoded reply."""
     words = split_request(request)
     try:
         value = HANDLERS[words[0].lower()](connection, words)
@@ -34,15 +34,19 @@ def execute(connection: Session, request: bytes) -> bytes:
 
 
 class Afterwards(NamedTuple):
-    """What is left to do for a pipeline when its group has replied to the last request."""
+    """The local work that remains for a fast-path pipeline once its group has answered the last request."""
 
     connection: Session
     role: int
-    """LATE or EXEC: `requests` follow that request, or belong to its transaction.  WATCH: they are it."""
+    """The meaning of `requests`.
+
+    They are local commands that follow the group's last request (LATE), local commands in that request's
+    transaction (EXEC), or the WATCH command itself (WATCH).
+    """
     requests: bytes
 
     def finish(self, reply: bytes, group: int) -> bytes:
-        """Return what the client gets in place of the group's reply."""
+        """Do the remaining local work, and return what to send in place of the group's last reply."""
         if self.role != Role.WATCH:
             return self._execute(whole(reply))
         if not reply.startswith(b":"):
@@ -52,7 +56,7 @@ class Afterwards(NamedTuple):
         return OK
 
     def _execute(self, reply: bytes) -> bytes:
-        """Execute and count the commands, unless their transaction was not executed."""
+        """Execute and count the local commands, unless their transaction was aborted."""
         connection, requests, is_queued = self.connection, self.requests, self.role == Role.EXEC
         if is_queued and (reply in NULL_ARRAY or not reply.startswith(b"*")):
             return reply
@@ -68,7 +72,10 @@ class Afterwards(NamedTuple):
         return b"".join([reply, *replies])
 
     def _refusal(self, request: bytes) -> bytes | None:
-        """The user may have changed meanwhile.  Queued commands were allowed at their EXEC."""
+        """Return an error if the user has lost the permission for a command since it was accepted.
+
+        Queued commands aren't checked again, because they were allowed at the time of their EXEC.
+        """
         connection = self.connection
         if connection.user is None:
             return error(NO_LOGIN)

@@ -1,4 +1,4 @@
-"""Refuses a long command whose size already rules it out, before it is copied, queued or replicated."""
+"""Rejects an oversized command by its lengths alone, before it is copied, queued or replicated."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from redraft.node.requests.large_writes import ARGUMENT_BYTES_MIN
 from redraft.storage.keyspace.budget import too_much_memory
 
 COPIES: Final = 5
-"""A request is in a node's memory about this many times on its way through the log and its handler."""
+"""The approximate number of copies that a node makes of a request while logging and executing it."""
 UPLOADED_COPIES: Final = 3
 WORD_BYTES: Final = 200
-"""The memory for each of its words while it is executed, besides their bytes."""
+"""The memory overhead of each argument of a command during execution."""
 
 
 def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, is_uploaded: bool) -> None:
-    """Raise CommandError if a request passes a limit of its command, or needs more than `bytes_max` bytes.
+    """Raise CommandError if a request exceeds a limit of its command, or needs over `bytes_max` of memory.
 
-    With `is_uploaded`, its long arguments go to the group in parts (`redraft.node.requests.large_writes`).
+    `is_uploaded` means that long arguments reach the group in chunks (`redraft.node.requests.large_writes`).
     """
     is_uploaded = is_uploaded and len(request) >= word_count * ARGUMENT_BYTES_MIN // 2
     copies = UPLOADED_COPIES if is_uploaded else COPIES
@@ -33,7 +33,7 @@ def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, 
             command.check_lengths(
                 [view[start:end] for start, end in zip(spans[::2], spans[1::2], strict=True)]
             )
-        if stored_at and is_uploaded:  # the parts become the value without another copy
+        if stored_at and is_uploaded:  # The uploaded chunks become the value without another copy.
             needed -= (copies - 1) * (spans[2 * stored_at + 1] - spans[2 * stored_at])
     if needed > bytes_max:
         raise CommandError(too_much_memory(bytes_max))

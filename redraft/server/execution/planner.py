@@ -1,14 +1,16 @@
-"""Plans the commands that the fast path has not taken.
+"""Decides how to execute the commands that the fast path hasn't accepted.
 
-If a scan finds a group for every command, and the session has no need to look at each, the bytes become a
-pipeline as they are.  Otherwise a `Planner` takes the commands in order and finds each one's `Way`.
+If the scanner finds a group for every command, and the session doesn't need to inspect them, the input
+becomes a pipeline unchanged.  Otherwise a `Planner` goes through the commands in order and chooses a `Way`
+for each: a group, an immediate reply, or a function that runs the command.
 
-A command that changes what later ones mean, or that sends requests of its own, is executed alone: after the
-replies to all earlier commands, and before any later one starts.  The commands in between form a pipeline.
-With `ordered_pipelines` a pipeline also ends where the group changes.
+A command that changes the meaning of later commands, or that sends requests of its own, runs alone: after all
+earlier commands have replied, and before any later one starts.  The commands in between form a pipeline.
+With `ordered_pipelines`, a pipeline also ends where the group changes.
 
-The keys of a pipeline count as used when it begins, and its writes take its reads into the log.  So OBJECT
-IDLETIME and OBJECT FREQ begin a new pipeline, which ends before the next command that uses a key.
+A pipeline's keys count as accessed as soon as it starts, and its reads go into the log with its writes.
+OBJECT IDLETIME and OBJECT FREQ therefore start a new pipeline, which ends before the next command that
+accesses a key.
 """
 
 from __future__ import annotations
@@ -60,26 +62,26 @@ from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 HTTP_WORDS: Final = frozenset((b"post", b"host:"))
-"""A web page could send commands in an HTTP request.  One of its lines would begin with one of these."""
+"""The command names that reveal an HTTP request, in which a web page could smuggle Redis commands."""
 TOGETHER_BYTES_MAX: Final = MIB
 
 _SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
-"""These commands are for groups, but the scanner calls them slow so that they come here."""
+"""The commands that groups execute, but that the scanner marks as slow so that the planner sees them."""
 _PLAIN: Final = frozenset(
     number
     for number, (_name, kind, *_) in enumerate(scan_table())
     if kind != KIND_SLOW and not (COMMANDS[number].subcommands or COMMANDS[number].no_multi)
 )
-"""These commands need no decision once a scan has found their group."""
+"""The commands that need no further planning once the scanner has found their group."""
 _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
 _HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
-"""The statistics can't find the keys that these commands use."""
+"""The commands whose keys the statistics can't locate, so the planner records their key accesses."""
 _SENT: Final = attrgetter("sent")
 _REQUEST: Final = attrgetter("request")
 
 
 def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
-    """Begin the commands in `data` from `offset` on.  The connection's reader gets what is left."""
+    """Start the commands in `data[offset:]`, and return unused input to the connection's reader."""
     if not isinstance(data, bytes):
         if _execute_long_write(connection, data):
             return
@@ -119,7 +121,7 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         or (group == 0 and connection.clients.config.ordered_pipelines)
         or (writes and scanner is not connection.port.scanner)
     ):
-        if scanner is not connection.port.scanner:  # The one for READONLY is right for plain reads only.
+        if scanner is not connection.port.scanner:  # The READONLY scanner is valid only for plain reads.
             connection.port.scanner.scan(data, offset)
         is_unusual = is_suspect or len(requests) >= LONG_REQUEST_BYTES or MARK in requests
         Planner(connection, _scanned(connection.port.scanner, data, offset), is_suspect, is_unusual).resume()
@@ -175,7 +177,7 @@ def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order
 
 
 def _scanned(scanner: Scanner, data: bytes, begin: int) -> deque[ScannedCommand]:
-    """Return the commands of the last scan, which was of `data` from `begin` on."""
+    """Return the commands found by the scanner's last scan, which must have been of `data[begin:]`."""
     found = scanner.commands()
     commands: deque[ScannedCommand] = deque()
     for at in range(0, len(found), COMMAND_FIELDS):
@@ -187,7 +189,7 @@ def _scanned(scanner: Scanner, data: bytes, begin: int) -> deque[ScannedCommand]
 
 
 class Planner:
-    """Goes over the commands of one scan.  Each step begins a pipeline, or a command that is alone."""
+    """Executes the commands of one scan in steps.  Each step starts a pipeline, or one command by itself."""
 
     __slots__ = (
         "_answered", "_commands", "_connection", "_executed", "_is_suspect", "_is_unusual", "_slot_map",
@@ -201,9 +203,9 @@ class Planner:
         self._commands = commands
         self._slot_map = connection.port.slot_map
         self._is_suspect = is_suspect
-        """Whether some commands may be too new for the cluster."""
+        """Whether some commands may be too new for the cluster's semantics version."""
         self._is_unusual = is_unusual
-        """Whether some may be too new or too long, or may have reserved names."""
+        """Whether some commands may be too new or too long, or may use reserved key names."""
 
     @property
     def held_bytes(self) -> int:
@@ -211,16 +213,18 @@ class Planner:
         return sum(len(command.sent) + COMMAND_COST for command in self._commands)
 
     def resume(self) -> None:
-        """Take the next step."""
+        """Plan and start the next pipeline or single command."""
         connection, port = self._connection, self._connection.port
-        if self._slot_map is not port.slot_map:  # In a pipeline a slot must have one group, or order is lost.
+        # Scan again after a change of the slot map.  Commands on one slot stay in order only if they all go
+        # to the same group.
+        if self._slot_map is not port.slot_map:
             data = b"".join([command.sent for command in self._commands])
             port.scanner.scan(data)
             self._commands, self._slot_map = _scanned(port.scanner, data, 0), port.slot_map
         connection.rest_of_scan = None
-        if not self._commands:  # A lower `proto_max_bulk_len` has ended the scan.
+        if not self._commands:  # `proto_max_bulk_len` was lowered, so the new scan found nothing.
             return
-        # The statistics get these as the fields of `Calls`.
+        # These attributes become the fields of this step's `Calls` record.
         self._answered: list[ScannedCommand] = []
         self._executed: list[ScannedCommand] = []
         self._transactions: list[tuple[int, list[bytes]]] = []
@@ -236,22 +240,22 @@ class Planner:
     # ---- steps ----
 
     def _plan_step(self) -> Callable[[], None]:
-        """Take the commands of the next step, and return what begins them."""
+        """Consume the commands of the next step, and return a function that starts them."""
         connection, commands, front = self._connection, self._commands, self._connection.front
         if (
             connection.subscriptions
             and connection.withholds
             and commands[0].number not in subscriptions.CONFIRMED
         ):
-            # The reply would tell the client of subscriptions that other nodes don't serve yet.
+            # A reply now would confirm subscriptions that other nodes don't know about yet.
             return partial(front.peer_subscriptions.await_confirmations, connection)
         is_ordered = connection.clients.config.ordered_pipelines
         inspects = commands[0].number == OBJECT and self._reads_usage(commands[0])
         if inspects:
-            front.node.key_usage.flush()  # Another node may answer.
+            front.node.key_usage.flush()  # Another node may answer, so send it the latest key accesses.
         checks_all = self._is_unusual or connection.is_restricted or connection.subscriber_mode
         by_group: defaultdict[int, list[ScannedCommand]] = defaultdict(list)
-        groups: list[int] = []  # of each command; 0 stands for the node itself
+        groups: list[int] = []  # The group of each command, or 0 if the node answers it.
         replies: list[bytes] = []
         reply_bytes = 0
         while commands and reply_bytes <= REPLIES_BYTES_MAX:
@@ -275,7 +279,7 @@ class Planner:
                 replies.append(way)
                 groups.append(0)
                 reply_bytes += len(way)
-            elif groups:  # It is the next step.
+            elif groups:  # This command runs alone, in the next step.
                 break
             elif isinstance(way, Postponed):
                 return way.block
@@ -293,7 +297,7 @@ class Planner:
         return self._connection.transaction is None and reads_usage(command.number, command.sent)
 
     def _take_similar(self, first: ScannedCommand) -> None:
-        """Take the following commands that can be executed together with a script or a transaction."""
+        """Add the following commands to this step, as long as they can run in one batch with `first`."""
         connection, size = self._connection, len(first.request)
         while self._commands and len(self._answered) < TOGETHER_MAX and size < TOGETHER_BYTES_MAX:
             command = self._commands[0]
@@ -343,10 +347,13 @@ class Planner:
                 [part], [part.replies] * part.count, coordinator.submit, connection.send_replies
             ).resume()
 
-    # ---- the way of one command ----
+    # ---- planning one command ----
 
     def _way(self, command: ScannedCommand, *, follows_request: bool) -> Way | Postponed:
-        """Check a command and return its way.  Unless that is a reply, it may be asked for again."""
+        """Check a command and decide how to execute it.
+
+        Unless the result is a reply, this may be called again for the same command.
+        """
         connection, number = self._connection, command.number
         refusal = self._refusal(command)
         if refusal is not None:
@@ -368,7 +375,7 @@ class Planner:
         return partial(_run_local, connection, HANDLERS[row.name], command.request)
 
     def _refusal(self, command: ScannedCommand) -> Way | Postponed | None:
-        """Return what happens instead if a command may not be executed now."""
+        """Return the reply or action that replaces a command that may not run now, or None if it may."""
         connection, sent, number = self._connection, command.sent, command.number
         if number < 0 and split_request(sent)[0].lower() in HTTP_WORDS:
             return partial(connection.clients.abort_http, connection)
@@ -390,7 +397,10 @@ class Planner:
         return None
 
     def _prepare(self, command: ScannedCommand) -> None:
-        """Find out what the scan could not, and add the database to the keys; raises CommandError."""
+        """Validate a command, locate keys that the scanner couldn't, and add the database prefix to them.
+
+        Raises CommandError if the command is rejected.
+        """
         connection, node = self._connection, self._connection.front.node
         row, sent = COMMANDS[command.number], command.sent
         if len(sent) >= LONG_REQUEST_BYTES:
@@ -414,7 +424,7 @@ class Planner:
             )
 
     def _route(self, command: ScannedCommand) -> Way:
-        """Return the way of a command that groups execute."""
+        """Route a data command: return its group, an error reply, or a function that runs it alone."""
         connection, write = self._connection, command.kind == KIND_WRITE
         may_block = command.number in BLOCKING_COMMANDS and command.slot != NO_KEY
         if may_block and (parsed := parse_blocking(split_request(command.request))):
@@ -432,7 +442,7 @@ class Planner:
     # ---- statistics, monitors, tracking and eviction ----
 
     def _take(self) -> None:
-        """Make the next command a part of this step.  Queued commands count as executed with their EXEC."""
+        """Move the next command into this step.  Queued commands count as executed only at their EXEC."""
         connection, command = self._connection, self._commands.popleft()
         self._answered.append(command)
         if command.is_refused or command.is_queued:
@@ -456,7 +466,7 @@ class Planner:
         if queue is not None and not queue.failed:
             executed = [*queue.commands, command]
             self._transactions.append((len(self._answered) - 1, [each.sent for each in queue.commands]))
-            self._uses_keys &= not queue.runs_as_script  # Its workspace counts the uses.
+            self._uses_keys &= not queue.runs_as_script  # A script's workspace records its own key accesses.
         self._executed += executed
         if connection.front.monitors or connection.tracking is not None:
             for each in executed:
@@ -491,7 +501,7 @@ def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:
 
 
 def _may_join(command: ScannedCommand) -> bool:
-    """Whether a command is for several groups, and can be divided by key."""
+    """Return whether a command spans several groups and can be split by key."""
     row = COMMANDS[command.number]
     return command.group == SEVERAL and row.divides_by_key and not (command.argc - 1) % row.keys[2]
 
@@ -506,7 +516,7 @@ def _run_local(connection: Session, handler: Handler, request: bytes) -> None:
 
 
 def _run_split(connection: Session, words: list[bytes]) -> None:
-    """Execute DEL or the like in each group by itself, because nodes of release 0.1 know no transactions."""
+    """Run a command such as DEL separately in each group, because release 0.1 has no transactions."""
     name, requests = words[0].lower(), split_by_key(words, connection.port.slot_map)
     if all(group for group, _ in requests):
         connection.fan_out(

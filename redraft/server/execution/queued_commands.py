@@ -1,10 +1,11 @@
-"""Commands between MULTI and EXEC, which are checked and queued one by one, and then executed together.
+"""Checks and queues the commands after MULTI, and executes them together at EXEC.
 
-A command is checked as far as possible without its group.  If all keys are in one group, EXEC makes a single
-request of the queue (`redraft.commands.transaction`), which takes its place in a pipeline like any other.
+Each command is checked as far as is possible without asking its group.  If all keys are in one group, EXEC
+turns the queue into a single request (`redraft.commands.transaction`), which joins a pipeline like any other.
 
-Local commands (PING, CLIENT, ...) are executed once the groups have replied, and not at all if a watched key
-has changed.  They divide the other commands into *segments*, between whose replies theirs are inserted.
+Local commands such as PING and CLIENT run after the groups have replied, and not at all if a watched key has
+changed.  They split the other commands into *segments*, and their replies are inserted between the segments'
+replies.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ from redraft.transactions.plan import ClientCommand
 from redraft.transactions.transaction import WatchedKey
 
 Way = int | bytes | Callable[[], None]
-"""The group that gets a command in a pipeline, or its reply, or a function that executes it alone."""
+"""How to execute a command: the id of its group, an immediate reply, or a function that runs it alone."""
 
 QUEUED: Final = b"+QUEUED\r\n"
 
@@ -70,14 +71,14 @@ _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script"
 
 
 def applies_to(connection: Session, command: ScannedCommand) -> bool:
-    """Return whether a command is to be queued, or is an EXEC that ends the transaction and the watch."""
+    """Return whether a command must be queued for a transaction, or is an EXEC that ends one."""
     if connection.transaction is None:
         return command.number == EXEC and command.argc != 1
     return command.number not in _NOT_QUEUED or not COMMANDS[command.number].accepts(command.argc)
 
 
 def way_of(connection: Session, command: ScannedCommand) -> Way:
-    """Queue a command that `applies_to` has accepted and return its reply, or return the way of an EXEC."""
+    """Queue a command and return its reply, or decide how to run an EXEC.  `applies_to` must hold."""
     queue = connection.transaction
     if queue is None or (command.number == EXEC and command.argc != 1):
         return error(exec_aborted(wrong_arity(b"exec")))
@@ -105,7 +106,7 @@ def enqueue(connection: Session, queue: CommandQueue, command: ScannedCommand) -
     if command.number in _DENIED_ON_OOM and command.group and node.is_group_over_memory(command.group):
         text = OVER_MEMORY
     elif queue.failed:
-        return QUEUED  # It is not kept, because it will not be executed.
+        return QUEUED  # The transaction has already failed, so the command isn't stored.
     elif len(queue.commands) >= TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
         text = TRANSACTION_TOO_LARGE
     elif size * long_commands.COPIES > node.request_memory:
@@ -121,7 +122,8 @@ def continue_transaction(connection: Session, requests: list[bytes]) -> None:
     """Take over a MULTI and the commands after it, which the fast path has checked and answered."""
     stats, database = connection.front.stats, connection.database
     stats.end(stats.begin(requests[0]), [], lambda _nth: connection)
-    connection.transaction = queue = CommandQueue((), database)  # Without a map, EXEC finds the groups.
+    # An empty slot map makes EXEC look up the groups.
+    connection.transaction = queue = CommandQueue((), database)
     for sent in requests[1:]:
         number, slot, argc = scan_args(sent)[0]
         number &= LOOSE - 1
@@ -151,7 +153,7 @@ def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:
             return failure.reply
         is_forbidden |= row.no_multi or (row.name == b"config|set" and sets_password(words))
     elif command.number == _HELLO and (name := login_name(split_request(command.request))) is not None:
-        # The groups must know the protocol before the password is checked, so the login must not fail.
+        # The groups need the protocol version before the password is checked, so the login must not fail.
         is_forbidden |= not (name == DEFAULT_USER and connection.front.node.users.acl.is_open)
     return error(NOT_IN_TRANSACTION) if is_forbidden else None
 
@@ -159,7 +161,7 @@ def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:
 def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
     """Return a valid command's group, SEVERAL, 0 for a local command, or an error reply."""
     row, port = COMMANDS[command.number], connection.port
-    if command.number in script_calls.CALLS:  # Nobody knows all its keys yet.
+    if command.number in script_calls.CALLS:  # A script's keys aren't all known until it runs.
         return script_calls.redirect(connection, command.request) or SEVERAL
     if row.kind is CommandKind.LOCAL or is_memory_stats(command.number, command.request):
         return 0
@@ -182,7 +184,7 @@ def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
 
 
 def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedCommand) -> Way:
-    """Return the way of an EXEC.  For one group, `command` becomes the request with the whole transaction."""
+    """Decide how to run an EXEC.  For a single group, `command` is rewritten to carry the whole queue."""
     port, watch = connection.port, connection.watched
     if queue.failed:
         return error(TRANSACTION_FAILED)
@@ -222,10 +224,11 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
         return group
 
     def answered(replies: list[bytes]) -> None:
-        if replies[0] in NULL_ARRAY or not replies[0].startswith(b"*"):  # It was not executed.
+        if replies[0] in NULL_ARRAY or not replies[0].startswith(b"*"):  # The transaction wasn't executed.
             connection.reply(replies[0])
         else:
-            _reply(connection, queue, split_request(replies[0]))  # Bulk strings read like a request.
+            # An array of bulk strings can be parsed like a request.
+            _reply(connection, queue, split_request(replies[0]))
 
     return partial(connection.fan_out, [(group, command.request)], write=write, then=answered)
 
@@ -235,7 +238,7 @@ def _joined(commands: list[ScannedCommand]) -> bytes:
 
 
 def _segments(connection: Session, queue: CommandQueue) -> list[tuple[int, list[ScannedCommand]]]:
-    """Return the protocol and the commands of each segment.  Some may be empty."""
+    """Split the queue at its local commands into (RESP version, commands) segments, which may be empty."""
     proto = connection.proto
     segments: list[tuple[int, list[ScannedCommand]]] = [(proto, [])]
     for command in queue.commands:
@@ -276,7 +279,7 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
 
 
 def _reply(connection: Session, queue: CommandQueue, segments: list[bytes]) -> None:
-    """Execute the local commands, and send their replies between those of the segments."""
+    """Run a transaction's local commands, and send their replies interleaved with the groups' replies."""
     local = [command for command in queue.commands if not command.group]
 
     def reply() -> None:
@@ -287,7 +290,8 @@ def _reply(connection: Session, queue: CommandQueue, segments: list[bytes]) -> N
             pieces += (own, segment)
         connection.reply(b"".join(pieces))
 
-    if any(command.number in {_SCRIPT, _FUNCTION} for command in local):  # These may wait for a group.
+    # SCRIPT and FUNCTION may have to wait for a group.
+    if any(command.number in {_SCRIPT, _FUNCTION} for command in local):
         connection.block(BlockedOn.GROUPS)
         connection.front.node.scheduler.spawn(reply, may_write=True)
     else:

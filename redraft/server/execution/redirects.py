@@ -1,20 +1,20 @@
-"""Sends commands again that a group has refused, because their slots migrate or their keys are in use.
+"""Resends commands that a group has refused because their slots are migrating or their keys are in use.
 
-A group that refuses a command also refuses the rest of that request.  These commands are sent again in
-rounds, each by the node's current map.  While the map still names the group that refused, they wait for
-another map, for the end of the lock or reservation, or for a growing delay.  After `leader_wait_ms` the
-client is told why its commands were not executed.
+A group that refuses a command also refuses the rest of that request.  The refused commands are resent in
+rounds, each routed by the node's current slot map.  While the map still names the group that refused them,
+they wait for a new map, for the end of the lock or reservation, or for a growing backoff.  After
+`leader_wait_ms`, the client gets an error that says why they weren't executed.
 
-A command whose keys are in several groups by now has a round of its own, and is executed as if it were new.
-A pipeline over several groups that could not be one transaction comes here too.
+A command whose keys now span several groups gets a round of its own, and is executed like a new command.  A
+pipeline over several groups that couldn't run as one transaction also ends up here.
 
-Always true: at any time the commands on one slot are at one group, so they are executed in the order sent.
-Each is executed once, because a refused command has had no effect.  The request is completed once, even if
+Invariants: the commands on one slot are at only one group at a time, so they execute in the order sent.  Each
+executes only once, because a refused command has no effect.  The request is completed exactly once, even if
 its client is gone.
 
-A request waits in a light task, because a freeze or a lock may refuse those of all clients at once.
+Each request waits in a `LightTask`, because a frozen slot or a lock may hold up all clients at once.
 
-Must not know: connections, ports.
+This module knows nothing about connections or ports.
 """
 
 from __future__ import annotations
@@ -56,16 +56,16 @@ from redraft.transactions.split_commands import (
 from redraft.transactions.transaction import WatchedKey
 
 LOCKS_MS_MAX: Final = 100.0
-"""After waiting this long for one transaction after another, a command has its slots kept free."""
+"""How long a command waits behind successive transactions before it has new locks kept off its slots."""
 LOCKED_RETRY_MS_MAX: Final = KEPT_FREE_MS / 2
-"""A command is sent again while its slots are still kept free."""
+"""The longest backoff behind a lock.  The retry must come while the slots are still kept free of locks."""
 
 _UNSENT: Final = b""
 Condition = Callable[[], bool]
 
 
 class _Command:
-    """A refused command.  `group` is the last one that got it, and `reply` is what that one said."""
+    """A refused command, with the `group` that it was last sent to and that group's `reply`."""
 
     __slots__ = ("data", "group", "reply")
 
@@ -73,19 +73,19 @@ class _Command:
         self.data, self.group, self.reply = data, group, _UNSENT if group == JOINED else REFUSED
 
     def parse(self) -> tuple[int, list[bytes], Collection[int]]:
-        """Return its index in the command table, its words and its slots."""
+        """Return the command's index in the command table, its words and its slots."""
         number, slot, _argc = scan_args(self.data)[0]
         words = split_request(self.data)
         return number, words, slots_of_request(number, slot, words)
 
 
 class Redirects:
-    """Implements the part of `redraft.node.runtime.context.Clients` that is about refused requests."""
+    """Handles refused requests on behalf of `redraft.node.runtime.context.Clients`."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self.coordinator = coordinator
         self.paused: dict[_Redirection, tuple[Condition, Condition | None]] = {}
-        """For each request that waits: whether its slots have moved, and whether its keys are released."""
+        """Maps each waiting request to two tests: whether its slots have moved, and its keys are free."""
         self._to_keep_free: dict[int, set[int]] = {}
         self.buffered_bytes = 0
 
@@ -95,23 +95,23 @@ class Redirects:
         return bool(self.paused)
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Take a request whose last replies are REFUSED.  It is completed later, or in this call."""
+        """Take over a request whose last replies are REFUSED, and complete it, possibly within this call."""
         _Redirection(self, request, replies[: replies.index(REFUSED)]).resume()
 
     def map_changed(self) -> None:
-        """Send the commands whose slots have another group in the node's new map."""
+        """Resend the waiting commands whose slots have moved to another group."""
         for each in [each for each, (has_moved, _) in self.paused.items() if has_moved()]:
             each.resume()
 
     def retry(self) -> bool:
-        """Send the commands whose lock or reservation has ended, and return whether there were any."""
+        """Resend the commands whose keys are no longer locked or reserved.  Return whether any were."""
         due = [each for each, (_, is_released) in self.paused.items() if is_released and is_released()]
         for each in due:
             each.resume()
         return bool(due)
 
     def keep_free(self, group: int, slots: Collection[int]) -> None:
-        """Have slots kept free of locks.  They are gathered for a tick, so many requests cause one entry."""
+        """Ask a group to keep new locks off some slots.  Calls within one tick share a single log entry."""
         if group not in self._to_keep_free:
             self.coordinator.node.scheduler.call_later(
                 lambda: self.coordinator.lock_waits.keep_free(group, self._to_keep_free.pop(group))
@@ -120,7 +120,7 @@ class Redirects:
 
 
 class _Redirection(LightTask):
-    """Gets the missing replies of one request."""
+    """The task that resends one request's refused commands until they all have replies."""
 
     def __init__(self, redirects: Redirects, request: Request, replies: list[bytes]) -> None:
         self._redirects = redirects
@@ -128,7 +128,10 @@ class _Redirection(LightTask):
         self._locks = redirects.coordinator.lock_waits
         self._request = request
         self._failure, self._failed_ms = b"", 0.0
-        """After commands over several groups have failed for `leader_wait_ms`, later ones get their error."""
+        """The error for the remaining multi-group commands, and the time spent on failed ones.
+
+        The error is set once that time reaches `leader_wait_ms`.
+        """
         super().__init__(self._node.scheduler, self._run(replies))
 
     def _run(self, replies: list[bytes]) -> Pausing[None]:
@@ -140,7 +143,8 @@ class _Redirection(LightTask):
             yield from self._run_round(pending)
             if request.write:
                 continue
-            # Reads can be repeated, so after large replies the rest waits until the client has read.
+            # Reads can safely be repeated, so after large replies the rest wait until the client has caught
+            # up.
             if POSTPONED in (received := [each.reply for each in commands]):
                 del commands[max(1, received.index(POSTPONED)) :]
             elif _UNSENT in received and sum(map(len, received)) > REPLIES_BYTES_MAX:
@@ -148,7 +152,7 @@ class _Redirection(LightTask):
         self._redirects.buffered_bytes -= size
         self._node.reservations.done(request)
         if request.group != JOINED:
-            request.group = commands[-1].group  # A WATCH has to know whose log its reply refers to.
+            request.group = commands[-1].group  # WATCH must know which group's log its reply refers to.
         replies += [each.reply for each in commands]
         if len(replies) < request.count:
             request.complete_part(replies)
@@ -156,7 +160,7 @@ class _Redirection(LightTask):
             request.complete(replies)
 
     def _run_round(self, pending: list[_Command]) -> Pausing[None]:
-        """Wait until the first command may pass, and send it with those that can follow it."""
+        """Wait until the first command may succeed, and send it along with those that can follow it."""
         node, first = self._node, pending[0]
         number, words, slots = first.parse()
         keys = keys_of_request(number, words)
@@ -166,7 +170,7 @@ class _Redirection(LightTask):
             yield from self._wait(
                 first.group, slots, keys, is_locked=is_locked, may_be_reserved=may_be_reserved
             )
-        elif first.group == JOINED:  # No group has got it by itself, so its time begins now.
+        elif first.group == JOINED:  # The command hasn't been tried alone yet, so its timeout starts now.
             self._request.submitted_ms = node.request_clock_ms()
         # Waiting for large replies neither times a command out nor gives it priority.
         waited_ms = 0 if first.reply == POSTPONED or first.group == JOINED else self._waited_ms()
@@ -233,9 +237,10 @@ class _Redirection(LightTask):
             if 0 in groups:
                 command.reply = error(SLOT_UNSERVED)
             elif is_exec and any(slot_map[key_slot(key)] != command.group for key in watched_keys(words)):
-                command.reply = NULL_ARRAY[proto]  # The watch refers to the log of the old group.
+                # The watch's index refers to the log of the key's previous group.
+                command.reply = NULL_ARRAY[proto]
             elif is_exec and len(groups) > 1 and len(slots) == SLOTS:
-                command.reply = error(CROSSSLOT)  # It has a command on the whole keyspace.
+                command.reply = error(CROSSSLOT)  # The transaction has a command on the whole keyspace.
             elif len(groups) > 1 or (self._node.config.ordered_pipelines and by_group.keys() - groups):
                 break
             else:
@@ -256,16 +261,16 @@ class _Redirection(LightTask):
         for group, commands in by_group.items():
             part = yield from self._result(answered[group])
             if has_priority and part.replies:
-                part.replies.popleft()  # This one answers the request for priority.
+                part.replies.popleft()  # The first reply belongs to the priority marker.
             for command in commands:
                 command.group = group
                 command.reply = whole(part.replies.popleft()) if part.replies else POSTPONED
 
     def _execute_in_several_groups(self, command: ClientCommand) -> Pausing[bytes]:
-        """Return the reply to a command whose keys were in one group when the client sent it."""
+        """Execute a command whose keys now span several groups, and return its reply."""
         row, words, slot_map = command.row, command.words, self._node.group_of_slot
         has_transactions = self._node.semantics >= RELEASE_0_2
-        if row.name == b"redraft":  # REDRAFT SLOTS ranges command
+        if row.name == b"redraft":  # The syntax is REDRAFT SLOTS ranges command.
             return (yield from self._merge(words[3].lower(), split_by_slot(words, slot_map)))
         if row.name in SPLIT_BY_KEY and not has_transactions:
             return (yield from self._merge(row.name, split_by_key(words, slot_map)))
@@ -276,7 +281,7 @@ class _Redirection(LightTask):
         return (yield from self._transact([command], [])).reply
 
     def _merge(self, name: bytes, requests: list[GroupRequest]) -> Pausing[bytes]:
-        """Return the reply to a command that is split without a transaction."""
+        """Send the parts of a split command to their groups without a transaction, and merge the replies."""
         answered: list[list[bytes]] = []
         fan_out(
             single_commands(requests, self._request.proto, write=self._request.write),
@@ -286,7 +291,7 @@ class _Redirection(LightTask):
         return merge_replies(name, (yield from self._result(answered)))
 
     def _exec(self, command: ClientCommand) -> Pausing[bytes]:
-        """Execute one group's EXEC in several groups, and return the reply that the group would give."""
+        """Run a single-group EXEC whose keys now span several groups, and reply as one group would."""
         segments, slot_map = segments_of(command.words), self._node.group_of_slot
         outcome = yield from self._transact(
             [ClientCommand(each, proto) for _, proto, data in segments for each in split_requests(data)],

@@ -1,4 +1,4 @@
-"""Scripts as connections send them: alone, in a pipeline, or in a transaction."""
+"""Submits a connection's script calls, whether they come alone, in a pipeline or in a transaction."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 
 
 class _Caller:
-    """Implements `redraft.server.scripts.calls.Caller`, with the rights that the user had at the start."""
+    """A connection's `redraft.server.scripts.calls.Caller`, with the user's permissions at submission."""
 
     __slots__ = ("_connection", "_user", "is_checked", "no_touch", "permits")
 
@@ -99,7 +99,8 @@ class _Caller:
     def audit(self, words: list[bytes], database: int, reply: bytes) -> bool:
         audit, short = self._connection.clients.audit, next(short_requests(encode_request(words)))
         entry = audit.entry(self._user.name, self._connection.address, short, db=database, context="script")
-        if entry is not None:  # A command that has succeeded shares the outcome of the commit.
+        # A command that succeeded in the script is logged with the outcome of the script's commit.
+        if entry is not None:
             audit.pending[self].append(lambda commit: entry(reply if reply.startswith(b"-") else commit))
         return entry is not None
 
@@ -108,12 +109,12 @@ class _Caller:
 
 
 def is_call(number: int, argc: int) -> bool:
-    """Whether a command, by its index in the table and its number of words, runs a script."""
+    """Return whether the command with table index `number` and `argc` words is a valid script call."""
     return number in CALLS and COMMANDS[number].accepts(argc)
 
 
 def make_call(connection: Session, request: bytes) -> Call:
-    """Return a client's call; it is refused if a port of Redis Cluster does not serve the declared keys."""
+    """Create a client's script call.  On a cluster port, it is refused if its keys are served elsewhere."""
     call, port = Call(_Caller(connection), request, connection.proto, connection.database), connection.port
     if port.cluster_enabled and (elsewhere := _redirect(connection, call)):
         call.refuse(elsewhere)
@@ -121,7 +122,7 @@ def make_call(connection: Session, request: bytes) -> Call:
 
 
 def redirect(connection: Session, request: bytes) -> bytes:
-    """Return MOVED or CROSSSLOT if a port of Redis Cluster does not serve a call's keys, else nothing."""
+    """Return a MOVED or CROSSSLOT error if a cluster port doesn't serve a script's keys, or else b""."""
     return _redirect(connection, Call(_Caller(connection), request, connection.proto))
 
 
@@ -134,7 +135,7 @@ def _redirect(connection: Session, call: Call) -> bytes:
 
 
 def execute_calls(connection: Session, requests: Sequence[bytes]) -> None:
-    """Run scripts that follow each other in a pipeline, and reply."""
+    """Run consecutive scripts from one pipeline, and send their replies together."""
     calls = [make_call(connection, request) for request in requests]
     replies: dict[Job, bytes] = {}
     size = 0
@@ -158,7 +159,7 @@ def execute_transaction(
     watched: Sequence[WatchedKey],
     then: Then,
 ) -> None:
-    """Execute the commands of a transaction that has scripts."""
+    """Execute a transaction that contains script calls."""
     caller = _Caller(connection)
     steps = [
         Call(caller, command.request, command.proto, database)
