@@ -176,7 +176,7 @@ class RaftMessages:
     def _add_missing(self, group: int) -> Replica | None:
         return self._hosted.add_blank(group) if self._topology.may_host(group) else None
 
-    def _snapshot_taker(self, peer: int, group: int) -> Replica | None:
+    def _replica_for_snapshot(self, peer: int, group: int) -> Replica | None:
         """Return the replica that should receive a snapshot, or None if the leader must retry later."""
         replica = self._replicas.get(group)
         if replica is None:
@@ -186,7 +186,7 @@ class RaftMessages:
     def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
         """Handle a leader's snapshot offer or a chunk of its snapshot."""
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
-        replica = self._snapshot_taker(peer, group)
+        replica = self._replica_for_snapshot(peer, group)
         if replica is not None:
             if replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms()):
                 self._snapshots.receiver.on_message(peer, replica, message)

@@ -25,7 +25,7 @@ from redraft.node.transport.keyspace_messages import EvictRequest
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import Sampler
 
-KEPT_FREE_SHARE: Final = 4
+KEPT_FREE_DIVISOR: Final = 4
 """Until a group reaches its target size, writes may not refill 1/4 of the space that eviction frees."""
 REQUEST_MS: Final = 250.0
 """How long an eviction request stays valid.  A node repeats it at every tick while over its limit."""
@@ -120,7 +120,7 @@ class Eviction:
             index = raft.last_index + 1
             if not (count := self._propose(group, replica, size - target)):
                 return
-            ceiling -= size * count // replica.key_count // KEPT_FREE_SHARE
+            ceiling -= size * count // replica.key_count // KEPT_FREE_DIVISOR
             while replica.applier.applied_index < index:
                 wait(applied, 0)
 

@@ -210,7 +210,7 @@ class Heartbeat:
     def sent_since_ms(self, peer: int) -> float:
         """Estimate the earliest time at which a peer may have sent the message that was just received."""
         context = self._context
-        return context.request_clock.attentive_ms() - self._liveness.peer(peer).rtt_ms
+        return context.request_clock.unread_since_ms() - self._liveness.peer(peer).rtt_ms
 
     def _excuse(self, replica: Replica, contact_ms: float) -> float:
         """Return a replica's last contact time, moved forward to the end of a later pause of this node.

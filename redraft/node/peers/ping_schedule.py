@@ -29,7 +29,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 LATE_HEARTBEATS: Final = 1.5
 """A follower pings its leader after this many heartbeat periods without a Ping from the leader."""
-HURRIED_TURNS: Final = 16
+FAST_ROTATION_PEERS: Final = 16
 """The number of otherwise unused peers that each heartbeat pings when the rotation is sped up."""
 
 
@@ -86,7 +86,7 @@ class PingSchedule:
         if self._leaders.liveness.take_clock_step():
             self._hurried = len(quiet)
         is_hurried = self._hurried > 0 or not self._leaders.leader_of(TOPOLOGY_GROUP)
-        count = min(len(quiet), HURRIED_TURNS) if is_hurried else 1
+        count = min(len(quiet), FAST_ROTATION_PEERS) if is_hurried else 1
         self._hurried = max(0, self._hurried - count)
         taken: list[int] = []
         while len(taken) < count:

@@ -5,9 +5,9 @@ least as new as the read index.  It keeps the read index's clock, however, or ea
 expired keys and never finish.  The connection has no other request for the group, so nothing overtakes the
 read.
 
-A read that meets an *obstacle* leaves its batch and becomes a task (`_overcome`).  The obstacles are data
-that is only on disk, an expired key, and a reply that must be built in slices.  A search query is always a
-task.
+A read that meets an *obstacle* leaves its batch and becomes a task (`_wait_and_retry`).  The obstacles are
+data that is only on disk, an expired key, and a reply that must be built in slices.  A search query is always
+a task.
 
 Replies are built only as fast as they can be sent.  A connection gets about REPLIES_BYTES_MAX at a time, and
 resubmits its remaining commands once the client has read those replies.  There may be very many reads that
@@ -248,11 +248,11 @@ class ReadExecutor:
     def _spawn(self, read: Read, obstacle: Obstacle) -> None:
         # Long reads are exempt from the limit, because only one at a time keeps its task.
         if len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):
-            self._context.scheduler.spawn(self._overcome, read, obstacle)
+            self._context.scheduler.spawn(self._wait_and_retry, read, obstacle)
         else:
             self._line_up(self._without_task, read, read.requests)
 
-    def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
+    def _wait_and_retry(self, read: Read, obstacle: Obstacle | None) -> None:
         """Retry one connection's read, waiting for disk, expiry or slices, until it is answered or queued."""
         self._remember(read)
         prefetch = None if read.group.prefetch is None else read.group.prefetch.new()

@@ -28,7 +28,7 @@ from redraft.replica.request_batch import batch_identity, uses_reserve
 from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
-EAGER_SHARE: Final = 4
+EAGER_DIVISOR: Final = 4
 """Writes are sent without waiting for earlier replies once they fill 1/4 of a maximum-size entry."""
 
 
@@ -108,7 +108,7 @@ class WritePath:
         if waiting < SMALL_ENTRY_BYTES and replica.applier.applied_index < replica.raft.commit_index:
             return False  # Let the clients that are about to be answered join the next entry.
         return not inflight or (
-            waiting >= config.entry_bytes_max // EAGER_SHARE and inflight < config.inflight_entries_max
+            waiting >= config.entry_bytes_max // EAGER_DIVISOR and inflight < config.inflight_entries_max
         )
 
     def _expects_nodes(self, replica: Replica) -> bool:
@@ -117,7 +117,7 @@ class WritePath:
         if self.proposals.pending:
             missing.discard(context.node_id)
         waiting = replica.batches_bytes + self.proposals.pending_bytes
-        if waiting >= context.config.entry_bytes_max // EAGER_SHARE:
+        if waiting >= context.config.entry_bytes_max // EAGER_DIVISOR:
             missing.clear()
         return bool(missing) and self.returning.are_expected(context.now_ms())
 
@@ -132,7 +132,7 @@ class WritePath:
         while proposals.pending and (
             (not proposals.inflight and self._is_gathered())
             or (
-                proposals.pending_bytes >= config.entry_bytes_max // EAGER_SHARE
+                proposals.pending_bytes >= config.entry_bytes_max // EAGER_DIVISOR
                 and len(proposals.inflight) < config.inflight_parts_max
             )
         ):

@@ -59,7 +59,7 @@ class RequestClock:
             self._stopped_ms += passed_ms
         return paused
 
-    def attentive_ms(self) -> float:
+    def unread_since_ms(self) -> float:
         """Return the current time, or the start of a pause that just ended, as input may be that old."""
         now_ms, (began_ms, ended_ms) = self._clock_ms(), self._pause
         if self.is_late():

@@ -143,7 +143,7 @@ class Peers:
         """The cancel scopes of the dials in progress to peers with higher IDs."""
         self._dialled: set[int] = set()
         """The peers whose current link was dialed by this node."""
-        self._detours: dict[int, str] = {}
+        self._alternate_hosts: dict[int, str] = {}
         """Maps a peer to another host name at which it unexpectedly answered, for the next dial only."""
         self._link_down_events: dict[int, trio.Event] = {}
         self._keepalive_events: dict[int, trio.Event] = {}
@@ -293,16 +293,16 @@ class Peers:
             member = self._members[hex_id]
             peer, started = member.node_id, trio.current_time()
             self._redial_events[peer] = redial = trio.Event()
-            host = self._detours.pop(peer, member.host)
+            host = self._alternate_hosts.pop(peer, member.host)
             if peer not in self.links and await self._dial_link(member, host):
                 await self._keep_keepalive(member, host, self.links[peer])
             while peer in self.links:
                 await self._link_down_events[peer].wait()
             if trio.current_time() - started > STABLE_LINK_S:
                 backoff_ms = DIAL_BACKOFF_FIRST_MS
-            with trio.move_on_after(_scattered(backoff_ms, DIAL_BACKOFF_LAST_MS) / 1000):
+            with trio.move_on_after(_with_jitter(backoff_ms, DIAL_BACKOFF_LAST_MS) / 1000):
                 await redial.wait()
-            backoff_ms = min(2 * backoff_ms, max(DIAL_BACKOFF_LAST_MS, self._pass_ms()))
+            backoff_ms = min(2 * backoff_ms, max(DIAL_BACKOFF_LAST_MS, self._dial_all_ms()))
 
     async def _dial_link(self, member: Member, host: str) -> bool:
         """Dial a member once; return whether that connection has become the link."""
@@ -317,7 +317,7 @@ class Peers:
             is_taken = contact is not None and await is_offer_taken(contact[1])
         return contact is not None and is_taken and self._add_link(*contact, dialled=True)
 
-    def _pass_ms(self) -> int:
+    def _dial_all_ms(self) -> int:
         """Return the time needed to dial all members at the regular spacing."""
         return DIAL_SPACING_MS * len(self._members)
 
@@ -479,7 +479,7 @@ class Peers:
         member = self._members.get(peer.hex_id)
         if member is not None and member.node_id not in self.links and host != member.host:
             # Don't redial before the backoff ends, or two dials could keep triggering each other.
-            self._detours[member.node_id] = host
+            self._alternate_hosts[member.node_id] = host
 
     def _add_link(self, result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> bool:
         """Make a connection the link to its peer.  If that isn't possible, close it and return False."""
@@ -511,7 +511,7 @@ class Peers:
             connection.close()
             return False
         self.links[member.node_id] = link
-        self._detours.pop(member.node_id, None)
+        self._alternate_hosts.pop(member.node_id, None)
         if dialled:
             self._dialled.add(member.node_id)
         self._link_down_events[member.node_id] = trio.Event()
@@ -573,7 +573,7 @@ def _current_members(members: Sequence[Member]) -> dict[str, Member]:
     return {member.hex_id: member for member in by_address.values()}
 
 
-def _scattered(wait: float, usual_max: float) -> float:
+def _with_jitter(wait: float, usual_max: float) -> float:
     """Add jitter to a backoff above `usual_max`, so that peers that failed together retry apart."""
     return wait if wait <= usual_max else random.uniform(max(usual_max, wait / 2), wait)
 
