@@ -1,8 +1,8 @@
 """Builds `redraft.accel._native` from the C files in this folder (cffi, API mode).
 
-The header of each C file declares its functions; cffi parses what is between the `cffi` marks.  C functions
-get bytes and offsets and take no decisions.  Each one has a pure-Python implementation in `redraft/accel/`,
-which is its specification.
+Each C file declares its functions in its header, and cffi parses the part between the `cffi` markers.  The
+functions work on bytes and offsets and contain no policy.  Each has a pure-Python implementation in
+`redraft/accel/`, which is its specification.
 """
 
 from __future__ import annotations

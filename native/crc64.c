@@ -5,7 +5,7 @@
 
 static uint64_t table[256];
 
-/* Runs when the extension is loaded, so threads only ever read the table. */
+/* Fill the CRC table when the extension is loaded, so that threads only ever read it. */
 __attribute__((constructor)) static void fill_table(void) {
     for (int byte = 0; byte < 256; byte++) {
         uint64_t entry = (uint64_t)byte;

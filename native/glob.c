@@ -1,10 +1,11 @@
-/* See glob.h.  After a `*` the rest of the pattern is tried at each position of the text, but only the last `*` is
- * ever tried again, so the time is at most the product of both lengths. */
+/* Glob matching.  After a `*`, the rest of the pattern is tried at each position of the text.  Only the most
+ * recent `*` is ever retried, so the time is bounded by the product of the two lengths.
+ */
 #include "glob.h"
 
 #include <stdbool.h>
 
-/* Match one byte with the class whose `[` is before `*at`; move `*at` after the class. */
+/* Match one byte against the character class whose `[` precedes `*at`, and advance `*at` past the class. */
 static bool match_class(const uint8_t *pattern, size_t size, size_t *at, uint8_t byte) {
     size_t i = *at;
     bool negated = i < size && pattern[i] == '^', found = false;
@@ -66,7 +67,8 @@ static bool match(const uint8_t *pattern, size_t pattern_size, const uint8_t *te
         position = ++star_position;
     }
     while (at < pattern_size && pattern[at] == '*') at++;
-    return at >= pattern_size && (size > 0 || pattern_size < 2); /* `*` matches the empty text, `**` does not */
+    /* As in Redis, `*` matches the empty text but `**` does not. */
+    return at >= pattern_size && (size > 0 || pattern_size < 2);
 }
 
 void redraft_glob_patterns(const uint8_t *patterns, const uint32_t *sizes, size_t count, const uint8_t *text,

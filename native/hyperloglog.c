@@ -1,4 +1,4 @@
-/* See hyperloglog.h. */
+/* Operations on dense and sparse HyperLogLog registers, documented in hyperloglog.h. */
 #include "hyperloglog.h"
 
 #include <string.h>
@@ -41,7 +41,7 @@ typedef struct {
     unsigned first, span, size, value;
 } run;
 
-/* Read the run at `found->at`; a run that is cut off is longer than all registers. */
+/* Decode the run at `found->at`.  A truncated run gets an impossible span, which callers treat as corrupt. */
 static void read_run(const uint8_t *runs, size_t length, run *found) {
     uint8_t byte = runs[found->at];
     found->size = 1;
@@ -72,7 +72,7 @@ static size_t put_run(uint8_t *out, unsigned value, unsigned span) {
     return 2;
 }
 
-/* Replace `size` bytes at `at`. */
+/* Replace the `size` bytes at offset `at` with `new_size` bytes from `pieces`. */
 static void splice(uint8_t *runs, size_t *length, size_t at, size_t size, const uint8_t *pieces, size_t new_size) {
     memmove(runs + at + new_size, runs + at + size, *length - at - size);
     memcpy(runs + at, pieces, new_size);

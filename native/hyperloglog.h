@@ -1,6 +1,6 @@
-/* The registers of HyperLogLogs: adding elements, merging, counting.
+/* Adds elements to HyperLogLog registers, and merges and counts registers.
  *
- * redraft/accel/twins/hyperloglog.py has the encodings and is the specification of this file.
+ * redraft/accel/twins/hyperloglog.py describes the encodings and is the specification.
  */
 #ifndef REDRAFT_HYPERLOGLOG_H
 #define REDRAFT_HYPERLOGLOG_H
@@ -14,22 +14,23 @@ enum {
     REDRAFT_HLL_UNCHANGED = 0,
     REDRAFT_HLL_CHANGED = 1,
     REDRAFT_HLL_CORRUPT = 2,
-    REDRAFT_HLL_FULL = 3 /* the sparse encoding cannot hold the next value in `room` bytes */
+    REDRAFT_HLL_FULL = 3 /* The sparse encoding can't hold the next value in `room` bytes. */
 };
 
-/* Add the `count` elements, which follow each other in `elements`, to `length` bytes of registers.  `added` receives
- * how many were added, `changed` whether a register changed.  Sparse registers change `length`, never above `room`
- * unless they were longer. */
+/* Add `count` concatenated elements to `length` bytes of registers.  Set `added` to the number of elements
+ * processed, and `changed` to whether any register changed.  For sparse registers `length` is updated, but
+ * never grows beyond `room`.
+ */
 int redraft_hll_add(uint8_t *registers, size_t *length, int dense, size_t room, const uint8_t *elements,
                     const uint32_t *sizes, size_t count, size_t *added, int *changed);
 
-/* Raise sparse registers to at least the 16384 `values`. */
+/* Set each sparse register to the maximum of itself and the matching one of the 16384 `values`. */
 int redraft_hll_raise(uint8_t *registers, size_t *length, size_t room, const uint8_t *values);
 
-/* Raise the 16384 `values` to at least the registers. */
+/* Set each of the 16384 `values` to the maximum of itself and the matching register. */
 int redraft_hll_merge(uint8_t *values, const uint8_t *registers, size_t length, int dense);
 
-/* Count how many of the 16384 values, all below 64, are equal to each number. */
+/* Fill `counts` with a histogram of the 16384 register values, which must all be below 64. */
 void redraft_hll_histogram(const uint8_t *values, uint32_t *counts);
 
 /* cffi: end */

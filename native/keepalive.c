@@ -1,4 +1,4 @@
-/* See keepalive.h. */
+/* The keepalive thread, documented in keepalive.h. */
 #define _GNU_SOURCE
 #include "keepalive.h"
 
@@ -12,18 +12,18 @@
 
 #include "blake2s.h"
 
-#define CONNECTIONS_MAX 1024 /* one for each peer in the largest cluster */
-#define INTERVAL_NS 100000000LL  /* between two messages */
-#define BUSY_AFTER_NS 150000000LL /* without a check-in */
-#define BUSY_MAX_NS 300000000000LL /* a thread that is busy for longer hangs: it loses its groups */
-#define SCRIPT_BUSY_MAX_NS 1000000000LL /* the same inside Lua */
+#define CONNECTIONS_MAX 1024 /* One connection per peer in the largest cluster. */
+#define INTERVAL_NS 100000000LL  /* The time between keepalive messages. */
+#define BUSY_AFTER_NS 150000000LL /* The main thread counts as busy after this long without a check-in. */
+#define BUSY_MAX_NS 300000000000LL /* After this long the main thread counts as hung, and keepalives stop. */
+#define SCRIPT_BUSY_MAX_NS 1000000000LL /* The shorter limit that applies while Lua is running. */
 
 volatile int redraft_keepalive_in_script[1];
 
 typedef struct {
     int fd;
     int signs;
-    uint64_t sequence; /* the number of messages sent */
+    uint64_t sequence; /* The number of messages sent on this connection. */
     uint8_t key[BLAKE2S_KEY_BYTES];
 } connection;
 
@@ -31,8 +31,8 @@ struct redraft_keepalive {
     pthread_t thread;
     pthread_mutex_t lock;
     pthread_cond_t stopped;
-    clockid_t cpu_clock; /* of the watched thread */
-    int stopping;        /* this and the rest under the lock */
+    clockid_t cpu_clock; /* The CPU-time clock of the watched thread. */
+    int stopping;        /* `lock` protects this field and all below it. */
     int64_t checked_in_ns;
     uint64_t message;
     int count;
@@ -56,7 +56,7 @@ static void send_one(connection *to, uint64_t message) {
     ssize_t sent = send(to->fd, bytes, size, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (sent <= 0) return;
     to->sequence++;
-    /* A part of a message would shift all later ones. */
+    /* A partial send would misalign all later messages. */
     if ((size_t)sent < size) shutdown(to->fd, SHUT_RDWR);
 }
 
@@ -76,7 +76,7 @@ static void *run(void *argument) {
         int64_t before_ns = used_ns;
         used_ns = now_ns(keepalive->cpu_clock);
         int64_t busy_max_ns = redraft_keepalive_in_script[0] ? SCRIPT_BUSY_MAX_NS : BUSY_MAX_NS;
-        /* Without progress on the processor it hangs in a system call, and others should lead its groups. */
+        /* A thread that uses no CPU time is stuck in a system call, so other nodes should take over. */
         if (silent_ns > BUSY_AFTER_NS && silent_ns < busy_max_ns && used_ns > before_ns) send_all(keepalive);
     }
     pthread_mutex_unlock(&keepalive->lock);
@@ -93,7 +93,7 @@ redraft_keepalive *redraft_keepalive_start(void) {
     pthread_condattr_destroy(&monotonic);
     pthread_mutex_init(&keepalive->lock, NULL);
     keepalive->checked_in_ns = now_ns(CLOCK_MONOTONIC);
-    sigset_t all, before; /* signals are for Python's main thread */
+    sigset_t all, before; /* Block signals in the new thread: Python's main thread handles them. */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int failed = pthread_getcpuclockid(pthread_self(), &keepalive->cpu_clock) ||

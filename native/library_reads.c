@@ -1,4 +1,4 @@
-/* See library_reads.h. */
+/* Non-blocking replacements for another library's pread and open, documented in library_reads.h. */
 #define _GNU_SOURCE
 #include "library_reads.h"
 
@@ -12,7 +12,7 @@
 
 #include "library_syncs.h"
 
-enum { NO_WAIT = 8 }; /* RWF_NOWAIT, which older C libraries do not name */
+enum { NO_WAIT = 8 }; /* RWF_NOWAIT, which older C libraries don't define. */
 
 static _Thread_local int refuses_waits, refuses_opens, has_refused, opened_fd;
 static _Thread_local struct {
@@ -33,7 +33,9 @@ static ssize_t redirected_pread(int fd, void *to, size_t size, off_t offset) {
             refused.size = size;
             return -1;
         }
-        /* The file system lacks the flag, or the read has failed.  Linux 5.9 and 5.10 may report a false end. */
+        /* Fall back to a blocking read: the file system lacks the flag, the read failed, or it returned 0,
+         * which Linux 5.9 and 5.10 may do before the end of the file.
+         */
     }
     void *thread = unlock_for_read();
     ssize_t done = pread(fd, to, size, offset);
@@ -41,7 +43,9 @@ static ssize_t redirected_pread(int fd, void *to, size_t size, off_t offset) {
     return done;
 }
 
-/* A file is opened with all the reads that this takes, or not at all: RocksDB would do without a refused filter. */
+/* Either refuse to open a file, or let all the reads of opening it block.  If only the read of a table's
+ * filter failed, RocksDB would carry on without that filter.
+ */
 static int redirected_open(const char *path, int flags, ...) {
     va_list rest;
     va_start(rest, flags);
@@ -73,9 +77,10 @@ int redraft_allow_waits(void) {
 }
 
 void redraft_wait_for_refused(size_t ahead) {
-    /* The library may have closed the file meanwhile.  A read at an offset changes no other file. */
+    /* The library may have closed the descriptor by now.  Even if it was reused, pread does no harm. */
     if (ahead) posix_fadvise(refused.fd, refused.offset, (off_t)(refused.size + ahead), POSIX_FADV_WILLNEED);
     void *scratch = malloc(refused.size);
-    if (scratch && pread(refused.fd, scratch, refused.size, refused.offset) < 0) errno = 0; /* the library finds out */
+    /* Ignore an error here: the library will get it when it retries the read. */
+    if (scratch && pread(refused.fd, scratch, refused.size, refused.offset) < 0) errno = 0;
     free(scratch);
 }

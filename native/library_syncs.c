@@ -1,4 +1,4 @@
-/* See library_syncs.h. */
+/* Intercepts another library's syncs and writes by patching its relocations; see library_syncs.h. */
 #define _GNU_SOURCE
 #include "library_syncs.h"
 
@@ -21,8 +21,8 @@
 typedef int sync_call(int);
 
 enum {
-    STEP_BYTES = 512 << 10, /* A paced thread writes this much between two waits. */
-    NAP_US = 10000,         /* A paced thread looks at its rate this often. */
+    STEP_BYTES = 512 << 10, /* The bytes that a compaction thread writes between rate checks. */
+    NAP_US = 10000,         /* How long a throttled thread sleeps before it checks the rate again. */
 };
 
 static _Thread_local int unlocks_in_syncs, unlocks_in_reads;
@@ -31,7 +31,7 @@ static _Atomic double compaction_rate = INFINITY;
 static _Atomic uint64_t compacted_bytes;
 static _Atomic double hurry_until_s;
 
-/* Looked up by name, as PyGILState_Check is not part of the stable ABI. */
+/* The GIL functions are looked up at run time, because PyGILState_Check is not part of the stable ABI. */
 static int (*holds_lock)(void);
 static void *(*release_lock)(void);
 static void (*acquire_lock)(void *);
@@ -70,7 +70,9 @@ static int is_compaction_thread(void) {
     return prctl(PR_GET_NAME, name) == 0 && strcmp(name, "rocksdb:low") == 0;
 }
 
-/* Only tables and blob files are written while RocksDB holds no mutex and no other write waits for its turn. */
+/* Return whether a descriptor is an SST or blob file.  Only these are safe to throttle: RocksDB writes them
+ * with no mutex held and no other write waiting.
+ */
 static int is_data_file(int fd) {
     char link[32], path[PATH_MAX];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -86,7 +88,9 @@ static double now_s(void) {
 
 static double rate_now(void) { return now_s() < hurry_until_s ? INFINITY : compaction_rate; }
 
-/* The threads wait one after the other, so that they share the rate.  The time that they have worked counts. */
+/* Sleep until the compaction rate allows `bytes` more.  Threads wait in turn so that they share the rate, and
+ * time spent working counts towards the wait.
+ */
 static void wait_for_rate(size_t bytes) {
     static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
     static double owed_bytes, paid_s;
@@ -102,8 +106,10 @@ static void wait_for_rate(size_t bytes) {
     pthread_mutex_unlock(&turn);
 }
 
-/* Paced bytes go to the disk at once, or the file's sync would write them in one burst after all.  This only begins
- * the writeback: to wait for it would take away an error that the module's own sync has to get. */
+/* Write, throttling compaction threads.  Throttled bytes are sent to the disk at once, or the file's final
+ * sync would write them in one burst.  Writeback is only started: waiting for it would consume an I/O error
+ * that the library's own sync must see.
+ */
 static ssize_t paced_write(int fd, const void *data, size_t size) {
     ssize_t done = write(fd, data, size);
     if (done > 0 && (unpaced_bytes += (size_t)done) >= STEP_BYTES) {
@@ -126,7 +132,8 @@ void redraft_hurry_compactions(int seconds) { hurry_until_s = now_s() + seconds;
 typedef struct {
     const char *path;
     uintptr_t base;
-    uintptr_t read_only, read_only_end; /* the pages that the loader has protected after relocating */
+    /* The pages that the loader made read-only after relocation (RELRO). */
+    uintptr_t read_only, read_only_end;
     const Elf64_Dyn *dynamic;
 } library;
 
@@ -138,7 +145,7 @@ static uintptr_t dynamic_value(const library *of, Elf64_Sxword tag) {
     return 0;
 }
 
-/* glibc has added the library's base to these addresses, musl has not. */
+/* Return a table from the dynamic section.  glibc has already added the library's base address; musl hasn't. */
 static const void *dynamic_table(const library *of, Elf64_Sxword tag) {
     uintptr_t address = dynamic_value(of, tag);
     return (const void *)(address && address < of->base ? of->base + address : address);

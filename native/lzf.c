@@ -28,7 +28,8 @@ bool redraft_lzf_decompress(const uint8_t *data, size_t length, char *out, size_
             filled += count;
             continue;
         }
-        for (; count; count--, filled++) out[filled] = out[filled - distance]; /* it may overlap its source */
+        /* Copy byte by byte, because the source and the destination may overlap. */
+        for (; count; count--, filled++) out[filled] = out[filled - distance];
     }
     return true;
 }

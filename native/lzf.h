@@ -7,8 +7,9 @@
 #include <stdint.h>
 
 /* cffi: begin */
-/* Goes on at `ends[0]` of the data and `ends[1]` of `out` while the next item fits into `size` bytes,
- * and advances both.  Returns false if the data is invalid. */
+/* Resume decompressing at input offset `ends[0]` and output offset `ends[1]`, advancing both for as long as
+ * the next item fits in `size` bytes of output.  Return false if the data is invalid.
+ */
 bool redraft_lzf_decompress(const uint8_t *data, size_t length, char *out, size_t size, size_t *ends);
 /* cffi: end */
 

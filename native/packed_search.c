@@ -1,4 +1,4 @@
-/* See packed_search.h. */
+/* Searches in packed collections, documented in packed_search.h. */
 #include "packed_search.h"
 
 #include <stdbool.h>
@@ -10,7 +10,7 @@ static size_t after_string(const uint8_t *body, size_t size, size_t at) {
     return at < size ? at + 1 + body[at] : size + 1;
 }
 
-/* Return where the entry at an offset ends: beyond `size` if there is no complete one. */
+/* Return the end of the entry at offset `at`, or a value above `size` if the entry is incomplete. */
 static size_t entry_end(const uint8_t *body, size_t size, size_t at) {
     if (at >= size) return size + 1;
     switch (body[0]) {
@@ -27,7 +27,7 @@ static int compare(const uint8_t *one, size_t one_size, const uint8_t *other, si
 }
 
 static bool is_less_integer(const uint8_t *entry, const uint8_t *bound) {
-    if (entry[0] != bound[0]) return (entry[0] ^ 0x80) < (bound[0] ^ 0x80); /* the sign */
+    if (entry[0] != bound[0]) return (entry[0] ^ 0x80) < (bound[0] ^ 0x80); /* Flip the sign bit. */
     return memcmp(entry, bound, NUMBER_BYTES) < 0;
 }
 
@@ -59,7 +59,7 @@ size_t redraft_packed_find(const uint8_t *body, size_t size, const uint8_t *memb
     for (size_t at = ENTRIES_AT, end; (end = entry_end(body, size, at)) <= size; at = end) {
         const uint8_t *found = body + at + member_at;
         if (found[0] != member_size) continue;
-        /* Names tend to share their beginning, so the last byte saves most calls. */
+        /* Names often share a prefix, so comparing the last byte first avoids most memcmp calls. */
         if (!member_size || (found[member_size] == member[member_size - 1] && !memcmp(found + 1, member, member_size)))
             return at;
     }

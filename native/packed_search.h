@@ -11,10 +11,10 @@
 
 /* cffi: begin */
 
-/* Return the offset of the entry with an index, or `size` if there are no more entries than that. */
+/* Return the offset of entry number `index`, or `size` if the index is out of range. */
 size_t redraft_packed_offset(const uint8_t *body, size_t size, size_t index);
 
-/* Return the offset of the first entry with a field, member or element, 0 if there is none.  Not for integers. */
+/* Return the offset of the first entry matching `member`, or 0 if none does.  Integer sets are unsupported. */
 size_t redraft_packed_find(const uint8_t *body, size_t size, const uint8_t *member, size_t member_size);
 
 /* Return how many entries are less than `bound`: the 8 bytes of an integer, or a score followed by a member. */

@@ -1,4 +1,4 @@
-/* See payload.h. */
+/* Encoders for RDB strings and listpack elements, documented in payload.h. */
 #include "payload.h"
 
 #include <stdbool.h>
@@ -98,7 +98,7 @@ static char *put_element(char *out, const char *data, uint32_t size) {
     return put_bytes(out, data, size);
 }
 
-/* Write the size of an element for reading backwards: 7 bits per byte, the upper bits first. */
+/* Write a listpack element's backlen, used for reverse traversal: 7 bits per byte, high bits first. */
 static char *put_back_size(char *out, size_t size) {
     int length = size <= 127 ? 1 : size <= 16382 ? 2 : size <= 2097150 ? 3 : size <= 268435454 ? 4 : 5;
     for (int i = length - 1; i >= 0; i--) *out++ = (char)((size >> 7 * i & 0x7F) | (i == length - 1 ? 0 : 0x80));

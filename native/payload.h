@@ -12,13 +12,14 @@
 
 enum { REDRAFT_STRING_OVERHEAD = 5, REDRAFT_ELEMENT_OVERHEAD = 10 };
 
-/* Write `count` strings, which follow each other in `data`, to `out`; return the number of bytes.  The first
- * `skips[i % period]` bytes of string i are left out; a negative number means that its bytes are copied as they are.
- * `out` needs room for REDRAFT_STRING_OVERHEAD bytes per string besides the strings. */
+/* Encode `count` strings, concatenated in `data`, as RDB strings in `out`, and return the bytes written.  The
+ * first `skips[i % period]` bytes of string i are dropped; a negative skip copies the string unencoded.
+ * `out` needs room for the strings plus REDRAFT_STRING_OVERHEAD bytes each.
+ */
 size_t redraft_encode_strings(const char *data, const uint32_t *sizes, size_t count, const int32_t *skips,
                               size_t period, char *out);
 
-/* Do the same for the elements of a listpack, with REDRAFT_ELEMENT_OVERHEAD bytes for each. */
+/* Encode concatenated strings as listpack elements.  Each needs REDRAFT_ELEMENT_OVERHEAD extra bytes. */
 size_t redraft_encode_elements(const char *data, const uint32_t *sizes, size_t count, char *out);
 
 /* cffi: end */

@@ -1,4 +1,4 @@
-/* See record.h.  Loads use memcpy because records are not aligned.  The format is little-endian. */
+/* The log's little-endian record format (record.h).  Loads use memcpy because records are not aligned. */
 #define _GNU_SOURCE
 #include "record.h"
 
@@ -56,7 +56,7 @@ static void put64(uint8_t *at, uint64_t value) { memcpy(at, &value, sizeof value
 
 static uint32_t tables[8][256];
 
-/* Filled when the library is loaded, before any thread calls a function. */
+/* Fill the CRC tables when the library is loaded, before any thread can use them. */
 __attribute__((constructor)) static void tables_fill(void) {
     for (uint32_t byte = 0; byte < 256; byte++) {
         uint32_t crc = byte;
@@ -139,7 +139,9 @@ static int invalid(redraft_scan_state *state, size_t offset, int64_t group) {
     return REDRAFT_SCAN_INVALID;
 }
 
-/* Add the records of the whole batch at `at`, whose header is verified, to the columns, unless one is invalid. */
+/* Verify the records of the batch at `at` and add all or none of them to the scan's columns.  The caller has
+ * verified the batch header.
+ */
 static int batch_take(const uint8_t *window, size_t at, redraft_scan_state *state) {
     const uint8_t *batch = window + at;
     size_t end = at + BATCH_HEADER + get64(batch + BATCH_LENGTH);

@@ -7,7 +7,8 @@ enum { COMMANDS_MAX = 1024, BUCKETS = 4096, NAME_BYTES_MAX = 32 };
 enum { LINE_BYTES_MAX = 65536, BULK_BYTES_MIN = 6 };
 enum { OK = 0, INLINE = 1, BAD_COUNT = 2, BIG_COUNT = 3, BAD_TYPE = 4, BAD_BULK = 5, BIG_BULK = 6 };
 enum { MORE = -1, INVALID = -2, TOO_BIG = -3 };
-enum { LOOSE = 1 << 16 }; /* added to the id of a request that has other bytes than CRLF after a length or bulk */
+/* Flags the command id of a request in which a length or bulk doesn't end in CRLF. */
+enum { LOOSE = 1 << 16 };
 
 struct command {
     char name[NAME_BYTES_MAX];
@@ -16,7 +17,7 @@ struct command {
 
 struct redraft_commands {
     uint16_t crc16[256];
-    int16_t buckets[BUCKETS]; /* index + 1; 0: empty */
+    int16_t buckets[BUCKETS]; /* A hash table of 1 + the index in `commands`; 0 marks an empty bucket. */
     int32_t count;
     struct command commands[COMMANDS_MAX];
 };
@@ -32,7 +33,7 @@ static uint32_t bucket_of(const char *name, int64_t size) {
 redraft_commands *redraft_commands_new(void) {
     redraft_commands *table = calloc(1, sizeof *table);
     if (!table) return NULL;
-    for (uint32_t i = 0; i < 256; i++) { /* CRC-16/XMODEM: x^16 + x^12 + x^5 + 1, from 0 */
+    for (uint32_t i = 0; i < 256; i++) { /* CRC-16/XMODEM: x^16 + x^12 + x^5 + 1, initial value 0. */
         uint32_t crc = i << 8;
         for (int bit = 0; bit < 8; bit++) crc = crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1;
         table->crc16[i] = (uint16_t)crc;
@@ -103,7 +104,9 @@ static int read_number(const char *data, int64_t at, int64_t size, int64_t *valu
     return INVALID;
 }
 
-/* Read the bulk string at `at`: its bytes are [*body, *body + *length); MORE sets *needed, an error *status. */
+/* Parse the bulk string at `at` into the range [*body, *body + *length).  If it is incomplete, set *needed
+ * and return MORE.  If it is malformed, set *status and return INVALID.
+ */
 static int read_bulk(const char *data, int64_t at, int64_t size, int64_t bulk_max, int64_t left, int64_t *body,
                      int64_t *length, int64_t *needed, int *status) {
     *needed = at + left * BULK_BYTES_MIN;
@@ -211,7 +214,7 @@ void redraft_scan(const redraft_commands *table, const uint16_t *groups, int one
     head[HEAD_LEFT] = left;
 }
 
-/* Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on. */
+/* Resume checking an incomplete command, which has `left` more bulk strings starting at `cursor`. */
 void redraft_probe(int64_t bulk_max, const char *data, int64_t cursor, int64_t left, int64_t size, int64_t *head) {
     int64_t body, length, needed = size;
     int status = OK;
@@ -225,7 +228,7 @@ void redraft_probe(int64_t bulk_max, const char *data, int64_t cursor, int64_t l
     head[HEAD_LEFT] = left;
 }
 
-/* Parse complete, valid requests; return -1 if they are not, -2 if the arrays are too small. */
+/* Parse complete requests and return their number: -1 if they are invalid, -2 if the arrays are too small. */
 int64_t redraft_scan_args(const redraft_commands *table, const char *data, int64_t size, int64_t *commands,
                           int64_t commands_max, int64_t *args, int64_t args_max, int64_t *args_count) {
     int64_t at = 0, count = 0, found = 0;

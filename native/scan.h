@@ -1,8 +1,7 @@
-/*
- * The request scanner: finds the commands in a buffer of RESP requests, and to which groups their keys belong.
+/* The request scanner finds the commands in a buffer of RESP requests, and the groups that own their keys.
  *
- * It implements Redis's request grammar, computes the slots of keys, and looks up command names in a table that
- * Python fills.  Nothing but the table is allocated or kept between calls.  Python decides where commands are sent.
+ * It implements Redis's request grammar, computes key slots, and looks up command names in a table that
+ * Python fills.  Only that table is allocated or kept between calls, and Python makes the routing decisions.
  * redraft/accel/twins/scan.py is the specification; property tests compare the two.
  */
 #ifndef REDRAFT_SCAN_H
@@ -13,9 +12,10 @@
 #include <string.h>
 
 enum { SCAN_SLOTS = 16384 };
-enum { NO_KEY = -1, SEVERAL = -2 }; /* in place of a slot or a group */
+/* Reported instead of a slot or group if a command has none, or several. */
+enum { NO_KEY = -1, SEVERAL = -2 };
 enum { KIND_SLOW = 0, KIND_WRITE = 2 };
-/* What a scan writes for each command and to `head`. */
+/* The fields that a scan writes for each command, and the fields of its summary in `head`. */
 enum { COMMAND_END, COMMAND_ID, COMMAND_KIND, COMMAND_SLOT, COMMAND_ARGC, COMMAND_GROUP, COMMAND_STRIDE };
 enum {
     HEAD_CONSUMED, HEAD_STATUS, HEAD_NEEDED, HEAD_COUNT, HEAD_GROUP, HEAD_WRITES, HEAD_LAST_ID, HEAD_CURSOR, HEAD_LEFT,
@@ -39,7 +39,7 @@ int64_t redraft_scan_args(const redraft_commands *table, const char *data, int64
                           int64_t commands_max, int64_t *args, int64_t args_max, int64_t *args_count);
 /* cffi: end */
 
-/* The prefixes of keys in other databases than 0, as redraft/base/databases.py defines them. */
+/* The key prefix of databases other than 0, as defined in redraft/base/databases.py. */
 #define DATABASE_MARK "\xff" "redraft"
 enum { DATABASE_PREFIX_BYTES = 12 };
 

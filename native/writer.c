@@ -1,4 +1,4 @@
-/* See writer.h. */
+/* The log's writer thread, documented in writer.h. */
 #define _GNU_SOURCE
 #include "writer.h"
 
@@ -27,15 +27,16 @@ typedef struct job {
 struct redraft_writer {
     pthread_t thread;
     pthread_mutex_t lock;
-    job *first, *last; /* under the lock */
-    /* This is posted when a job enters the empty queue, and once more to stop the thread.  A condition variable
-     * would cost another system call after each wait. */
+    job *first, *last; /* The queue of jobs, protected by `lock`. */
+    /* This semaphore is posted when a job enters the empty queue, and once more to stop the thread.  A
+     * condition variable would cost an extra system call after each wait.
+     */
     sem_t queued;
     _Atomic uint64_t durable;
     _Atomic int error;
     _Atomic uint64_t sync_counts[REDRAFT_SYNC_BUCKETS], sync_usec;
     int event_fd;
-    uint32_t chain; /* the thread's own */
+    uint32_t chain; /* The last checksum written; used only by the writer thread. */
 };
 
 static void signal_eventfd(redraft_writer *writer) {
@@ -80,7 +81,9 @@ static int sync_up_to(redraft_writer *writer, int fd, uint64_t sequence) {
     return 0;
 }
 
-/* Write queued batches with one sync per file, so that a batch in a later file can state it as durable. */
+/* Write the queued batches.  Each file is synced before the next is written, so that batches in a later file
+ * can record the earlier file as durable.
+ */
 static int write_jobs(redraft_writer *writer, const job *jobs) {
     uint64_t sequence = 0;
     int error = 0;
@@ -99,7 +102,7 @@ static int write_jobs(redraft_writer *writer, const job *jobs) {
 static void *run(void *argument) {
     redraft_writer *writer = argument;
     for (;;) {
-        while (sem_wait(&writer->queued) < 0) continue; /* It fails only when it is interrupted. */
+        while (sem_wait(&writer->queued) < 0) continue; /* sem_wait fails only if it is interrupted. */
         pthread_mutex_lock(&writer->lock);
         job *jobs = writer->first;
         writer->first = writer->last = NULL;
@@ -127,7 +130,7 @@ redraft_writer *redraft_writer_start(int event_fd, uint64_t durable, uint32_t ch
     atomic_init(&writer->error, 0);
     pthread_mutex_init(&writer->lock, NULL);
     sem_init(&writer->queued, 0, 0);
-    sigset_t all, before; /* the interpreter handles signals, not this thread */
+    sigset_t all, before; /* Block signals in the new thread: Python's main thread handles them. */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int error = pthread_create(&writer->thread, NULL, run, writer);
@@ -154,7 +157,8 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
         writer->last->next = added;
     writer->last = added;
     pthread_mutex_unlock(&writer->lock);
-    if (was_empty) sem_post(&writer->queued); /* after the unlock, or the thread wakes up only to wait for the lock */
+    /* Post after unlocking, or the thread would wake up only to wait for the lock. */
+    if (was_empty) sem_post(&writer->queued);
     return 0;
 }
 

@@ -1,5 +1,5 @@
-/*
- * The module redraft.accel._batches: the request batches in an entry.  redraft/accel/batches.py is the specification.
+/* The module redraft.accel._batches, which parses the request batches in a log entry.
+ * Specification: redraft/accel/batches.py.
  */
 #include <stdint.h>
 

@@ -1,8 +1,8 @@
-/*
- * The module redraft.accel._bloom: tests and sets the bits of many items in one layer of a Bloom filter.
- * redraft/accel/bloom.py is the specification.
+/* The module redraft.accel._bloom, which tests and sets the bits of many items in one layer of a Bloom
+ * filter.  A layer's bit array is stored in fixed-size chunks, called pieces.
+ * Specification: redraft/accel/bloom.py.
  */
-#include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
+#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
 #include "../engine/murmur.h"
 
 enum { PIECE_BYTES = 1024, PIECE_BITS = 8 * PIECE_BYTES, NAME_BYTES = 4 };
@@ -17,17 +17,17 @@ typedef struct {
 
 typedef struct {
     uint64_t number;
-    const unsigned char *bytes; /* ZEROS if it is not stored */
-    PyObject *changed;          /* a copy with more bits, to which `bytes` points */
+    const unsigned char *bytes; /* The piece's bits, or ZEROS if the piece is not stored. */
+    PyObject *changed;          /* Owns `bytes` once the piece has been copied for writing. */
 } Piece;
 
-/* One call of `probe`. */
+/* The state of one call of `probe`. */
 typedef struct {
-    unsigned long long first, size, modulus, hashes; /* of the layer */
-    Piece *pieces;                                   /* in the order of their first use */
-    PyObject *names;                                 /* a list in the same order */
+    unsigned long long first, size, modulus, hashes; /* The parameters of the filter's layer. */
+    Piece *pieces;                                   /* The pieces needed, in order of first use. */
+    PyObject *names;                                 /* A list of the stored names of `pieces`. */
     size_t count;
-    uint32_t *places; /* a hash table by number: 1 + the position in `pieces`, 0 if free */
+    uint32_t *places; /* A hash table from piece number to 1 + its index in `pieces`; 0 marks a free cell. */
     size_t mask;
 } Probe;
 
@@ -48,7 +48,7 @@ static uint64_t nth_bit(const Probe *probe, const char *item, uint64_t nth) {
     return (hash.start + nth * hash.step) % probe->modulus;
 }
 
-/* Return the piece with a bit; it is added if it is new. */
+/* Return the piece of the bit array that contains `bit`, adding it to the probe on first use. */
 static Piece *piece_with(Probe *probe, uint64_t bit) {
     uint64_t number = bit / PIECE_BITS;
     size_t at = (size_t)(number * UINT64_C(0x9E3779B97F4A7C15) >> 32) & probe->mask;
@@ -98,14 +98,15 @@ static void add_item(Probe *probe, const char *item) {
         if (has_bit(piece, bit)) continue;
         if (!piece->changed) {
             size_t size = (size_t)size_of(probe, piece);
-            piece->changed = new_bytes((slice){NULL, size}); /* With contents, Python might share the object. */
+            /* Allocate the object uninitialized: given contents, Python might return a shared one. */
+            piece->changed = new_bytes((slice){NULL, size});
             piece->bytes = memcpy(PyBytes_AsString(piece->changed), piece->bytes, size);
         }
         ((unsigned char *)piece->bytes)[bit % PIECE_BITS / 8] |= (unsigned char)(1 << bit % 8);
     }
 }
 
-/* Takes over the references to the changed pieces. */
+/* Return (name, new bytes, old bytes) for each changed piece.  Steals the references to the new bytes. */
 static PyObject *changes_of(const Probe *probe, PyObject *loaded) {
     PyObject *changes = allocated(PyList_New(0));
     for (Py_ssize_t i = 0; i < (Py_ssize_t)probe->count; i++) {
@@ -116,7 +117,9 @@ static PyObject *changes_of(const Probe *probe, PyObject *loaded) {
     return changes;
 }
 
-/* `probe` has room for the pieces of all items that are ABSENT now; `load` can't change `states`, a copy. */
+/* Test the items whose state is ABSENT, and add up to `room` of them to the layer.  `probe` must have space
+ * for all their pieces.  `states` is a private copy, so the `load` callback can't change it.
+ */
 static PyObject *probe_items(Probe *probe, const char *hashes, char *states, size_t items, long long room,
                              PyObject *load) {
     for (size_t i = 0; i < items; i++)

@@ -1,6 +1,4 @@
-/*
- * The module redraft.accel._clock: the machine's clocks.  redraft/accel/clock.py is the specification.
- */
+/* The module redraft.accel._clock, which reads the system clocks.  Specification: redraft/accel/clock.py. */
 #include <time.h>
 
 static PyObject *read_ms(clockid_t clock) {

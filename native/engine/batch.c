@@ -1,8 +1,10 @@
-/* The loop over a batch: calls a command in C or its handler for each request. */
+/* The loop over a batch, which runs each request either in C or through its Python handler. */
 #include "collection.h"
 #include "record_heads.h"
 
-/* A batch frees as many deleted items as it could add, so that clients can't make garbage faster than it goes. */
+/* The size of the shortest RESP bulk string, which bounds the number of items that a batch can add.  Each
+ * batch frees that many deleted items, so clients can't create garbage faster than it is collected.
+ */
 enum { WORD_BYTES_MIN = 6 };
 
 static PyObject *reply_bytes_left;
@@ -117,7 +119,7 @@ static bool runs_do_not_match(void) {
     return false;
 }
 
-/* Execute requests until their replies have used up `left`, or the batch its steps. */
+/* Execute requests until the replies exceed `left` bytes or the batch exhausts its step budget. */
 static bool execute_runs(batch *b, slice data, PyObject *runs, PyObject *replies, int64_t *left, Py_ssize_t *stop) {
     window w;
     const char *done = data.data;

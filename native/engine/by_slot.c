@@ -1,4 +1,4 @@
-/* See by_slot.h. */
+/* The Python classes SlotNumbers and SlotSet. */
 #include "by_slot.h"
 
 const int64_t NO_NUMBERS[PAGE_SLOTS] = {0};
@@ -103,7 +103,7 @@ static PyType_Spec numbers_spec = {
                              {Py_mp_subscript, get_number}, {Py_mp_ass_subscript, set_number}, {0}},
 };
 
-/* ---- SlotSet: a bit for each slot, and for each number that the scan reports in place of one ---- */
+/* ---- SlotSet: one bit per slot, and one per negative pseudo-slot that the scanner reports ---- */
 
 enum { LOWEST = -2, BITS = SLOTS - LOWEST, WORDS = (BITS + 63) / 64 };
 
@@ -121,7 +121,7 @@ static void put_bit(slot_set *set, long bit, bool value) {
     set->count += value ? 1 : -1;
 }
 
-/* Returns BITS for a number that no set can have, and -1 after an exception. */
+/* Return a slot's bit index, BITS if the slot is out of range, or -1 on an exception. */
 static long bit_of(PyObject *object) {
     long number = PyLong_AsLong(object);
     if (number == -1 && PyErr_Occurred()) return -1;

@@ -1,9 +1,8 @@
-/*
- * Numbers by slot and sets of slots, which are small for a group with few slots.  redraft/accel/by_slot.py is the
- * specification of the classes SlotNumbers and SlotSet.
+/* Per-slot counters and sets of slots, which stay small for a group that owns few slots.
+ * Specification: redraft/accel/by_slot.py.
  *
- * What is kept by slot is kept in pages of neighbouring slots.  A page is allocated by the first write to it.  Until
- * then a shared page of zeros stands for it, so a read needs no branch.
+ * Per-slot data is kept in pages of adjacent slots, each allocated on its first write.  Until then the
+ * pointer refers to a shared page of zeros, so a read needs no branch.
  */
 #ifndef REDRAFT_BY_SLOT_H
 #define REDRAFT_BY_SLOT_H
@@ -28,7 +27,7 @@ static inline const int64_t *number_at(const slot_numbers *numbers, int slot) {
     return numbers->pages[page_number(slot)] + in_page(slot);
 }
 
-/* For writing. */
+/* Return a writable pointer to a slot's number, allocating its page if necessary. */
 static inline int64_t *open_number(slot_numbers *numbers, int slot) {
     int64_t **page = &numbers->pages[page_number(slot)];
     if (__builtin_expect(*page == NO_NUMBERS, 0)) *page = allocated(PyMem_Calloc(1, sizeof NO_NUMBERS));
@@ -42,7 +41,7 @@ typedef struct {
 
 static inline slot_numbers *numbers_of(PyObject *object) { return &((numbers_object *)object)->numbers; }
 
-/* All three return false after an exception. */
+/* These three functions return false on an exception. */
 bool add_slot_classes(PyObject *module);
 bool check_slot_numbers(PyObject *object);
 bool as_slot(PyObject *object, int *slot);

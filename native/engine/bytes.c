@@ -56,7 +56,9 @@ bool is_word(slice word, slice letters) {
     return true;
 }
 
-/* Row n has the CRC of a byte that n zeros follow.  So a step takes four bytes, by lookups that don't wait. */
+/* Slicing-by-4 tables: row n holds the CRC of a byte followed by n zero bytes, so each step consumes four
+ * bytes with independent lookups.
+ */
 static uint32_t crc32_rows[4][256];
 static uint16_t crc16_rows[4][256];
 
@@ -65,8 +67,8 @@ void init_hashes(void) {
         uint32_t crc32 = byte, crc16 = byte << 8;
         for (int row = 0; row < 4; row++) {
             for (int bit = 0; bit < 8; bit++) {
-                crc32 = crc32 >> 1 ^ (crc32 & 1 ? 0xedb88320 : 0);   /* as in zlib */
-                crc16 = crc16 << 1 ^ (crc16 & 0x8000 ? 0x1021 : 0); /* as in XMODEM */
+                crc32 = crc32 >> 1 ^ (crc32 & 1 ? 0xedb88320 : 0);   /* zlib's polynomial */
+                crc16 = crc16 << 1 ^ (crc16 & 0x8000 ? 0x1021 : 0); /* XMODEM's polynomial */
             }
             crc32_rows[row][byte] = crc32;
             crc16_rows[row][byte] = (uint16_t)crc16;

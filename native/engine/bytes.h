@@ -1,4 +1,4 @@
-/* Memory, byte strings, and the numbers and hashes that are made of them. */
+/* Memory allocation, byte strings, integer conversions and hash functions. */
 #ifndef REDRAFT_BYTES_H
 #define REDRAFT_BYTES_H
 
@@ -10,7 +10,7 @@
 
 enum { SLOTS = 16384, DECIMAL_BYTES_MAX = 20 };
 
-/* Bytes that belong to somebody else. */
+/* A borrowed view of bytes. */
 typedef struct {
     const char *data;
     size_t size;
@@ -18,22 +18,21 @@ typedef struct {
 
 #define LITERAL(text) ((slice){text, sizeof text - 1})
 
-/* Bytes that are being put together.  Zeroed, it is empty. */
+/* A growable byte buffer.  A zeroed struct is an empty buffer. */
 typedef struct {
     char *data;
     size_t size, capacity;
 } buffer;
 
-/*
- * Return what was allocated, or end the process if that is NULL.  A replica that has applied half of an entry
- * can't go on, and the log has everything that was acknowledged.
+/* Return `memory`, or exit the process if the allocation failed.  A replica can't continue after applying
+ * half an entry, and every acknowledged write is safe in the log.
  */
 void *allocated(void *memory);
 
-/*
- * Items and tree nodes are blocks of Python's allocator, which is the faster and tighter one for small blocks.  But
- * it keeps their memory for small blocks for ever.  So a node with an engine on disk, whose caches go from small
- * values to large ones within one budget, takes them from malloc.  Each block notes where it is from.
+/* Whether items and tree nodes come from malloc instead of Python's allocator.  Python's is faster and more
+ * compact for small blocks, but does not reuse their memory for large ones.  A node with a disk engine
+ * therefore uses malloc: its caches shift between small and large values within one budget.  Each block
+ * records its allocator.
  */
 extern bool blocks_from_malloc;
 static inline void *allocate_block(size_t size) {
@@ -48,14 +47,14 @@ static inline PyObject *new_bytes(slice bytes) {
     return allocated(PyBytes_FromStringAndSize(bytes.data, (Py_ssize_t)bytes.size));
 }
 
-/* Returns false after an exception, if the object is no `bytes`. */
+/* Borrow the contents of a bytes object.  For any other type, raise an exception and return false. */
 static inline bool view_bytes(PyObject *object, slice *bytes) {
     if (!(bytes->data = PyBytes_AsString(object))) return false;
     bytes->size = (size_t)Py_SIZE(object);
     return true;
 }
 
-/* Takes over the reference. */
+/* Append an object to a list, stealing the reference. */
 static inline void append_object(PyObject *list, PyObject *object) {
     if (PyList_Append(list, object) < 0) allocated(NULL);
     Py_DECREF(object);
@@ -70,7 +69,7 @@ static inline int compare(slice a, slice b) {
 
 static inline slice skip(slice bytes, size_t count) { return (slice){bytes.data + count, bytes.size - count}; }
 
-/* Numbers are big-endian, so that they sort like their bytes. */
+/* Numbers are stored big-endian, so that byte order matches numeric order. */
 static inline uint64_t big_endian(uint64_t number) { return PY_BIG_ENDIAN ? number : __builtin_bswap64(number); }
 
 static inline uint64_t read_u64(const char *at) {
@@ -98,7 +97,7 @@ static inline buffer *emptied(buffer *out) {
     return out;
 }
 
-/* Add `size` bytes for the caller to fill. */
+/* Grow the buffer by `size` bytes and return them for the caller to fill. */
 static inline char *extend(buffer *out, size_t size) {
     if (out->size + size >= out->capacity) {
         out->capacity = 2 * (out->size + size) + 256;
@@ -112,19 +111,19 @@ static inline void append(buffer *out, slice bytes) { memcpy(extend(out, bytes.s
 static inline void append_byte(buffer *out, char byte) { *extend(out, 1) = byte; }
 static inline void append_u64(buffer *out, uint64_t number) { write_u64(extend(out, 8), number); }
 
-/* A line of RESP, such as ":1" or "*3". */
+/* Append a RESP line such as ":1" or "*3". */
 void append_line(buffer *out, char type, int64_t number);
 void append_bulk(buffer *out, slice bytes);
 
 slice format_integer(char digits[DECIMAL_BYTES_MAX], int64_t number);
-/* Accept exactly what `format_integer` writes. */
+/* Parse a 64-bit integer, accepting only the canonical form that `format_integer` writes. */
 bool parse_integer(slice text, int64_t *number);
 
 static inline bool parse_count(slice text, int64_t *number) { return parse_integer(text, number) && *number >= 0; }
 
 static inline uint64_t least(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* Whether a word is `letters`, which are in lower case, in any case. */
+/* Return whether a word equals the lower-case `letters`, ignoring case. */
 bool is_word(slice word, slice letters);
 #define IS_WORD(word, letters) is_word(word, LITERAL(letters))
 

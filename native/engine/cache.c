@@ -47,7 +47,7 @@ void cache_slot_deleted(cache *c, int slot) {
 
 /* ---- reading ---- */
 
-/* Return a new item, or NULL if the store lacks the key or an exception was raised. */
+/* Read a key from the store into a new item.  Return NULL if the key is missing, or on an exception. */
 static item *read_stored(const cache *c, hashed_key key) {
     PyObject *slot = allocated(PyLong_FromLong(key.slot)), *name = new_bytes(key.name);
     PyObject *record = PyObject_CallMethodObjArgs(c->engine, read_key, slot, name, NULL);
@@ -92,7 +92,7 @@ void cache_members_missed(cache *c, int slot, uint64_t id, uint64_t size, uint64
 
 /* ---- writing ---- */
 
-/* Return the item that the memtable has now. */
+/* Write an item to a tree of the memtable, or a tombstone if `it` is NULL.  Return the item written. */
 static item *write_through(cache *c, node **tree, uint64_t order, slice name, item *it) {
     it = it ? item_retain(it) : item_of_deletion(name);
     item *old = tree_put(tree, order, it);
@@ -146,7 +146,7 @@ void cache_key_replaced(cache *c, hashed_key key, const item *old, const item *i
     }
 }
 
-/* ---- evicting: frees at once, because a node that only reads never calls `free_garbage` ---- */
+/* ---- eviction frees memory at once, because a node that only reads never calls `free_garbage` ---- */
 
 static int next_slot(usage *u) { return u->hand = (u->hand + 1) % SLOTS; }
 

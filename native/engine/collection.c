@@ -4,7 +4,7 @@ enum { ROWS_AT = 3 };
 
 static char large_type(char type) { return type == 'I' ? 's' : type | 0x20; }
 
-/* Make a hash with fields that expire look like a plain one; `save_collection` is not for it. */
+/* Present a hash with expiring fields as a plain hash.  The result is read-only and must not be saved. */
 static void leave_out_deadlines(collection *c) {
     slice body = c->value->body;
     if (is_packed(c)) c->rows.size = (uint32_t)read_u64(body.data + body.size - TIMES_BYTES - 8) - ROWS_AT;
@@ -64,14 +64,16 @@ bool find_row(const collection *c, slice member, row *r) {
     return false;
 }
 
-/* Return the offset that is `count` rows after another. */
+/* Return the byte offset `count` rows after `offset`. */
 static size_t skip_rows(const collection *c, size_t offset, uint64_t count) {
     row r = {.end = offset};
     while (count--) next_row(c, &r);
     return r.end;
 }
 
-/* Give a range of the rows another size, which changes their number by `added`; return where it begins. */
+/* Resize the bytes [begin, end) of the packed rows to `size`, and add `added` to the row count.  Return the
+ * start of the resized range.
+ */
 static char *splice(collection *c, size_t begin, size_t end, size_t size, int64_t added) {
     buffer *out = &c->batch->record;
     if (!c->is_changed) {
@@ -117,7 +119,10 @@ bool may_pack(const collection *c, uint64_t rows, size_t longest) {
 
 collection change_form(collection *c, char type) {
     collection before = *c;
-    if (c->is_changed) { /* the rows are in `record`, which the new form may need; nobody reads backwards now */
+    /* The old rows are in `record`, which the new form may need.  No backward reader is using `offsets` now,
+     * so swap the two buffers.
+     */
+    if (c->is_changed) {
         buffer spare = c->batch->offsets;
         c->batch->offsets = c->batch->record;
         c->batch->record = spare;
@@ -131,7 +136,7 @@ collection change_form(collection *c, char type) {
 
 /* ---- in a tree ---- */
 
-/* Returns whether the name existed. */
+/* Store a member, or delete it if `it` is NULL.  Return whether the name existed before. */
 static bool write_member(collection *c, slice name, item *it) {
     batch *b = c->batch;
     if (!c->header.id) c->header.id = new_collection_id(b);
@@ -174,7 +179,7 @@ void save_collection(collection *c) {
     hashed_key key = c->value->key;
     if (is_packed(c) && !c->is_changed) splice(c, 0, 0, 0, 0);
     if (!c->is_changed) return;
-    if (!c->header.size && c->type != 'x') { /* only a stream may be empty */
+    if (!c->header.size && c->type != 'x') { /* Only a stream may be empty. */
         delete_key(b, key);
         return;
     }
@@ -189,7 +194,7 @@ void save_collection(collection *c) {
 
 reader read_rows(const collection *c, uint64_t index, int step) {
     reader r = {.collection = c, .at = {.tree = c->members, .rank = index, .step = step}};
-    if (c->type == 'z') r.at.rank += member_count(c); /* the names with scores are the second half */
+    if (c->type == 'z') r.at.rank += member_count(c); /* The score index is the second half of the tree. */
     if (!is_packed(c) || index >= c->header.size) return r;
     if (step > 0) {
         r.last.end = skip_rows(c, 0, index);

@@ -1,11 +1,11 @@
-/*
- * A key's collection in either form, as in redraft/commands/collections/collection.py: open, read, write, save.
+/* Opens, reads, writes and saves a key's collection, like redraft/commands/collections/collection.py.
  *
- * A small one is packed into its record (redraft/storage/engine/value_record.py): a letter, a count, and rows.  A large one
- * has its members in a tree.  Both are read as rows, by index.
+ * A small collection is packed into its record (redraft/storage/engine/value_record.py) as a type letter, a
+ * count and rows.  A large one keeps its members in a tree.  Both forms are read as rows, by index.
  *
- * The first change of a packed collection copies it to `b->record`, so a command may still decline until it saves.
- * After a write to a tree it may not.  Only one collection at a time may have unsaved changes.
+ * The first change to a packed collection copies it to `b->record`, so a command can still decline until it
+ * saves.  A command that has written to a tree can no longer decline.  Only one collection at a time may have
+ * unsaved changes.
  */
 #ifndef REDRAFT_COLLECTION_H
 #define REDRAFT_COLLECTION_H
@@ -13,7 +13,7 @@
 #include "batch.h"
 
 enum { ID_AT = 2, HEADER_BYTES = 26, NAME_HASH_BYTES = 4 };
-/* At the end of a hash with fields that expire (redraft/commands/hashes/expiring_fields.py). */
+/* The layout of the trailer of a hash with expiring fields (redraft/commands/hashes/expiring_fields.py). */
 enum { HORIZON_FROM_END = 16, TIMES_BYTES = 32 };
 
 typedef struct {
@@ -21,7 +21,9 @@ typedef struct {
     uint64_t id, size, bytes;
 } header;
 
-/* A lower-case letter, except those of strings (redraft/storage/engine/value_record.py). */
+/* Return whether a record type keeps its members in a tree.  Such types are the lower-case letters, except
+ * two that mark strings (redraft/storage/engine/value_record.py).
+ */
 static inline bool has_members(char type) { return type >= 'a' && type <= 'z' && type != 'e' && type != 'r'; }
 
 static inline header read_header(slice body) {
@@ -44,33 +46,35 @@ typedef struct {
     batch *batch;
     const value *value;
     char type;
-    header header; /* of a packed one, `size` counts the rows; a new tree gets its id with the first member */
-    slice rows;    /* of a packed one */
-    slice extra;   /* the rest of a large one's record, which depends on the type */
+    header header; /* If packed, `size` counts the rows.  A new tree gets its id with its first member. */
+    slice rows;    /* The encoded rows of a packed collection. */
+    slice extra;   /* The type-specific bytes after the header of a large collection. */
     const node *members;
-    node **opened; /* NULL before the first write to `members` */
+    node **opened; /* The writable root of `members`; NULL until the first write. */
     bool is_changed;
 } collection;
 
-/* Which fields a row has depends on the type.  The slices are valid until the next change. */
+/* One member of a collection.  The type decides which fields are set.  Any change invalidates the slices. */
 typedef struct {
-    uint64_t number;     /* a sortable score, or the member of a packed set of integers */
-    slice member, value; /* the member of a list is an element, that of a stream an ID */
-    size_t begin, end;   /* in `rows` */
+    uint64_t number;     /* A sortable score, or the member of a packed set of integers. */
+    slice member, value; /* `member` is the element in a list, and the entry ID in a stream. */
+    size_t begin, end;   /* The row's byte range in `collection.rows`. */
 } row;
 
-/* `type` is the letter of the packed form, if the type has one, for a key that does not exist. */
+/* Open a key's collection.  A missing key gets `type`, which is the packed form's letter if there is one. */
 collection open_collection(batch *b, const value *v, char type);
-/* Store the record, or delete the key if no member is left; a large one that has not changed stays as it is. */
+/* Store the record, or delete the key if no member is left.  An unchanged large collection is not written. */
 void save_collection(collection *c);
 
 static inline bool is_packed(const collection *c) { return c->type <= 'Z'; }
-/* A large sorted set has two names for each member. */
+/* Return the number of members.  A large sorted set stores two tree items per member. */
 static inline uint64_t member_count(const collection *c) { return c->header.size >> (c->type == 'z'); }
 
 /* ---- either form ---- */
 
-/* Reads rows while the collection does not change.  Only one at a time may read a packed one backwards. */
+/* An iterator over rows, valid until the collection changes.  Only one reader at a time may walk a packed
+ * collection backwards.
+ */
 typedef struct {
     const collection *collection;
     cursor at;
@@ -78,42 +82,46 @@ typedef struct {
     char digits[DECIMAL_BYTES_MAX];
 } reader;
 
-/* Begin at an index, and go on by a step of 1 or -1. */
+/* Return a reader that starts at `index` and moves by `step`, which is 1 or -1. */
 reader read_rows(const collection *c, uint64_t index, int step);
-/* Return the next row, which must exist.  Integers have their `member`, too. */
+/* Return the next row, which must exist.  For a set of integers, `member` holds the number as text. */
 row read_row(reader *r);
-/* Turn the first and the last index of a range, which may count from the end, into its first index and length. */
+/* Parse inclusive start and stop indexes, which may be negative, into a first index and a length. */
 bool parse_ranks(const collection *c, const slice *args, uint64_t *first, uint64_t *count);
 
-/* For hashes and sets. */
+/* Look up a hash field or set member.  `found_value` may be NULL. */
 bool find_member(const collection *c, slice member, slice *found_value);
-/* HDEL and SREM. */
+/* Execute HDEL or SREM, or ZREM on a packed sorted set. */
 PyObject *delete_members(batch *b, const value *v, const slice *members, int count);
-/* Reply with the members or values of `count` rows, or with both; declines what a handler may read in slices. */
+/* `rows_reply` replies with the members, the values or both of `count` rows.  It declines a reply so long
+ * that the Python handler might build it in slices.
+ */
 enum { MEMBERS = 1, VALUES = 2 };
 PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t count, int step, int parts);
 
 /* ---- packed ---- */
 
-/* Go to the next row; begin with a zeroed one.  At the end return false, and leave an empty range there. */
+/* Advance `r`, initially zeroed, to the next row.  At the end, return false and leave `r` an empty range. */
 bool next_row(const collection *c, row *r);
 bool find_row(const collection *c, slice member, row *r);
-/* Replace the range of a row by its fields, which must not point into the record.  An empty range adds a row. */
+/* Overwrite a row's byte range with its fields, or insert the row if the range is empty.  The fields must not
+ * point into the record.
+ */
 void put_row(collection *c, row r);
 void delete_row(collection *c, row r);
 void delete_rows(collection *c, uint64_t index, uint64_t count);
-/* Whether so many rows, and a string of this length, fit into a record. */
+/* Return whether `rows` rows with strings of up to `longest` bytes fit the packed form. */
 bool may_pack(const collection *c, uint64_t rows, size_t longest);
-/* Give the collection another form without members, and return it as it was, to be copied from. */
+/* Switch the collection to another, empty form.  Return the old collection, so its members can be copied. */
 collection change_form(collection *c, char type);
 
 /* ---- in a tree ---- */
 
-/* Return the prefix, the CRC-32 of the member, and the member, in `b->name`. */
+/* Build a member's name in `b->name` from the prefix, the member's CRC-32 and the member itself. */
 slice hashed_name(batch *b, slice prefix, slice member);
-/* Returns whether the name is new. */
+/* Store a member and return whether its name is new. */
 bool put_member(collection *c, slice name, slice bytes);
-/* Returns whether the name existed. */
+/* Delete a member and return whether it existed. */
 bool delete_member(collection *c, slice name);
 
 #endif

@@ -1,9 +1,9 @@
-/*
- * The commands that have a version in C; COMMAND(name) in the file of its data type defines each.
+/* The table of commands implemented in C.  Each is defined by COMMAND(name) in the file for its data type.
  *
- * A row has the name, whether it may write, where its keys are, the least and the most words after the first two,
- * and the types of the first key that it accepts.  A key that does not exist is always accepted.
- * C does not look at the semantics version of a command, so it has only commands that every release knows.
+ * A row gives the name, whether the command may write, where its keys are, the minimum and maximum number of
+ * words after the first two, and the accepted types of the first key.  A missing key is always accepted.  C
+ * does not check which semantics version introduced a command, so only commands that every release knows
+ * belong here.
  */
 #ifndef REDRAFT_COMMANDS_H
 #define REDRAFT_COMMANDS_H
@@ -11,17 +11,19 @@
 #include "batch.h"
 
 enum { MANY = WORDS_MAX };
-/* HEAVY is for a write whose cost in the command table is not light (redraft/commands/costs.py). */
+/* HEAVY marks a write that the command table does not class as light (redraft/commands/costs.py). */
 enum effect { READS, WRITES, HEAVY };
 
-/* The keys begin with the second word, except that of XREAD and XREADGROUP: these get all words after the name. */
+/* Where a command's keys are.  They start at the second word, except for XREAD and XREADGROUP
+ * (AFTER_STREAMS), whose functions receive all words after the name.
+ */
 enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
 
-/* The first bytes of bodies (redraft/storage/engine/value_record.py).  Strings in pieces are left to the handlers. */
+/* The type bytes of records (redraft/storage/engine/value_record.py).  Chunked strings are left to Python. */
 #define ANY ""
 #define STRINGS "$:re"
 #define HASHES "Hh"
-#define EXPIRING_HASHES "Vv" /* with fields that expire */
+#define EXPIRING_HASHES "Vv" /* Hashes with expiring fields. */
 #define ALL_HASHES HASHES EXPIRING_HASHES
 #define LISTS "Ll"
 #define SETS "ISs"

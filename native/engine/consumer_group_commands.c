@@ -1,14 +1,14 @@
-/*
- * What the workers of a consumer group send all the time: XREADGROUP for new entries of one stream, XACK, and an
- * XAUTOCLAIM that finds nothing to claim.  redraft/commands/streams/consumer_group.py has the formats.
- * A group that has a queue, which CLAIM and XNACK create, is left to the handlers.
+/* The frequent commands of consumer group workers: XREADGROUP for new entries of one stream, XACK, and an
+ * XAUTOCLAIM that finds nothing to claim.  The formats are in redraft/commands/streams/consumer_group.py.
+ * A group with a queue, which CLAIM and XNACK create, is left to the Python handlers.
  */
 #include "commands.h"
 #include "stream.h"
 
 enum { UNKNOWN = -1, NEVER = -1, GROUP_BYTES = 48 };
-enum { HOLDER_AT = 16 }; /* in the value of a pending entry, which begins with the time of its delivery */
-enum { CLAIM_COUNT = 100, CLAIM_ATTEMPTS = 10 }; /* as in pending_entries.py */
+/* The offset of the consumer's name in a pending entry, after the delivery time and count. */
+enum { HOLDER_AT = 16 };
+enum { CLAIM_COUNT = 100, CLAIM_ATTEMPTS = 10 }; /* XAUTOCLAIM's defaults, as in pending_entries.py. */
 
 typedef struct {
     stream stream;
@@ -23,7 +23,7 @@ typedef struct {
     int64_t seen_ms, active_ms, pending;
 } consumer;
 
-/* ---- names, in `b->name`; values are put together in `b->record` ---- */
+/* ---- member names, built in `b->name`; values are built in `b->record` ---- */
 
 static slice group_name(const group *g) {
     buffer *out = emptied(&g->stream.c.batch->name);
@@ -63,7 +63,7 @@ static slice held_name(const group *g, slice holder, stream_id id) {
 
 /* ---- groups and consumers ---- */
 
-/* Returns false if the group does not exist, or has a queue. */
+/* Load a consumer group.  Return false if it is missing, or has a queue and so needs the Python handler. */
 static bool open_group(batch *b, const value *v, slice name, group *g) {
     *g = (group){.stream = open_stream(b, v), .name = name};
     const item *it = member_find(g->stream.c.members, group_name(g));
@@ -88,7 +88,7 @@ static void save_group(group *g) {
     save_stream(&g->stream);
 }
 
-/* Returns whether it exists; otherwise it is a new one. */
+/* Load a consumer, or initialize a new one.  Return whether the consumer existed. */
 static bool open_consumer(const group *g, slice name, consumer *c) {
     const item *it = member_find(g->stream.c.members, consumer_name(g, name));
     const char *at = it ? value_of(it).data : NULL;
@@ -107,7 +107,7 @@ static void save_consumer(group *g, const consumer *c) {
 
 /* ---- reading ---- */
 
-/* These three are as the methods of `Stream` and `ConsumerGroup`. */
+/* The next three functions mirror methods of `Stream` and `ConsumerGroup` in Python. */
 static bool has_deletions_after(const stream *s, stream_id id) {
     stream_id deleted = s->max_deleted_id;
     if (!follows_redis_8(s) && is_before(deleted, s->first_id)) return false;
@@ -164,16 +164,20 @@ COMMAND(xreadgroup) {
     consumer c;
     if (!IS_WORD(args[0], "group") || !equal(args[count - 1], LITERAL(">"))) return DECLINED;
     if (!parse_read_options(b, args + 3, count - 6, &options) || !open_group(b, v, args[1], &g)) return DECLINED;
-    if (g.entries_read > INT64_MAX / 2 || g.stream.entries_added > INT64_MAX / 2) return DECLINED; /* may overflow */
-    cursor again = pending_from(&g, next_id(g.last_id)); /* if the group was set back */
+    /* Counters this large might overflow. */
+    if (g.entries_read > INT64_MAX / 2 || g.stream.entries_added > INT64_MAX / 2) return DECLINED;
+    /* Pending entries can follow the last delivered ID only if the group was rewound. */
+    cursor again = pending_from(&g, next_id(g.last_id));
     if (is_same(g.last_id, MAX_ID) || next_pending(&g, &again)) return DECLINED;
     bool is_new = !open_consumer(&g, args[2], &c);
     entries found = find_entries(&g.stream, next_id(g.last_id), options.limit);
-    if ((is_new && b->writes) || !make_read_reply(&g.stream, found)) return DECLINED; /* a new one has an event */
+    /* Creating a consumer emits a keyspace event, which is left to Python. */
+    if ((is_new && b->writes) || !make_read_reply(&g.stream, found)) return DECLINED;
 
     g.consumers += is_new;
     c.seen_ms = b->now_ms;
-    for (uint64_t i = 0; i < found.count; i++) { /* the names of pending entries sort after all entries */
+    /* Pending entries sort after all stream entries, so adding them does not shift these ranks. */
+    for (uint64_t i = 0; i < found.count; i++) {
         advance_to(&g, read_id(tree_at(g.stream.c.members, found.first + i).item->data + 1));
         if (!options.no_ack) deliver(&g, &c, g.last_id);
     }

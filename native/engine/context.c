@@ -1,4 +1,4 @@
-/* Copies what commands need from Python's Context and Keyspace, and what they have changed back. */
+/* Copies the state that commands need from Python's Context and Keyspace, and writes their changes back. */
 #include "../scan.h"
 #include "batch.h"
 
@@ -80,7 +80,7 @@ static bool load_budget(batch *b, PyObject *keyspace) {
 }
 
 bool is_batch_spent(batch *b) {
-    if (!b->is_loaded) { /* a handler has run */
+    if (!b->is_loaded) { /* A Python handler has run, so the budget must be read again. */
         PyObject *keyspace = PyObject_GetAttr(b->context, names.keyspace);
         bool ok = keyspace && load_budget(b, keyspace);
         Py_XDECREF(keyspace);
@@ -140,7 +140,7 @@ bool save_context(batch *b) {
     return ok;
 }
 
-/* As `_add` in redraft/storage/keyspace/database_counts.py. */
+/* Adjust a database's per-slot count, like `_add` in redraft/storage/keyspace/database_counts.py. */
 static void add_by_slot(PyObject *counts, PyObject *attribute, hashed_key key, int change) {
     const char *digits = key.name.data + sizeof DATABASE_MARK - 1;
     long number = (digits[0] & 0x3f) << 6 | (digits[1] & 0x3f);
@@ -193,7 +193,7 @@ bool load_random(batch *b) {
     return b->random && get_integer(b->random, names.state, (int64_t *)&b->random_state);
 }
 
-/* As in redraft/commands/splitmix.py, for a bound of up to 2^32. */
+/* Return a random number below `bound`, which is at most 2^32.  Must match redraft/commands/splitmix.py. */
 uint64_t random_below(batch *b, uint64_t bound) {
     uint64_t mixed = b->random_state += 0x9e3779b97f4a7c15;
     mixed = (mixed ^ mixed >> 30) * 0xbf58476d1ce4e5b9;

@@ -1,4 +1,4 @@
-/* Doubles as text.  `double_text_python` in redraft/accel/doubles.py is the specification. */
+/* Formats doubles as text.  Specification: `double_text_python` in redraft/accel/doubles.py. */
 #ifndef REDRAFT_DOUBLES_H
 #define REDRAFT_DOUBLES_H
 
@@ -10,7 +10,9 @@
 
 enum { DOUBLE_BYTES_MAX = 32, DOUBLE_DIGITS_MAX = 17 };
 
-/* Write the fewest digits that identify a finite, positive number; set the power of ten of the first. */
+/* Write the fewest digits that identify a finite, positive number, and return their count.  Set `power` to
+ * the decimal exponent of the first digit.
+ */
 static inline int shortest_digits(double number, char digits[DOUBLE_DIGITS_MAX], int *power) {
     char *text = allocated(PyOS_double_to_string(number, 'r', 0, 0, NULL));
     int whole = (int)strcspn(text, ".e"), count = 0, zeros = 0;
@@ -29,7 +31,8 @@ static inline slice format_shortest(char out[DOUBLE_BYTES_MAX], double number) {
     char digits[DOUBLE_DIGITS_MAX];
     int power, count = shortest_digits(fabs(number), digits, &power), decimals = count - 1 - power;
     bool is_plain = decimals <= 0 ? decimals >= -7 : decimals < 7 || abs(power) < 4;
-    int first = is_plain ? power : 0, last = first - count + 1; /* the places of the digits; that of the ones is 0 */
+    /* `first` and `last` are the powers of ten at which the outermost digits are printed. */
+    int first = is_plain ? power : 0, last = first - count + 1;
     size_t size = 0;
     if (number < 0) out[size++] = '-';
     for (int place = first > 0 ? first : 0; place >= 0 || place >= last; place--) {
@@ -54,7 +57,7 @@ static inline slice format_double(char out[DOUBLE_BYTES_MAX], double number, boo
     return copy;
 }
 
-/* A double of RESP3, or a bulk string. */
+/* Append a number as a RESP3 double, or as a bulk string in RESP2. */
 static inline void append_double(buffer *out, double number, int proto, bool shortest) {
     char room[DOUBLE_BYTES_MAX];
     slice text = format_double(room, number, shortest);

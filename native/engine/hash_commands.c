@@ -1,8 +1,10 @@
-/* Commands on hashes: packed ('H'), or with a hashed name for each field ('h'); see redraft/commands/hashes/. */
+/* Hash commands (redraft/commands/hashes/).  A hash is either packed ('H') or a tree ordered by the hash of
+ * each field ('h').
+ */
 #include "collection.h"
 #include "commands.h"
 
-enum { LARGE = 1 }; /* the flag of a hash whose encoding no longer changes */
+enum { LARGE = 1 }; /* The flag of a hash that has outgrown the compact encoding for good. */
 
 static bool is_compact(const collection *c, uint64_t size, size_t longest) {
     return size <= c->batch->limits.hash_fields && longest <= c->batch->limits.hash_bytes;
@@ -12,7 +14,7 @@ static bool put_field(collection *c, slice field, slice text) {
     return put_member(c, hashed_name(c->batch, LITERAL(""), field), text);
 }
 
-/* Returns whether the field is new. */
+/* Set a field, unpacking the hash if necessary.  Return whether the field is new. */
 static bool set_field(collection *c, slice field, slice text) {
     size_t longest = Py_MAX(field.size, text.size);
     if (is_packed(c)) {
@@ -30,7 +32,7 @@ static bool set_field(collection *c, slice field, slice text) {
     return is_new;
 }
 
-/* Returns how many fields are new. */
+/* Store field-value pairs and return the number of new fields. */
 static int set_fields(batch *b, const value *v, const slice *pairs, int count) {
     collection c = open_collection(b, v, 'H');
     int added = 0;

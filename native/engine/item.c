@@ -16,7 +16,7 @@ item *item_new(slice name, slice value, PyObject *object) {
         return it;
     }
     item *it = allocate_item(name, VALUE_OBJECT, 0);
-    /* An instance of a subclass could run Python code when it is released, in the middle of a change. */
+    /* Copy an instance of a bytes subclass: releasing it could run Python code in the middle of a change. */
     link_of(it)->object = object && PyBytes_CheckExact(object) ? Py_NewRef(object) : new_bytes(value);
     return it;
 }

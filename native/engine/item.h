@@ -1,13 +1,13 @@
-/*
- * An item: a name and its value in one allocation.  It is a key with its record, a member of a collection, or a
- * collection with the tree of its members.  Trees share items by reference counts, so a shared item never changes.
+/* An item is a name and its value in one allocation: a key with its record, a member of a collection, or a
+ * collection with its tree of members.  Trees share items by reference counting, so a shared item is
+ * immutable.
  */
 #ifndef REDRAFT_ITEM_H
 #define REDRAFT_ITEM_H
 
 #include "bytes.h"
 
-/* From this size on a value is a bytes object, which Python gets without a copy. */
+/* Values of at least this size are kept as bytes objects, so they can be passed to Python without a copy. */
 enum { OBJECT_BYTES_MIN = 512 };
 
 enum { VALUE_INLINE, VALUE_OBJECT, VALUE_TREE, VALUE_DELETED };
@@ -16,9 +16,10 @@ typedef struct {
     uint32_t references, name_size;
     uint16_t inline_size;
     uint8_t kind;
-    bool is_stand_in : 1, replaces_head : 1; /* record_heads.h; the second: the store may have a head of this key */
+    /* Both flags belong to record_heads.h.  `replaces_head` means that the store may hold a head for the key. */
+    bool is_stand_in : 1, replaces_head : 1;
     bool is_from_malloc;
-    _Alignas(8) char data[]; /* the name, then the value or an aligned `item_link` */
+    _Alignas(8) char data[]; /* The name, followed by the value or by an aligned `item_link`. */
 } item;
 
 typedef union {
@@ -41,15 +42,15 @@ static inline item *item_retain(item *it) {
     return it;
 }
 
-/* `object` is NULL, or the bytes object that has `value`. */
+/* Create an item.  `object` is NULL, or a bytes object containing `value` that the item may share. */
 item *item_new(slice name, slice value, PyObject *object);
-/* Takes over the reference to the tree. */
+/* Create an item for a collection's tree, stealing the reference to the tree. */
 item *item_of_tree(struct node *tree);
-/* What a memtable has of a deleted name (cache.h). */
+/* Create the tombstone that a memtable keeps for a deleted name (cache.h). */
 item *item_of_deletion(slice name);
-/* Accepts NULL.  The last reference to an item with a tree goes to `discard_item` instead. */
+/* Drop a reference to an item, which may be NULL.  Use `discard_item` if the item owns a tree. */
 void item_release(item *it);
-/* Return a new reference to the value as bytes; to None for NULL and for a deletion. */
+/* Return a new reference to the item's value as bytes, or to None for NULL or a tombstone. */
 PyObject *value_object(const item *it);
 
 #endif

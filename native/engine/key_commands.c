@@ -1,4 +1,4 @@
-/* Commands on keys of any type and on their deadlines; see redraft/commands/generic/. */
+/* Commands on keys of any type and on their expiry times (redraft/commands/generic/). */
 #include "commands.h"
 
 COMMAND(del) {
@@ -38,7 +38,9 @@ COMMAND(type) {
 
 /* ---- deadlines ---- */
 
-/* Set a time of the group, which may be over.  False for what is no time, and for times near the limits. */
+/* Parse an expiry argument into a time on the group's clock, possibly in the past.  Return false if the text
+ * is invalid or out of range.
+ */
 static bool parse_time(const batch *b, slice text, int64_t unit_ms, bool is_relative, int64_t *time_ms) {
     int64_t time;
     if (!parse_integer(text, &time) || __builtin_mul_overflow(time, unit_ms, &time)) return false;

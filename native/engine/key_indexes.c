@@ -1,8 +1,7 @@
-/*
- * See key_indexes.h.  A hash table with linear probing, whose cells are in the order of their hashes: the first bits
- * of a hash are its place, and a run of cells is kept sorted.  So `dump` need not sort.
+/* KeyIndexes is a linear-probing hash table whose cells are ordered by hash, so `dump` need not sort.  The
+ * top bits of a hash give its home position ("place"), and each run of occupied cells is kept sorted.
  *
- * A run does not wrap around: the array has more cells behind the last place, and its last cell is always empty.
+ * Runs do not wrap around: spare cells follow the last home position, and the final cell is always empty.
  */
 #include "key_indexes.h"
 
@@ -12,14 +11,14 @@ enum { PLACE_BITS_MIN = 4, SPARE_CELLS = 16, BUCKET_SHIFT = 50, DUMPED_BYTES = 1
 
 typedef struct {
     uint64_t hash;
-    int64_t index; /* 0: the cell is empty */
+    int64_t index; /* A log index, or 0 if the cell is empty. */
 } cell;
 
 typedef struct {
     PyObject_HEAD
     cell *cells;
-    cell pending;       /* the last put, which waits until its place is in the processor's cache */
-    size_t size, count; /* of all cells, and of the used ones */
+    cell pending;       /* The latest put, deferred while its position is prefetched into the CPU cache. */
+    size_t size, count; /* The numbers of allocated and of occupied cells. */
     int place_bits, by_bucket;
 } key_indexes;
 
@@ -32,7 +31,7 @@ static uint64_t hash_of(const key_indexes *t, slice key) {
 
 static cell *place_of(const key_indexes *t, uint64_t hash) { return t->cells + (hash >> (64 - t->place_bits)); }
 
-/* The cell that has a hash, or where it belongs. */
+/* Return the cell that holds a hash, or the cell where the hash would be inserted. */
 static cell *find(const key_indexes *t, uint64_t hash) {
     cell *at = place_of(t, hash);
     while (at->index && at->hash < hash) at++;
@@ -73,7 +72,7 @@ static void make_room(key_indexes *t, size_t count) {
     PyMem_Free(old);
 }
 
-/* Return the table, with the pending cell in it. */
+/* Complete the deferred put, grow the table if necessary, and return the table. */
 static key_indexes *settled(PyObject *object) {
     key_indexes *t = (key_indexes *)object;
     if (t->pending.index) put(t, t->pending);
@@ -87,7 +86,7 @@ void key_indexes_put(PyObject *object, slice key, int64_t index) {
     t->pending = (cell){hash_of(t, key), index};
     const cell *place = place_of(t, t->pending.hash);
     __builtin_prefetch(place, 1);
-    __builtin_prefetch(place + 4, 1); /* the next cache line */
+    __builtin_prefetch(place + 4, 1); /* Also fetch the next cache line. */
 }
 
 bool check_key_indexes(PyObject *object) {

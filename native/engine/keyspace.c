@@ -1,4 +1,6 @@
-/* Reads and writes keys as redraft/storage/keyspace/keyspace.py does: with counts, and with the indexes that WATCH needs. */
+/* Reads and writes keys like redraft/storage/keyspace/keyspace.py, maintaining the keyspace's counters and
+ * the modification indexes that WATCH needs.
+ */
 #include "../scan.h"
 #include "collection.h"
 
@@ -12,13 +14,14 @@ bool find_value(batch *b, hashed_key key, value *v) {
     if (!load_key(b->table, key)) return false;
     if (read_value(b, key, table_get(b->table, key), v)) return true;
     if (has_expiring_fields(value_of(v->item))) return false;
-    if (!b->may_write || b->changed_keys) return false; /* a recorder keeps expired keys apart from others */
+    /* A ChangeRecorder tracks expirations separately from other changes, which is left to Python. */
+    if (!b->may_write || b->changed_keys) return false;
     memcpy(extend(&b->expired, sizeof key), &key, sizeof key);
     *v = (value){.key = key};
     return true;
 }
 
-/* Whether it is a hash with fields that expire, none of which has. */
+/* Return whether the value is a hash with expiring fields, none of which has expired yet. */
 static bool has_only_live_fields(const batch *b, const value *v) {
     return v->item && has_expiring_fields(value_of(v->item)) && (int64_t)v->deadline_ms > b->now_ms &&
            !read_u64(v->body.data + v->body.size - HORIZON_FROM_END);
@@ -56,7 +59,7 @@ buffer *begin_record(batch *b, uint64_t deadline_ms) {
     return out;
 }
 
-/* Add a key to the counts (sign 1) or subtract it (-1); return the id of its collection, 0 without one. */
+/* Add a key to the counters (sign 1) or subtract it (sign -1).  Return its collection id, or 0 if none. */
 static uint64_t count_key(batch *b, int slot, const item *it, int sign) {
     if (!it) return 0;
     slice record = value_of(it), body = body_of(record);
@@ -72,7 +75,7 @@ static uint64_t count_key(batch *b, int slot, const item *it, int sign) {
 
 static int is_expiring(const item *it) { return it && has_deadline(value_of(it)); }
 
-/* As `ChangeRecorder` describes its `writes`; takes over the reference. */
+/* Record a write in the format of `ChangeRecorder.writes`.  Steals the reference to `key`. */
 static void record_write(const batch *b, char before, char after, slice command, PyObject *key) {
     char kind[32] = {before, after};
     memcpy(kind + 2, command.data, command.size);
@@ -96,7 +99,9 @@ static void mark_modified(const batch *b, hashed_key key, const item *old, const
     key_indexes_put(b->recent_writes, key.name, b->index);
 }
 
-/* Replace a record by one of its size and type, if no count changes: that saves the allocator's cache misses. */
+/* Try to overwrite a record in place, which avoids CPU cache misses in the allocator.  This requires the same
+ * size and type, so that no counter changes.
+ */
 static bool overwrite_record(batch *b, hashed_key key, slice record) {
     if (b->table->cache || has_deadline(record) || has_members(record.data[0])) return false;
     item *it = tree_find_unshared(keys_of(b->table, key.slot), key.hash, key.name);
@@ -146,7 +151,7 @@ uint64_t expire_due(batch *b, int64_t cutoff_ms, uint64_t limit) {
         append(emptied(&b->name), name_of(it));
         delete_key(b, (hashed_key){contents(&b->name), slot, crc32_of(name_of(it))});
     }
-    b->changes.expired_keys = 0; /* the caller counts them, in every semantics version */
+    b->changes.expired_keys = 0; /* The caller counts these expirations, in every semantics version. */
     return removed;
 }
 

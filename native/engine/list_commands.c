@@ -1,6 +1,5 @@
-/*
- * Commands on lists: packed ('L'), or with its position as the name of each element ('l'); see
- * redraft/commands/lists/.  The blocking ones only try.
+/* List commands (redraft/commands/lists/).  A list is either packed ('L') or a tree of elements named by
+ * position ('l').  Blocking commands make a single attempt here and never wait.
  */
 #include <stdlib.h>
 
@@ -11,7 +10,7 @@ enum end { LEFT, RIGHT };
 
 typedef struct {
     collection c;
-    uint64_t head; /* the position of the first element */
+    uint64_t head; /* The position of the list's first element. */
     char name[8];
 } list;
 
@@ -52,7 +51,7 @@ static void add_element(list *l, slice element, enum end end) {
     put_member(c, name_at(l, end == LEFT ? 0 : c->header.size), element);
 }
 
-/* The list is unpacked unless it has room for all of them. */
+/* Push elements, first converting a packed list to a tree unless all of them fit. */
 static void add_elements(list *l, const slice *elements, int count, enum end end) {
     collection *c = &l->c;
     bool fits = c->header.size + (uint64_t)count <= c->batch->limits.list_elements;
@@ -97,7 +96,7 @@ COMMAND(lpushx) { return v->type ? push(b, v, args, count, LEFT) : integer_reply
 
 COMMAND(rpushx) { return v->type ? push(b, v, args, count, RIGHT) : integer_reply(b, 0); }
 
-/* Ends the reply that was begun. */
+/* Pop one element, append it to the reply that the caller has started, and return that reply. */
 static PyObject *pop_one(batch *b, const value *v, enum end end) {
     list l = open_list(b, v);
     if (!add_bulk(b, element_at(&l, index_of(&l, end)))) return DECLINED;
@@ -150,7 +149,8 @@ static PyObject *move(batch *b, const value *v, enum end from, enum end to) {
     if (!add_bulk(b, element)) return DECLINED;
     element.data = b->reply.data + b->reply.size - 2 - element.size;
     if (is_same) remove_elements(&target, 1, from);
-    b->command = to == LEFT ? LITERAL("lpush") : LITERAL("rpush"); /* its event comes first */
+    /* The push's keyspace event comes before the pop's. */
+    b->command = to == LEFT ? LITERAL("lpush") : LITERAL("rpush");
     add_elements(&target, &element, 1, to);
     save_list(&target);
     b->command = from == LEFT ? LITERAL("lpop") : LITERAL("rpop");
@@ -205,7 +205,9 @@ COMMAND(ltrim) {
 
 /* ---- by element ---- */
 
-/* Close the gaps of an element between two indexes, which both have it, with the elements of one side. */
+/* Overwrite the occurrences of `element` in [low, high] by shifting the other elements in from `side`.  Both
+ * `low` and `high` must be occurrences.
+ */
 static void close_gaps(list *l, slice element, uint64_t low, uint64_t high, enum end side) {
     uint64_t step = side == LEFT ? -(uint64_t)1 : 1, end = side == LEFT ? -(uint64_t)1 : l->c.header.size;
     for (uint64_t from = side == LEFT ? high : low, to = from; from != end; from += step) {
@@ -238,10 +240,11 @@ COMMAND(lrem) {
         low = least(low, index);
         high = Py_MAX(high, index);
     }
-    uint64_t each = b->limits.search_members; /* The handler reads whole batches of elements. */
+    /* Charge the budget for whole batches of elements, because the Python handler reads them that way. */
+    uint64_t each = b->limits.search_members;
     if (!visit(b, least(size, (passed + each - 1) / each * each))) return DECLINED;
     if (!found) return integer_reply(b, 0);
-    enum end side = high + 1 < size - low ? LEFT : RIGHT; /* the shorter one moves */
+    enum end side = high + 1 < size - low ? LEFT : RIGHT; /* Shift the shorter side. */
     if (!visit(b, side == LEFT ? high + 1 : size - low)) return DECLINED;
     if (is_packed(&l.c)) {
         delete_matching_rows(&l.c, args[1], low, high);

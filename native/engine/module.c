@@ -1,7 +1,6 @@
-/*
- * The module redraft.accel._engine: the table as a Python class.  redraft/accel/_engine.pyi describes the methods.
+/* The module redraft.accel._engine, which exposes the table as a Python class.
  *
- * This file only converts and checks arguments and results.
+ * This file only converts and checks arguments and results.  redraft/accel/_engine.pyi documents the methods.
  */
 #include "batch.h"
 #include "overlay.h"
@@ -41,7 +40,7 @@ bool as_table(PyObject *object, table **t) {
     return true;
 }
 
-/* The keys of a slot if the id is 0, otherwise the members of a collection. */
+/* Identifies a sorted map: the keys of a slot if `id` is 0, otherwise the members of a collection. */
 typedef struct {
     table *table;
     int slot;
@@ -56,7 +55,7 @@ static bool as_map(table *t, PyObject *const *args, map *m) {
 static node *tree_of(map m) { return m.id ? table_members(m.table, m.slot, m.id) : keys_of(m.table, m.slot); }
 static uint64_t order_in(map m, slice name) { return m.id ? member_order(name) : crc32_of(name); }
 
-/* A cache may have to read a key first, and to make room for it. */
+/* If the table is a cache, make room for a key and load it.  Return false on an exception. */
 static bool prepare(map m, slice name) {
     if (m.id || !m.table->cache) return true;
     cache_evict_keys(m.table);
@@ -70,7 +69,7 @@ static PyObject *get_value(map m, PyObject *name_object, PyObject *missing) {
     return it ? value_object(it) : Py_NewRef(missing);
 }
 
-/* None as the value deletes the name. */
+/* Store a value under a name, or delete the name if the value is None. */
 static bool write_value(map m, PyObject *name_object, PyObject *value, item **old) {
     slice name, bytes = {0};
     if (!as_slice(name_object, &name) || (value != Py_None && !as_slice(value, &bytes))) return false;
@@ -83,7 +82,8 @@ static bool write_value(map m, PyObject *name_object, PyObject *value, item **ol
     node **members = table_open_members(m.table, m.slot, m.id);
     *old = member_write(members, name, it);
     if (m.table->cache) cache_member_written(m.table->cache, m.slot, m.id, name, *old, it);
-    if (!*members) table_drop_members(m.table, m.slot, m.id); /* after an undo no record refers to it */
+    /* Drop an emptied collection now: after an undo, no record refers to it. */
+    if (!*members) table_drop_members(m.table, m.slot, m.id);
     return true;
 }
 
@@ -95,7 +95,7 @@ static PyObject *swap_value(map m, PyObject *name, PyObject *value) {
     return result;
 }
 
-/* Defines a method with `count` positional arguments.  Its body has the table `t` and `args`. */
+/* Define a method with `count` positional arguments.  The body can use the table `t` and `args`. */
 #define METHOD(name, count)                                                                      \
     static PyObject *name##_body(table *t, PyObject *const *args);                               \
     static PyObject *name##_method(PyObject *self, PyObject *const *args, Py_ssize_t given) {    \
@@ -174,7 +174,7 @@ METHOD(write, 4) {
     return as_map(t, args, &m) ? swap_value(m, args[2], args[3]) : NULL;
 }
 
-/* Like `write_value`, but to the memtable of a cache alone. */
+/* Like `write_value`, but bypass the cache and write only to its memtable. */
 static bool write_uncached(map m, PyObject *name_object, PyObject *value, item **Py_UNUSED(old)) {
     slice name, bytes = {0};
     if (!as_slice(name_object, &name) || (value != Py_None && !as_slice(value, &bytes))) return false;
@@ -194,7 +194,9 @@ static PyObject *write_each(table *t, PyObject *const *args, bool (*write)(map, 
         ok = write(m, PyTuple_GetItem(names, i), PyTuple_GetItem(values, i), &old);
         item_release(old);
     }
-    /* As a batch does.  But a deadline is written uncached during a command, which may still use the garbage. */
+    /* Free garbage in proportion to the writes.  Uncached writes must not: they store expiry times in the
+     * middle of a command, which may still be using the garbage.
+     */
     if (ok && write == write_value) free_garbage(&t->garbage, (size_t)Py_SIZE(names));
     Py_XDECREF(names);
     Py_XDECREF(values);
@@ -217,7 +219,7 @@ METHOD(read, 7) {
     if (!as_map(t, args, &m) || !as_number(args[2], &first) || !as_number(args[3], &end)) return NULL;
     if (!as_number(args[4], &bytes_max)) return NULL;
     bool reverse = PyObject_IsTrue(args[5]), with_values = PyObject_IsTrue(args[6]);
-    /* The lists come first: to make one may run the garbage collector, and so any code. */
+    /* Create the lists before reading the tree: doing so may run the garbage collector, and so any code. */
     PyObject *names = allocated(PyList_New(0)), *values = allocated(PyList_New(0));
     const node *tree = tree_of(m);
     if (end > tree_size(tree)) end = tree_size(tree);

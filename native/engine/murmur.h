@@ -1,4 +1,4 @@
-/* Appleby's 64-bit MurmurHash2 on a little-endian machine.  Stored state depends on it. */
+/* Appleby's MurmurHash64A for little-endian machines.  Stored data depends on these exact hashes. */
 #ifndef REDRAFT_MURMUR_H
 #define REDRAFT_MURMUR_H
 
@@ -23,7 +23,7 @@ static inline uint64_t murmur_hash_64a_seeded(const uint8_t *data, size_t size, 
     return hashed ^ hashed >> 47;
 }
 
-/* With Redis's seed. */
+/* Hash with the seed that Redis uses for HyperLogLog. */
 static inline uint64_t murmur_hash_64a(const uint8_t *data, size_t size) {
     return murmur_hash_64a_seeded(data, size, UINT64_C(0xADC83B19));
 }

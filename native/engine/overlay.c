@@ -1,18 +1,18 @@
-/*
- * Commands on a workspace (redraft/storage/engine/native_overlay.py).  Its table is a cache that is never written back: keys
- * are loaded when a command meets them, and the memtable has all changes.
+/* Runs commands on a workspace, a private view with uncommitted writes
+ * (redraft/storage/engine/native_overlay.py).  Its table is a cache that is never written back: keys are
+ * loaded on first access, and the memtable collects all changes.
  *
- * The batch stays loaded from one command to the next.  Loading a key calls Python, which may wait or raise.
+ * The batch's context stays loaded between commands.  Loading a key calls Python, which may wait or raise.
  */
 #include "overlay.h"
 
 #include <structmember.h>
 
-#include "../glob.c" /* compiled into this module too: extension modules can't link to each other */
+#include "../glob.c" /* Compiled in, because extension modules can't link to each other. */
 #include "../scan.h"
 #include "requests.h"
 
-/* `call` leaves a command to Python whenever so much more was written, so that the limits are checked. */
+/* After each run of this many written bytes, `call` passes one command to Python, which checks the limits. */
 enum { UNCHECKED_BYTES_MAX = 256 * 1024 };
 
 typedef struct {
@@ -20,7 +20,7 @@ typedef struct {
     batch batch;
     PyObject *table, *context, *slot_map, *clocks;
     PyObject *calls, *fallback, *commands, *permits, *prefix, *uses, *touching;
-    buffer prefixed; /* the keys of the current command */
+    buffer prefixed; /* The current command's keys, with the database prefix added. */
     int64_t visits_max, checked_bytes;
     bool is_busy;
 } overlay;
@@ -49,7 +49,7 @@ static bool is_free(const overlay *o) {
     return (o->context && !o->is_busy) || PyErr_Format(PyExc_RuntimeError, "the overlay is closed or busy");
 }
 
-/* `clock` is a tuple of the time and its offset. */
+/* Execute a request at the time given by `clock`, a tuple (now_ms, clock_offset_ms). */
 static PyObject *execute_at(overlay *o, const request *r, PyObject *proto, PyObject *clock) {
     batch *b = &o->batch;
     if (!is_free(o) || (!b->is_loaded && !load_context(b)) || !PyTuple_GetItem(clock, 1)) return NULL;
@@ -74,7 +74,7 @@ static PyObject *execute(overlay *o, PyObject *const *args, Py_ssize_t given) {
     return reply != DECLINED || PyErr_Occurred() ? reply : Py_NewRef(Py_None);
 }
 
-/* Returns a borrowed reference; NULL if the slot's group has no clock, or after an exception. */
+/* Return a borrowed reference to the clock of a slot's group, or NULL if it is unknown or on an exception. */
 static PyObject *clock_of(const overlay *o, int slot) {
     PyObject *group = PySequence_GetItem(o->slot_map, slot), *clock = group ? PyDict_GetItem(o->clocks, group) : NULL;
     Py_XDECREF(group);
@@ -83,7 +83,9 @@ static PyObject *clock_of(const overlay *o, int slot) {
 
 static int64_t time_of(PyObject *clock) { return PyLong_AsLongLong(PyTuple_GetItem(clock, 0)); }
 
-/* Returns the earliest clock of the keys' groups, as `ReadSet.slot_with_earliest_clock` does; NULL like `clock_of`. */
+/* Return the earliest clock among the groups of a request's keys, like `ReadSet.slot_with_earliest_clock`.
+ * Return NULL if a clock is unknown, or on an exception.
+ */
 static PyObject *earliest_clock(const overlay *o, const request *r) {
     PyObject *earliest = clock_of(o, r->keys[0].slot);
     for (int i = 1; earliest && i < r->key_count; i++) {
@@ -111,7 +113,9 @@ static bool matches_any(PyObject *patterns, slice key) {
     return matches;
 }
 
-/* `Permit` in tests/accel/pipeline_model.py has the rule.  False after an exception too. */
+/* Return whether the user's ACL allows the request's keys; false on an exception.  The rule is documented at
+ * `Permit` in redraft/accel/multiplexer.py.
+ */
 static bool is_permitted(const overlay *o, PyObject *id, const request *r) {
     if (o->permits == Py_None) return true;
     PyObject *alternatives = PyTuple_GetItem(o->permits, PyLong_AsSsize_t(id));
@@ -124,7 +128,7 @@ static bool is_permitted(const overlay *o, PyObject *id, const request *r) {
     return false;
 }
 
-/* The prefix of a database does not change the slot of a key. */
+/* Prepend the database prefix to a request's keys.  The prefix does not change a key's slot. */
 static void add_prefix(overlay *o, request *r, slice *words) {
     slice prefix = {PyBytes_AsString(o->prefix), (size_t)Py_SIZE(o->prefix)};
     size_t size = 0;
@@ -252,7 +256,7 @@ static void overlay_dealloc(PyObject *self) {
     Py_DECREF((PyObject *)type);
 }
 
-/* ---- static methods for the table, whose users know the slots that they have touched ---- */
+/* ---- static methods on the table; callers pass the slots that they have touched ---- */
 
 static bool as_cache(PyObject *object, table **t) {
     return as_table(object, t) && ((*t)->cache || PyErr_Format(PyExc_TypeError, "not a cache"));

@@ -1,13 +1,13 @@
-/* The class Overlay: executes the commands of a workspace.  redraft/accel/_engine.pyi describes its methods. */
+/* The class Overlay, which runs commands on a workspace.  redraft/accel/_engine.pyi documents its methods. */
 #ifndef REDRAFT_OVERLAY_H
 #define REDRAFT_OVERLAY_H
 
 #include "table.h"
 
-/* Returns the class. */
+/* Create and return the Overlay class. */
 PyObject *init_overlays(void);
 
-/* module.c: these return false after they have raised an exception */
+/* module.c: these conversions return false on an exception. */
 bool as_slice(PyObject *object, slice *bytes);
 bool as_table(PyObject *object, table **t);
 

@@ -20,7 +20,8 @@ bool needs_only_heads(const request *r) {
     if (equal(name, LITERAL("set"))) {
         for (int64_t i = 3; i < r->word_count; i++) {
             slice word = r->words[i], start = {word.data, least(word.size, 2)};
-            if (IS_WORD(word, "get") || IS_WORD(start, "if")) return false; /* IFEQ and its kin */
+            /* GET and conditions such as IFEQ need the old value. */
+            if (IS_WORD(word, "get") || IS_WORD(start, "if")) return false;
         }
         return true;
     }
@@ -127,7 +128,7 @@ static PyObject *head_object(const item *it) {
 }
 
 PyObject *stored_keys(const cache *c, const table *memtable, PyObject *slots, uint64_t at, uint64_t rank, uint32_t version) {
-    /* The lists come first: to make one may run the garbage collector, and so any code. */
+    /* Create the lists before reading the trees: doing so may run the garbage collector, and so any code. */
     PyObject *keys = allocated(PyList_New(0)), *records = allocated(PyList_New(0));
     PyObject *head_keys = allocated(PyList_New(0)), *heads = allocated(PyList_New(0));
     char start[sizeof HEADS + KEY_AT], *prefix = (char *)memcpy(start, HEADS, sizeof HEADS) + sizeof HEADS;

@@ -1,4 +1,4 @@
-/* Replies as bytes objects.  The most frequent ones are made once. */
+/* Builds RESP replies as bytes objects.  The most frequent replies are preallocated and shared. */
 #include "batch.h"
 
 enum { SHARED_INTEGERS = 16 };

@@ -3,7 +3,7 @@
 #define TABLE_ROW(name, ...) {{#name, sizeof #name - 1}, name##_command, __VA_ARGS__},
 static const command commands[] = {COMMANDS(TABLE_ROW)};
 
-/* A hash table with linear probing. */
+/* Commands are found by name in a hash table with linear probing. */
 enum { PLACES = 512 };
 static const command *by_name[PLACES];
 
@@ -29,7 +29,9 @@ static const command *command_named(slice name) {
     return by_name[at];
 }
 
-/* C takes a single stream.  As for the router, the first STREAMS counts that is no name of a group or consumer. */
+/* Return whether an XREAD or XREADGROUP names exactly one stream, which is all that C supports.  As in the
+ * router, the keyword is the first STREAMS that is not the name of the group or consumer.
+ */
 static bool has_one_stream(const command *c, const slice *words, int count) {
     int at = c->writes ? 4 : 1;
     while (at < count && !IS_WORD(words[at], "streams")) at++;
@@ -66,7 +68,7 @@ bool take_word(slice *rest, slice *word) {
     return true;
 }
 
-/* `words` has room for WORDS_MAX. */
+/* Parse the next request.  `words` must have room for WORDS_MAX slices. */
 static bool take_request(window *w, request *r, slice *words) {
     do {
         if (!take_length(&w->rest, '*', &r->word_count)) return false;
@@ -87,7 +89,9 @@ static void prefetch_root(const node *root) {
     for (int line = 0; root && line < 3; line++) __builtin_prefetch((const char *)root + 64 * line);
 }
 
-/* A key is three dependent loads away: bucket, node, item.  Each pass begins one of them for all keys. */
+/* Parse the next requests and prefetch their keys.  Reaching a key takes three dependent loads (bucket, node,
+ * item), so each of three passes starts one of these loads for all keys.
+ */
 static void fill_window(window *w) {
     const table *t = w->table;
     request *end = w->requests;

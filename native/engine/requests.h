@@ -1,10 +1,10 @@
-/* Parses the requests of a batch, finds their commands in C and their keys, and prefetches these. */
+/* Parses the requests of a batch, finds their C implementations, and prefetches their keys. */
 #ifndef REDRAFT_REQUESTS_H
 #define REDRAFT_REQUESTS_H
 
 #include "commands.h"
 
-/* Requests that are parsed ahead, so that the processor waits for the memory of all their keys at once. */
+/* The number of requests parsed ahead, so that the CPU cache misses for their keys overlap. */
 enum { WINDOW = 32 };
 
 typedef struct {
@@ -17,17 +17,17 @@ typedef struct {
 } command;
 
 typedef struct {
-    const command *command; /* NULL: for its handler */
-    slice bulks;            /* all words, as the client sent them */
+    const command *command; /* NULL if the request must go to its Python handler. */
+    slice bulks;            /* All words as RESP bulk strings, exactly as the client sent them. */
     int64_t word_count;
-    const slice *words; /* NULL if they are more than WORDS_MAX */
-    hashed_key *keys;   /* those of a command */
+    const slice *words; /* NULL if the request has more than WORDS_MAX words. */
+    hashed_key *keys;   /* The request's keys; set only if `command` is not NULL. */
     int key_count;
 } request;
 
 typedef struct {
     const table *table;
-    slice rest; /* not parsed yet */
+    slice rest; /* The bytes not yet parsed. */
     int count, next;
     request requests[WINDOW];
     slice words[2 * WORDS_MAX];
@@ -36,14 +36,14 @@ typedef struct {
 
 void init_requests(void);
 
-/* The scanner has checked the requests, so these only stay within the bytes. */
+/* The scanner has already validated the requests, so these parsers only check bounds. */
 bool take_length(slice *rest, char type, int64_t *length);
 bool take_word(slice *rest, slice *word);
 
-/* Set the command of a request whose words are known, if C has one for them, and its keys; `keys` has room for them. */
+/* Set a request's `command` and `keys` from its words, if C implements it.  `keys` must be large enough. */
 void find_command(request *r);
 
-/* Return where the nth key of a command is among its words. */
+/* Return the index of a command's nth key among its words. */
 static inline int key_position(const request *r, int nth) {
     enum key_layout keys = r->command->keys;
     return (keys == AFTER_STREAMS ? (int)r->word_count - 2 : 1) + nth * (keys == PAIRS ? 2 : 1);
@@ -55,12 +55,12 @@ const request *next_request(window *w);
 
 static inline const char *end_of(const request *r) { return r->bulks.data + r->bulks.size; }
 
-/* batch.c: returns DECLINED, perhaps with an exception, unless C has executed the request. */
+/* batch.c: execute a request and return its reply.  Return DECLINED if C can't, or on an exception. */
 PyObject *execute_command(batch *b, const request *r);
-/* Whether one of a command's keys is in a slot for which `is_barred` holds. */
+/* Return whether `is_barred` is true for the slot of any of the command's keys. */
 bool has_key_in(const batch *b, const request *r, bool (*is_barred)(const batch *, int));
 
-/* transactions.c: the same for an EXEC */
+/* transactions.c: like `execute_command`, for an EXEC. */
 PyObject *execute_transaction(batch *b, const request *r);
 
 #endif

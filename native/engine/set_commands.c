@@ -1,11 +1,10 @@
-/*
- * Commands on sets: packed ('S'), packed integers ('I'), or with a hashed name for each member ('s'); see
- * redraft/commands/sets/.
+/* Set commands (redraft/commands/sets/).  A set is packed strings ('S'), packed integers ('I'), or a tree
+ * ordered by the hash of each member ('s').
  */
 #include "collection.h"
 #include "commands.h"
 
-enum encoding { INTSET, LISTPACK, HASHTABLE }; /* the flags of a set that is not packed */
+enum encoding { INTSET, LISTPACK, HASHTABLE }; /* Redis's encodings.  A large set keeps its own in `flags`. */
 
 static enum encoding encoding_of(const collection *c) {
     return c->type == 'I' ? INTSET : c->type == 'S' ? LISTPACK : (enum encoding)c->header.flags;
@@ -16,7 +15,7 @@ static bool is_integer(slice member) {
     return parse_integer(member, &number);
 }
 
-/* The encoding after a new member was added. */
+/* Return the encoding that the set will have once a new member is added. */
 static enum encoding next_encoding(const collection *c, slice member) {
     const limits *l = &c->batch->limits;
     uint64_t size = c->header.size + 1;
@@ -25,7 +24,7 @@ static enum encoding next_encoding(const collection *c, slice member) {
     return size <= l->set_members && member.size <= l->set_bytes ? LISTPACK : HASHTABLE;
 }
 
-/* Add a new member in a form that has room for it. */
+/* Add a new member.  The set's current form must be able to hold it. */
 static void put_new(collection *c, slice member) {
     row r = {.end = c->rows.size};
     int64_t number = 0;
@@ -51,7 +50,7 @@ static void convert(collection *c, char type, enum encoding encoding) {
     c->is_changed = true;
 }
 
-/* Returns whether the member is new. */
+/* Add a member, converting the set if necessary.  Return whether the member is new. */
 static bool add(collection *c, slice member) {
     if (find_member(c, member, NULL)) return false;
     enum encoding after = next_encoding(c, member);
@@ -63,7 +62,8 @@ static bool add(collection *c, slice member) {
 
 COMMAND(sadd) {
     collection c = open_collection(b, v, 'I');
-    if (count > 1 && (uint64_t)count > b->limits.set_members) { /* as in Redis, their number alone may decide */
+    /* As in Redis, the number of arguments alone can force the hash table encoding. */
+    if (count > 1 && (uint64_t)count > b->limits.set_members) {
         bool is_intset = c.header.size ? encoding_of(&c) == INTSET : is_integer(args[0]);
         if ((uint64_t)count > b->limits.set_integers || !is_intset) convert(&c, 's', HASHTABLE);
     }
@@ -75,7 +75,7 @@ COMMAND(sadd) {
 
 COMMAND(srem) { return delete_members(b, v, args, count); }
 
-/* As `pick` in redraft/commands/collections/random_members.py. */
+/* Choose a random member's index exactly as `pick` in redraft/commands/collections/random_members.py does. */
 static uint64_t random_index(const collection *c) {
     batch *b = c->batch;
     if (is_packed(c) || c->header.size <= b->limits.random_small_members) return random_below(b, c->header.size);

@@ -1,12 +1,12 @@
-/*
- * Commands on sorted sets: packed ('Z'), or with two names for each member ('z'), as in
- * redraft/commands/sorted_sets/sorted_set.py.  Ranges of members are left to the handlers.
+/* Sorted set commands (redraft/commands/sorted_sets/sorted_set.py).  A sorted set is either packed ('Z') or a
+ * tree that indexes each member both by name and by score ('z').  Lexicographic ranges are left to Python.
  */
 #include "collection.h"
 #include "commands.h"
 #include "doubles.h"
 
-enum { LARGE = 1 }; /* the flag of a sorted set whose encoding no longer changes; only that has -0 */
+/* The flag of a sorted set that has outgrown the compact encoding for good.  Only such a set preserves -0. */
+enum { LARGE = 1 };
 static const uint64_t SIGN = (uint64_t)1 << 63;
 
 /* ---- scores ---- */
@@ -22,7 +22,7 @@ static score score_of(row r) {
     return (score){r.value.size ? SIGN : r.number & SIGN ? r.number ^ SIGN : ~r.number};
 }
 
-/* Accept infinities, and short decimals that begin with a digit and neither overflow nor underflow. */
+/* Parse a score: an infinity, or a short decimal that starts with a digit and doesn't overflow or underflow. */
 static bool parse_score(slice text, score *s) {
     int64_t integer;
     if (parse_integer(text, &integer)) {
@@ -35,7 +35,7 @@ static bool parse_score(slice text, score *s) {
     size_t sign = string[0] == '-' || string[0] == '+';
     bool is_infinite = IS_WORD(skip(text, sign), "inf");
     if (!is_infinite && (string[sign] < '0' || string[sign] > '9')) return false;
-    s->number = PyOS_string_to_double(string, &end, NULL); /* strtod would depend on the locale */
+    s->number = PyOS_string_to_double(string, &end, NULL); /* strtod would depend on the locale. */
     if (end != string + text.size || (isinf(s->number) && !is_infinite)) return false;
     return s->number != 0 || !strpbrk(string, "123456789");
 }
@@ -74,7 +74,7 @@ static bool find_score(const collection *c, slice member, score *s) {
     return it;
 }
 
-/* Return the number of members before a sortable score and a member; of a packed set, find the row after them. */
+/* Count the members that sort before (score, member).  In a packed set, also point `r` at the next row. */
 static uint64_t rank_of(const collection *c, uint64_t number, slice member, row *r) {
     if (!is_packed(c)) return member_rank(c->members, score_name(c, number, member)) - member_count(c);
     uint64_t rank = 0;
@@ -105,7 +105,7 @@ static void convert(collection *c, char flags) {
     c->header.flags |= flags;
 }
 
-/* `old` is NULL for a new member. */
+/* Set a member's score.  `old` is the previous score, or NULL for a new member. */
 static void set_score(collection *c, slice member, score s, const score *old) {
     uint64_t size = member_count(c) + 1;
     if (!old && !is_compact(c, size, member.size)) convert(c, LARGE);
@@ -121,7 +121,7 @@ static void set_score(collection *c, slice member, score s, const score *old) {
     put_row(c, (row){.number = sortable(s), .member = member, .begin = r.begin, .end = r.begin});
 }
 
-/* The member must not be part of the name for its lookup. */
+/* Delete a member's two index items.  `member` must not point into the by-name item, which is freed first. */
 static void delete_names(collection *c, slice member, uint64_t number) {
     delete_member(c, lookup_name(c, member));
     delete_member(c, score_name(c, number, member));
@@ -132,7 +132,7 @@ static void delete_names(collection *c, slice member, uint64_t number) {
 enum { NX = 1, XX = 2, GT = 4, LT = 8, CH = 16, INCR = 32 };
 enum outcome { PREVENTED, UNCHANGED, CHANGED, ADDED, NOT_A_NUMBER };
 
-/* With INCR, `s` becomes the sum. */
+/* Apply ZADD to one member.  With INCR, `s` is updated to the new score. */
 static enum outcome add_one(collection *c, int options, slice member, score *s) {
     score old;
     if (!find_score(c, member, &old)) {
@@ -154,7 +154,8 @@ static PyObject *add(batch *b, const value *v, int options, const slice *pairs, 
     for (int i = 0; i < count; i += 2) {
         if (!parse_score(pairs[i], &scores[i / 2])) return DECLINED;
     }
-    if (options & XX && !v->type && !b->limits.packs) return DECLINED; /* the handler uses up an id */
+    /* The Python handler consumes a collection id in this case. */
+    if (options & XX && !v->type && !b->limits.packs) return DECLINED;
     if (options & XX && !v->type) return options & INCR ? nil_reply(b) : integer_reply(b, 0);
     collection c = open_collection(b, v, 'Z');
     if (!is_compact(&c, (uint64_t)count / 2, 0)) convert(&c, LARGE);
@@ -223,12 +224,12 @@ COMMAND(zrevrank) { return rank_reply(b, v, args[0], true); }
 
 /* ---- ranges ---- */
 
-/* The ranks from `first` on. */
+/* A range of consecutive ranks. */
 typedef struct {
     uint64_t first, count;
 } range;
 
-/* Set the sortable score at which a bound cuts; `is_upper` says on which side its own score belongs. */
+/* Parse a score bound into the sortable score that starts, or with `is_upper` ends, a half-open range. */
 static bool parse_bound(slice text, bool is_upper, uint64_t *number) {
     bool is_open = text.size && text.data[0] == '(';
     score s;
@@ -245,13 +246,13 @@ static bool parse_scores(const collection *c, slice low, slice high, range *r) {
     return true;
 }
 
-/* Return those of a range that LIMIT selects from one of its ends. */
+/* Return the part of a range that LIMIT selects, counting from the end if `is_reverse`. */
 static range limited(range r, uint64_t offset, uint64_t limit, bool is_reverse) {
     uint64_t count = offset < r.count ? least(r.count - offset, limit) : 0;
     return (range){!count ? 0 : is_reverse ? r.first + r.count - offset - count : r.first + offset, count};
 }
 
-/* Add members and scores to the reply, each pair as an array if `is_nested`; false to decline. */
+/* Append members and scores to the reply, each pair as an array if `is_nested`.  Return false to decline. */
 static bool add_scored(const collection *c, range r, bool is_reverse, bool is_nested) {
     batch *b = c->batch;
     if (r.count > b->limits.read_members || !visit(b, r.count)) return false;
@@ -270,7 +271,7 @@ static bool make_scored_reply(const collection *c, range r, bool is_reverse) {
     return add_scored(c, r, is_reverse, is_nested);
 }
 
-enum { BY_SCORE = 1, REVERSE = 2, ANY_ORDER = 4 /* ZRANGE has options for the other two */ };
+enum { BY_SCORE = 1, REVERSE = 2, ANY_ORDER = 4 /* ZRANGE accepts BYSCORE and REV as options. */ };
 
 static PyObject *read_range(batch *b, const value *v, const slice *args, int count, int order) {
     int64_t offset = 0, limit = -1;

@@ -1,4 +1,4 @@
-/* A stream, as in redraft/commands/streams/stream.py, for the commands on its entries and on its groups. */
+/* The stream structure shared by entry and consumer group commands (redraft/commands/streams/stream.py). */
 #ifndef REDRAFT_STREAM_H
 #define REDRAFT_STREAM_H
 
@@ -24,13 +24,13 @@ static inline void append_id(buffer *out, stream_id id) {
     append_u64(out, id.sequence);
 }
 
-/* Accepts plain numbers below 2^63; `sequence` is for a text without one. */
+/* Parse a stream ID made of plain numbers below 2^63.  `sequence` is the default sequence number. */
 bool parse_id(slice text, uint64_t sequence, stream_id *id);
 
-/* As a bulk string. */
+/* Append a stream ID as a RESP bulk string. */
 void append_id_text(buffer *out, stream_id id);
 
-/* See redraft/commands/streams/stream_nodes.py. */
+/* A summary of the entries that Redis would keep in one listpack (redraft/commands/streams/stream_nodes.py). */
 typedef struct {
     stream_id last_id, first_id;
     uint64_t entries, size;
@@ -42,42 +42,42 @@ typedef struct {
     stream_id last_id, max_deleted_id, first_id;
     uint64_t entries_added, length, groups_created;
     uint64_t nodes;
-    stream_node newest; /* if there are nodes */
+    stream_node newest; /* Valid only if `nodes` is not 0. */
 } stream;
 
 static inline bool follows_redis_8(const stream *s) { return s->c.batch->limits.streams_of_redis_8; }
 
 stream open_stream(batch *b, const value *v);
 void save_stream(stream *s);
-/* In `b->name`. */
+/* Build the member name of a stream entry in `b->name`. */
 slice entry_name(const stream *s, stream_id id);
 
-/* stream_nodes.c: as the methods of `Nodes` */
+/* stream_nodes.c: these functions mirror the methods of `Nodes` in Python. */
 void read_nodes(stream *s, slice packed);
 void append_nodes(buffer *out, const stream *s);
-/* Both return whether there is such a node. */
+/* Both searches return whether a matching stream node exists. */
 bool first_node_from(const stream *s, stream_id id, stream_node *found);
 bool last_node_before(const stream *s, stream_id id, stream_node *found);
 void add_to_node(stream *s, stream_id id, const slice *words, int count);
-/* After the oldest entries were deleted. */
+/* Delete the stream nodes whose entries have all been trimmed. */
 void drop_trimmed_nodes(stream *s);
 
-/* Entries by their ranks among all names. */
+/* A range of stream entries, given by their ranks in the stream's tree of members. */
 typedef struct {
     uint64_t first, count;
 } entries;
 
-/* Return up to `limit` entries from an ID on. */
+/* Return up to `limit` entries whose IDs are at least `start`. */
 entries find_entries(const stream *s, stream_id start, uint64_t limit);
 
-/* What XREAD and XREADGROUP of one stream have before STREAMS. */
+/* The options that precede STREAMS in XREAD and XREADGROUP. */
 typedef struct {
     uint64_t limit;
     bool no_ack;
 } read_options;
 
 bool parse_read_options(const batch *b, const slice *words, int count, read_options *options);
-/* Make the reply of XREAD or XREADGROUP for entries of one stream, which count as visited; false to decline. */
+/* Build the XREAD or XREADGROUP reply for one stream, charging the budget.  Return false to decline. */
 bool make_read_reply(const stream *s, entries found);
 
 #endif

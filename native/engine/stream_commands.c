@@ -5,7 +5,8 @@
 #include "stream.h"
 
 enum { COUNTERS_BYTES = 72 };
-enum { NODE_ENTRIES = 100, NODE_ENTRY_BYTES = 8, NODE_VALUE_BYTES = 3 }; /* as in stream_trim.py */
+/* The constants for estimating the size of a stream node, as in stream_trim.py. */
+enum { NODE_ENTRIES = 100, NODE_ENTRY_BYTES = 8, NODE_VALUE_BYTES = 3 };
 
 bool parse_id(slice text, uint64_t sequence, stream_id *id) {
     const char *dash = memchr(text.data, '-', text.size);
@@ -63,7 +64,7 @@ slice entry_name(const stream *s, stream_id id) {
     return contents(out);
 }
 
-/* Return the number of names before an entry. */
+/* Return the rank that an entry ID has, or would have, in the stream's tree of members. */
 static uint64_t rank_of(const stream *s, stream_id id) { return member_rank(s->c.members, entry_name(s, id)); }
 
 static stream_id id_at(const stream *s, uint64_t rank) { return read_id(tree_at(s->c.members, rank).item->data + 1); }
@@ -73,7 +74,7 @@ entries find_entries(const stream *s, stream_id start, uint64_t limit) {
     return (entries){first, least(member_rank(s->c.members, LITERAL("f")) - first, limit)};
 }
 
-/* ---- trimming: it visits one entry, so commands make sure beforehand that they may ---- */
+/* ---- trimming costs one step of the budget, so commands first check that one is left ---- */
 
 static bool may_visit_one(const batch *b) { return b->steps_left + b->changes.steps_left > 0; }
 
@@ -86,11 +87,11 @@ static void update_first_id(stream *s) {
 typedef struct {
     enum { KEEP_ALL, MAXLEN, MINID } strategy;
     bool is_approximate;
-    int64_t entries_max, limit; /* the latter is negative without LIMIT */
+    int64_t entries_max, limit; /* `limit` is negative if LIMIT was not given. */
     stream_id lowest;
 } trimming;
 
-/* Parse MAXLEN or MINID with what follows it, if the words begin so.  Returns the number of words; -1 to decline. */
+/* Parse an optional leading MAXLEN or MINID clause.  Return the number of words consumed, or -1 to decline. */
 static int parse_trimming(const slice *words, int count, trimming *t) {
     *t = (trimming){.limit = -1};
     if (count < 2 || !(t->strategy = IS_WORD(words[0], "maxlen") * MAXLEN | IS_WORD(words[0], "minid") * MINID)) {
@@ -106,7 +107,7 @@ static int parse_trimming(const slice *words, int count, trimming *t) {
     return t->is_approximate && parse_count(words[at + 2], &t->limit) ? at + 3 : -1;
 }
 
-/* Return the number of entries in a node of Redis's tree, if all are as large as the oldest. */
+/* Estimate the entries per node of Redis's radix tree, assuming that all are as large as the oldest. */
 static uint64_t estimated_entries(const stream *s) {
     const limits *l = &s->c.batch->limits;
     uint64_t most = l->stream_node_entries ? l->stream_node_entries : NODE_ENTRIES;
@@ -124,7 +125,7 @@ static uint64_t count_before(const stream *s, stream_id id) {
     return is_before(s->first_id, id) ? rank_of(s, id) - rank_of(s, MIN_ID) : 0;
 }
 
-/* Return how many of the `excess` oldest entries are in nodes that have nothing to keep. */
+/* Return how many of the `excess` oldest entries can be trimmed by removing only whole stream nodes. */
 static uint64_t in_whole_nodes(const stream *s, const trimming *t, uint64_t excess) {
     stream_node n;
     if (s->nodes) {
@@ -146,7 +147,7 @@ static uint64_t excess_of(const stream *s, const trimming *t) {
     return in_whole_nodes(s, t, limit ? least(excess, limit) : excess);
 }
 
-/* Returns the number of deleted entries. */
+/* Trim the stream and return the number of entries deleted. */
 static uint64_t trim(stream *s, const trimming *t) {
     uint64_t excess = excess_of(s, t);
     if (!excess) return 0;
@@ -186,7 +187,7 @@ COMMAND(xadd) {
     stream s = open_stream(b, v);
     stream_id id;
     if (count - at < 3 || (count - at) % 2 == 0 || !new_id(&s, args[at], &id)) return DECLINED;
-    if (s.entries_added == UINT64_MAX) return DECLINED; /* RESTORE accepts any number */
+    if (s.entries_added == UINT64_MAX) return DECLINED; /* RESTORE can set this counter to any value. */
     if (!v->type && !creates) return nil_reply(b);
 
     buffer *fields = begin_reply(b, '*', (uint64_t)(count - at - 1));

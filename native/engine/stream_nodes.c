@@ -1,10 +1,12 @@
-/* The nodes into which Redis would divide a stream; redraft/commands/streams/stream_nodes.py has the formats. */
+/* Tracks the nodes into which Redis would divide a stream.
+ * The formats are in redraft/commands/streams/stream_nodes.py.
+ */
 #include "stream.h"
 
 enum { NODE_BYTES_MAX = 1 << 30, EMPTY_BYTES = 11, FLAGS_BYTES = 2 };
 
 static stream_node read_node(const char *last_id, const char *at) {
-    uint32_t fields = (uint32_t)read_u64(at + 28); /* the last four bytes */
+    uint32_t fields = (uint32_t)read_u64(at + 28); /* The cast keeps the last four bytes. */
     return (stream_node){read_id(last_id), read_id(at), read_u64(at + 16), read_u64(at + 24), fields};
 }
 
@@ -37,7 +39,7 @@ static slice node_name(const stream *s, stream_id last_id) {
     return contents(out);
 }
 
-/* Read the member with a rank, which need not exist; return whether it is a node. */
+/* Read the stream node at a rank.  Return false if the rank is out of range or holds something else. */
 static bool node_at(const stream *s, uint64_t rank, stream_node *found) {
     const item *it = rank < tree_size(s->c.members) ? tree_at(s->c.members, rank).item : NULL;
     if (!it || it->data[0] != 'n') return false;
@@ -61,7 +63,8 @@ bool last_node_before(const stream *s, stream_id id, stream_node *found) {
 void drop_trimmed_nodes(stream *s) {
     stream_node oldest;
     while (first_node_from(s, MIN_ID, &oldest) && (!s->length || is_before(oldest.last_id, s->first_id))) {
-        if (--s->nodes) delete_member(&s->c, node_name(s, oldest.last_id)); /* The newest is in the record. */
+        /* The newest stream node is stored in the key's record, not in the tree. */
+        if (--s->nodes) delete_member(&s->c, node_name(s, oldest.last_id));
     }
 }
 
@@ -81,7 +84,7 @@ static uint64_t word_bytes(slice word) {
     return size + (size < 64 ? 2 : size < 126 ? 3 : size < 4096 ? 4 : size < 16378 ? 7 : 8);
 }
 
-/* Of every second word. */
+/* Return the listpack size of every second word, that is, of an entry's field names or of its values. */
 static uint64_t column_bytes(const slice *words, int count) {
     uint64_t size = 0;
     for (int i = 0; i < count; i += 2) size += word_bytes(words[i]);

@@ -1,4 +1,4 @@
-/* Commands on strings that their records hold; see redraft/commands/strings/. */
+/* Commands on strings short enough to be stored in the key's record (redraft/commands/strings/). */
 #include "commands.h"
 
 slice string_of(const value *v) {
@@ -13,14 +13,15 @@ static void store_string(batch *b, hashed_key key, slice string, uint64_t deadli
 
 COMMAND(get) {
     if (!v->type) return nil_reply(b);
-    if (v->type == '$' && !v->deadline_ms) return value_object(v->item); /* the record is the reply */
+    /* The record is already a RESP reply. */
+    if (v->type == '$' && !v->deadline_ms) return value_object(v->item);
     if (v->body.size > b->limits.read_bytes) return DECLINED;
     return v->type == '$' ? new_bytes(v->body) : bulk_reply(b, string_of(v));
 }
 
 COMMAND(strlen) { return integer_reply(b, v->type ? (int64_t)string_of(v).size : 0); }
 
-/* Return the deadline of EX, PX, EXAT or PXAT with its argument; 0 for anything else. */
+/* Return the expiry time given by an EX, PX, EXAT or PXAT option, or 0 if it is invalid or has passed. */
 static uint64_t parse_deadline(const batch *b, slice option, slice time) {
     if (IS_WORD(option, "ex") || IS_WORD(option, "exat")) return future_deadline(b, time, 1000, option.size == 2);
     return IS_WORD(option, "px") || IS_WORD(option, "pxat") ? future_deadline(b, time, 1, option.size == 2) : 0;
@@ -38,7 +39,7 @@ COMMAND(set) {
         else if (!(deadline_ms = parse_deadline(b, args[i - 1], args[i]))) return DECLINED;
     }
     if ((if_missing && if_present) || (gets && !strchr(STRINGS, v->type))) return DECLINED;
-    if (keeps && (deadline_ms || b->writes)) return DECLINED; /* a kept deadline has no event */
+    if (keeps && (deadline_ms || b->writes)) return DECLINED; /* KEEPTTL must not emit an expire event. */
     bool is_prevented = v->type ? if_missing : if_present;
     PyObject *reply = gets ? get_command(b, v, args, 0) : is_prevented ? nil_reply(b) : ok_reply();
     if (reply != DECLINED && !is_prevented) store_string(b, v->key, args[0], keeps ? v->deadline_ms : deadline_ms);
@@ -85,7 +86,7 @@ COMMAND(mget) {
 }
 
 COMMAND(mset) {
-    if (count % 2 == 0 || b->writes) return DECLINED; /* repeated keys have other events */
+    if (count % 2 == 0 || b->writes) return DECLINED; /* Repeated keys need special keyspace events. */
     for (int i = 1; i <= count / 2; i++) {
         if (!find_value(b, b->keys[i], &(value){0})) return DECLINED;
     }
@@ -117,7 +118,7 @@ COMMAND(decrby) {
     return parse_integer(args[0], &decrement) && decrement != INT64_MIN ? add(b, v, -decrement) : DECLINED;
 }
 
-/* ---- edits, after which a string is "raw"; those that make a long string are left to the handlers ---- */
+/* ---- edits, which give a string the "raw" encoding; long results are left to Python ---- */
 
 char *begin_edit(batch *b, const value *v, size_t size) {
     buffer *out = begin_record(b, v->deadline_ms);
@@ -128,7 +129,7 @@ char *begin_edit(batch *b, const value *v, size_t size) {
     return string;
 }
 
-/* A gap before the patch is filled with zeros. */
+/* Write `patch` at offset `at` of a string, zero-filling any gap.  Return false if the result is too long. */
 static bool overwrite(batch *b, const value *v, slice old, size_t at, slice patch) {
     size_t size = Py_MAX(old.size, at + patch.size);
     if (size > b->limits.flat_string_bytes) return false;
@@ -146,7 +147,7 @@ COMMAND(append) {
     return integer_reply(b, (int64_t)(old.size + args[0].size));
 }
 
-/* Offsets from 2^31 on are left to the handlers, which know the limit. */
+/* Parse a bit offset.  Offsets of 2^31 and above are left to the Python handlers, which know the limit. */
 static bool parse_bit_offset(slice text, size_t *at, char *mask) {
     int64_t offset;
     if (!parse_count(text, &offset) || offset > INT32_MAX) return false;
@@ -169,7 +170,8 @@ COMMAND(setbit) {
     char mask;
     bool sets = equal(args[1], LITERAL("1"));
     if (!parse_bit_offset(args[0], &at, &mask) || (!sets && !equal(args[1], LITERAL("0")))) return DECLINED;
-    if (at > string.size + b->limits.free_growth_bytes / 2) return DECLINED; /* the budget has to count the gap */
+    /* A large gap must be charged to the budget, which is left to Python. */
+    if (at > string.size + b->limits.free_growth_bytes / 2) return DECLINED;
     char old = at < string.size ? string.data[at] : 0, new = (char)(sets ? old | mask : old & ~mask);
     bool changes = at >= string.size || new != old || v->type != 'r';
     return !changes || overwrite(b, v, string, at, (slice){&new, 1}) ? integer_reply(b, (old & mask) != 0) : DECLINED;

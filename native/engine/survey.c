@@ -4,17 +4,18 @@
 #include "overlay.h"
 #include "record_heads.h"
 
-/* What the writes of a batch add to a cache, at most, for each of its bytes; more only if they edit long values. */
+/* The most bytes that a batch adds to the cache per byte of requests, unless it edits long values. */
 enum { GROWTH_FACTOR = 4 };
 
 typedef struct {
     const table *table;
     PyObject *slots, *keys;
     buffer others;
-    PyObject *head_slots, *head_keys; /* those of which the head will do; NULL if heads are not used */
+    /* The keys for which the record's head is enough.  `head_keys` is NULL if heads are disabled. */
+    PyObject *head_slots, *head_keys;
 } survey;
 
-/* Set the item of a key, NULL if it does not exist; return false if only the store can tell. */
+/* Find a key's item without disk I/O; it is NULL for a missing key.  Return false if only the store knows. */
 static bool is_known(const table *t, hashed_key key, const item **it) {
     const cache *c = t->cache;
     if ((*it = table_get(t, key)) || cache_has_slot(t, key.slot)) return true;
@@ -50,7 +51,7 @@ static void note_other(survey *s, const request *r) {
     append(&s->others, r->bulks);
 }
 
-/* As in transactions.c: EXEC 1 count proto requests, without watched keys. */
+/* Return whether the request is `EXEC 1 count proto requests`, without watched keys (transactions.c). */
 static bool is_plain_transaction(const request *r) {
     return r->word_count == 5 && IS_WORD(r->words[0], "exec") && equal(r->words[1], LITERAL("1"));
 }

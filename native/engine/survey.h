@@ -1,8 +1,8 @@
-/*
- * Finds the keys that a batch needs and a cache lacks, and takes their records in bulk.  redraft/accel/_engine.pyi
- * describes the functions as methods of the table.  They return NULL after an exception.
+/* Supports prefetching: finds the keys that a batch needs but the cache lacks, and caches their records in
+ * bulk.  redraft/accel/_engine.pyi documents these functions as methods of Table.  They return NULL on an
+ * exception.
  *
- * None of them changes what a command finds: a record enters the cache only if no memtable knows its key.
+ * Prefetching never changes what a command sees: a record enters the cache only if its key is in no memtable.
  */
 #ifndef REDRAFT_SURVEY_H
 #define REDRAFT_SURVEY_H

@@ -137,7 +137,7 @@ node *table_members(const table *t, int slot, uint64_t id) {
 }
 
 node **table_open_members(table *t, int slot, uint64_t id) {
-    /* A clone may have the old item.  If not, it is freed here, and the tree has one reference again. */
+    /* A clone may share the old item.  Otherwise the item is freed here, leaving the tree unshared again. */
     item *it = item_of_tree(NULL), *old = tree_put(open_collections(t, slot), id, it);
     if (old) link_of(it)->tree = tree_retain(link_of(old)->tree);
     discard_item(&t->garbage, old);

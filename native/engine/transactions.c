@@ -1,9 +1,9 @@
-/*
- * Transactions, whose format is in redraft/commands/transaction.py.
+/* Executes MULTI/EXEC transactions, whose format is in redraft/commands/transaction.py.
  *
- * C takes an EXEC of one segment if it has all of its commands, and if the slots of the watched keys have not
- * changed.  When one of the commands declines, or the reply gets large, Python executes the rest.  It gets all of
- * a transaction that the budget may not admit: one that is long, or has a heavy command (redraft/replica/state/rehearsal.py).
+ * C accepts a single-segment EXEC if it implements all the commands and the slots of the watched keys are
+ * unchanged.  If a command declines or the reply grows large, Python executes the remainder.  Python executes
+ * every command of a transaction that might exceed the budget, that is, one that is long or contains a heavy
+ * command (redraft/replica/state/rehearsal.py).
  */
 #include "requests.h"
 
@@ -21,7 +21,7 @@ static bool are_unchanged(batch *b, const request *r) {
     return true;
 }
 
-/* Check all requests, and go back to the first. */
+/* Return whether C implements every request of a transaction, and rewind the window to the first request. */
 static bool are_in_c(const batch *b, window *w, slice requests, int64_t count, bool *is_light) {
     *is_light = (uint64_t)count <= b->limits.short_transaction;
     open_window(w, b->table, requests);

@@ -1,9 +1,10 @@
 #include "tree.h"
 
-enum { ENTRIES_MAX = 63 }; /* a node of 1 KiB */
-enum { ENTRIES_MIN = ENTRIES_MAX / 4 }; /* a node with fewer is merged with a neighbour that has room */
-enum { ENTRIES_PER_LINE = 4 }; /* of the processor's cache */
-enum { FREED_BYTES = 4096 }; /* freeing so many takes about as long as freeing one short item */
+enum { ENTRIES_MAX = 63 }; /* This makes a full tree node 1 KiB. */
+/* A tree node with fewer entries than this is merged with a sibling that has room. */
+enum { ENTRIES_MIN = ENTRIES_MAX / 4 };
+enum { ENTRIES_PER_LINE = 4 }; /* The entries in one CPU cache line. */
+enum { FREED_BYTES = 4096 }; /* Freeing this many bytes costs about as much as freeing one small item. */
 
 /* ---- searching ---- */
 
@@ -12,9 +13,11 @@ static slice first_name(const node *n, int index) {
     return name_of(n->entries[index].item);
 }
 
-/* Return the index of the last entry with at most this order, or -1.  Hashes would make branches unpredictable. */
+/* Return the index of the last entry whose order is at most `order`, or -1.  The search is branchless,
+ * because branches on hashes are unpredictable.
+ */
 static int search_order(const node *n, uint64_t order) {
-    /* The probes depend on each other: without this, each would wait for memory in turn. */
+    /* Prefetch the whole node: each probe depends on the last, so their cache misses would not overlap. */
     for (int i = ENTRIES_PER_LINE; i < n->count; i += ENTRIES_PER_LINE) __builtin_prefetch(&n->entries[i]);
     int low = 0;
     for (int count = n->count; count > 1; count -= count / 2) {
@@ -23,12 +26,13 @@ static int search_order(const node *n, uint64_t order) {
     return low - (n->entries[low].order > order);
 }
 
-/* Return the index of the last entry that is not after (order, name), or -1; `found` says whether it is equal. */
+/* Return the index of the last entry at or before (order, name), or -1.  Set `found` on an exact match. */
 static int search(const node *n, uint64_t order, slice name, bool *found) {
     int low = -1, high = search_order(n, order);
     *found = false;
-    for (int probe = high; low < high; probe = (low + high + 1) / 2) { /* mostly the first probe decides */
-        if (probe < high) { /* many have this order, as members with one score: load both next probes */
+    for (int probe = high; low < high; probe = (low + high + 1) / 2) { /* The first probe usually decides. */
+        /* Many entries share this order, such as members with equal scores.  Prefetch both next probes. */
+        if (probe < high) {
             __builtin_prefetch(n->entries[(low + probe + 1) / 2].item);
             __builtin_prefetch(n->entries[(probe + high + 1) / 2].item);
         }
@@ -93,7 +97,8 @@ size_t tree_rank(const node *n, uint64_t order, slice name) {
 const node *tree_leaf(const node *n, size_t rank, int *index) {
     while (!n->is_leaf) {
         const entry *at = n->entries;
-        if (2 * rank < n->size) { /* each size is in another node, so count from the nearer end */
+        /* Reading each child's size touches another node, so count from the nearer end. */
+        if (2 * rank < n->size) {
             for (; rank >= at->child->size; at++) rank -= at->child->size;
         } else {
             size_t before = n->size;
@@ -121,7 +126,7 @@ static node *new_node(bool is_leaf, int capacity, const entry *entries, int coun
 
 static entry entry_of(node *child) { return (entry){.order = child->entries[0].order, .child = child}; }
 
-/* Return a node that may be changed: a copy, if another tree has it too. */
+/* Return a writable tree node, copying it first if another tree shares it. */
 static node *unshare(node **link) {
     node *n = *link;
     if (n->references == 1) return n;
@@ -133,7 +138,7 @@ static node *unshare(node **link) {
     return *link = new_node(n->is_leaf, n->capacity, n->entries, n->count);
 }
 
-/* Most slots have few keys, so a root begins small.  All other nodes have the full capacity. */
+/* Double a root's capacity.  Roots start small because most slots have few keys; other nodes are full size. */
 static node *grow(node **link) {
     int capacity = 2 * (*link)->capacity + 1;
     *link = allocated(((*link)->is_from_malloc ? realloc : PyMem_Realloc)(*link, node_bytes(capacity)));
@@ -150,9 +155,9 @@ static void remove_entry(node *n, int index) {
     memmove(&n->entries[index], &n->entries[index + 1], (size_t)(--n->count - index) * sizeof(entry));
 }
 
-/* Add an entry to a full node, and return its new right neighbour. */
+/* Split a full tree node to insert an entry, and return the new right sibling. */
 static node *split(node *left, int index, entry added) {
-    /* Lists, streams and snapshots grow at an end: halves would stay half empty. */
+    /* Lists, streams and snapshots insert at one end, where an even split would leave nodes half empty. */
     int spare = ENTRIES_MAX / 8;
     int kept = index == ENTRIES_MAX ? ENTRIES_MAX - spare : index == 0 ? spare : ENTRIES_MAX / 2;
     node *right = new_node(left->is_leaf, ENTRIES_MAX, &left->entries[kept], ENTRIES_MAX - kept);
@@ -164,7 +169,7 @@ static node *split(node *left, int index, entry added) {
     return right;
 }
 
-/* Put an item below a node; return the node's new right neighbour if it was split. */
+/* Insert an item into a subtree.  If its root splits, return the new right sibling. */
 static node *put_below(node **link, entry added, item **old) {
     node *n = unshare(link);
     bool found;
@@ -201,7 +206,7 @@ item *tree_put(node **tree, uint64_t order, item *it) {
     return old;
 }
 
-/* Merge the children at `index` and after it, if both exist and leave room for some more entries. */
+/* Merge the children at `index` and `index + 1`, if both exist and the result has room to spare. */
 static bool merge(node *parent, int index) {
     if (index < 0 || index + 1 == parent->count) return false;
     entry *pair = &parent->entries[index];

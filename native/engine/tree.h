@@ -1,14 +1,13 @@
-/*
- * A copy-on-write B+ tree of items, with ranks.  It is the only container of the engine.
+/* A copy-on-write B+ tree of items that supports access by rank.  It is the engine's only container.
  *
- * Items are sorted by (order, name).  The order is a number that the caller chooses: a hash, a deadline, the first
- * bytes of the name.  It is stored in the nodes, so a search reads an item only where orders are equal.
+ * Items are sorted by (order, name).  The order is a number chosen by the caller: a hash, an expiry time, or
+ * the first bytes of the name.  It is stored in the nodes, so a search reads an item only to break a tie.
  *
- * A tree is a pointer to its root, NULL if it is empty.  `tree_retain` copies a tree in constant time: a write
- * copies the shared nodes on its path (Rodeh, "B-trees, shadowing, and clones").
+ * A tree is a pointer to its root, or NULL if empty.  `tree_retain` copies a tree in constant time, and a
+ * write then copies the shared nodes on its path (Rodeh, "B-trees, shadowing, and clones").
  *
- * Invariants: no node is empty; all leaves have the same depth; an inner entry has the order of the first item
- * below it; `size` counts the items below a node.
+ * Invariants: no node is empty; all leaves are at the same depth; an inner entry carries the order of the
+ * first item below it; `size` counts the items below a node.
  */
 #ifndef REDRAFT_TREE_H
 #define REDRAFT_TREE_H
@@ -20,8 +19,8 @@ typedef struct node node;
 typedef struct {
     uint64_t order;
     union {
-        item *item;  /* in a leaf */
-        node *child; /* in an inner node */
+        item *item;  /* Leaves point to items. */
+        node *child; /* Inner nodes point to children. */
     };
 } entry;
 
@@ -36,7 +35,9 @@ struct node {
     entry entries[];
 };
 
-/* Nodes without references.  They are freed in steps, as 1,000,000 items at once would block the node. */
+/* A list of unreferenced tree nodes.  They are freed incrementally, because freeing a million items at once
+ * would stall the event loop.
+ */
 typedef struct {
     node *first;
 } garbage;
@@ -49,13 +50,13 @@ static inline node *tree_retain(node *tree) {
 }
 
 item *tree_find(const node *tree, uint64_t order, slice name);
-/* The same, but NULL if another tree has the item too.  So it may be changed. */
+/* Find an item that may be modified in place.  Return NULL if it is missing or shared with another tree. */
 item *tree_find_unshared(const node *tree, uint64_t order, slice name);
-/* Begin to load the item that `tree_find` will probably return into the processor's cache. */
+/* Prefetch into the CPU cache the item that `tree_find` is likely to return. */
 void tree_prefetch(const node *tree, uint64_t order);
 /* Return the number of items before (order, name). */
 size_t tree_rank(const node *tree, uint64_t order, slice name);
-/* Return the leaf with the item of a rank, which must exist, and set the item's index in it. */
+/* Return the leaf that holds the item at `rank`, which must exist, and set the item's index in that leaf. */
 const node *tree_leaf(const node *tree, size_t rank, int *index);
 
 static inline entry tree_at(const node *tree, size_t rank) {
@@ -64,7 +65,7 @@ static inline entry tree_at(const node *tree, size_t rank) {
     return leaf->entries[index];
 }
 
-/* Reads items from a rank on, while the tree does not change.  `step` is 1 or -1. */
+/* An iterator over a tree, valid until the tree changes.  It starts at `rank`, and `step` is 1 or -1. */
 typedef struct {
     const node *tree;
     size_t rank;
@@ -86,14 +87,16 @@ static inline const item *cursor_next(cursor *at) {
     return it;
 }
 
-/* `tree_put` takes over a reference.  Both return the reference to the item that left the tree, or NULL. */
+/* `tree_put` steals the reference to `it`.  Both functions return the displaced item, which the caller then
+ * owns, or NULL.
+ */
 item *tree_put(node **tree, uint64_t order, item *it);
 item *tree_delete(node **tree, uint64_t order, slice name);
 
-/* Give up a reference; both accept NULL. */
+/* Drop a reference, deferring the freeing of tree nodes to `pile`.  Both functions accept NULL. */
 void discard_tree(garbage *pile, node *tree);
 void discard_item(garbage *pile, item *it);
-/* Free about `limit` items; return whether there are more. */
+/* Free about `limit` discarded items, and return whether any remain. */
 bool free_garbage(garbage *pile, size_t limit);
 
 #endif

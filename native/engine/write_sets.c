@@ -1,8 +1,7 @@
-/*
- * Write sets of scripts, whose format is in redraft/replica/state/write_sets.py.
+/* Applies the write sets of scripts, whose format is in redraft/replica/state/write_sets.py.
  *
- * C takes those that pass their check, unless they have events, or an old or a new record has expired or
- * has fields that expire.
+ * C applies a write set only if it passes validation, needs no keyspace events, and involves no old or new
+ * record that has expired or has expiring fields.
  */
 #include "collection.h"
 
@@ -16,7 +15,7 @@ static bool take_marker(slice *rest, uint8_t marker) {
     return true;
 }
 
-/* A marker, and a big-endian number of `width` bytes. */
+/* Consume a marker byte and the big-endian number of `width` bytes after it. */
 static bool take_length(slice *rest, uint8_t marker, size_t width, size_t *length) {
     if (rest->size <= width || !take_marker(rest, marker)) return false;
     *length = 0;
@@ -44,13 +43,13 @@ static bool take_binary(slice *rest, slice *bytes) {
     return true;
 }
 
-/* Nil has no data. */
+/* Consume a binary string or nil.  For nil, `bytes->data` is NULL. */
 static bool take_optional(slice *rest, slice *bytes) {
     *bytes = (slice){0};
     return take_marker(rest, NIL) || take_binary(rest, bytes);
 }
 
-/* `items` begins at the first one. */
+/* Consume an array, checking each element with `take`.  Point `items` at the first element. */
 static bool take_list(slice *rest, bool (*take)(slice *, slice *), size_t *count, slice *items) {
     if (!take_array(rest, count)) return false;
     *items = *rest;
@@ -76,13 +75,13 @@ static bool take_write(slice *rest, key_write *w) {
 
 /* ---- the checks, and then the writes ---- */
 
-/* True after an exception too. */
+/* Release the result of a Python predicate, and return true unless it is False.  An exception gives true. */
 static bool is_true(PyObject *result) {
-    Py_XDECREF(result); /* True and False live on */
+    Py_XDECREF(result); /* True and False are never freed, so the comparison stays valid. */
     return result != Py_False;
 }
 
-/* Of "index" or "index:time"; false too if that time has passed. */
+/* Parse the log index from "index" or "index:time".  Return false if malformed or if the time has passed. */
 static bool take_index(const batch *b, slice condition, int64_t *index) {
     const char *colon = memchr(condition.data, ':', condition.size);
     size_t size = colon ? (size_t)(colon - condition.data) : condition.size;

@@ -1,8 +1,7 @@
-/*
- * The module redraft.accel._frames: the frequent frames between peers.  redraft/accel/frames.py has the interface,
- * redraft/node/transport/frames.py the grammar and the specification.
+/* The module redraft.accel._frames, which encodes and decodes the most frequent peer frames.  The interface
+ * is in redraft/accel/frames.py; the grammar and specification are in redraft/node/transport/frames.py.
  *
- * Whatever is unusual is declined, without an exception: the Python code then handles it, or says what is wrong.
+ * Anything unusual is declined without an exception.  The Python code then handles it or reports the error.
  */
 #include <stdbool.h>
 #include <stdint.h>
@@ -19,7 +18,7 @@ typedef struct {
 
 static layout layouts[LAYOUTS_MAX];
 static int layout_count;
-static PyObject *configured; /* keeps what `layouts` and `entry_class` refer to */
+static PyObject *configured; /* Keeps alive the objects that `layouts` and `entry_class` borrow. */
 static PyObject *entry_class, *entry_names[ENTRY_FIELDS];
 static size_t bytes_max;
 
@@ -124,7 +123,8 @@ static PyObject *append_frame(PyObject *Py_UNUSED(module), PyObject *const *args
     while (of < layouts + layout_count && of->class != (PyObject *)Py_TYPE(args[2])) of++;
     size_t before = (size_t)Py_SIZE(args[0]);
     if (of == layouts + layout_count || before >= bytes_max) Py_RETURN_FALSE;
-    static uint8_t frame[BUFFER_BYTES]; /* the fields of messages are plain slots: no other Python code runs */
+    /* A static buffer is safe: message fields are plain slots, so reading them runs no Python code. */
+    static uint8_t frame[BUFFER_BYTES];
     cursor out = {frame, frame + bytes_max - before};
     if (!put_frame(&out, of, args[1], args[2])) {
         PyErr_Clear();

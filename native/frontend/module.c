@@ -1,4 +1,4 @@
-/* The module `redraft.accel._frontend`: the type Multiplexer, and how clients are attached to it and detached. */
+/* The module redraft.accel._frontend: the Multiplexer type, and attaching and detaching clients. */
 #include "multiplexer.h"
 
 #include <string.h>

@@ -1,8 +1,7 @@
-/*
- * Divides a client's pipeline into steps.  tests/accel/pipeline_model.py is the specification.
+/* Splits a client's pipeline into steps.  Specification: tests/accel/pipeline_model.py.
  *
- * The scanner has checked the requests.  Functions return 1 if a command is taken, and 0 if the pipeline is left to
- * Python.
+ * The scanner has already validated the requests.  The planning functions return 1 if they accept a command,
+ * 0 to leave the whole pipeline to Python, and -1 on an exception.
  */
 #include "multiplexer.h"
 
@@ -13,7 +12,7 @@ typedef struct {
     size_t size;
 } Word;
 
-/* A command of the scan. */
+/* One command found by the scanner. */
 typedef struct {
     int role, id, slot, group;
     bool write;
@@ -26,7 +25,7 @@ typedef struct {
     const Client *client;
     Turn *turn;
     Plan *plan;
-    int group; /* of the last step for a group */
+    int group; /* The group of the latest step that is not local, or 0. */
     bool has_several_groups, in_transaction;
     bool needs_joining, forbids_joining, has_reads, has_writes;
     struct {
@@ -57,7 +56,7 @@ static Word take_word(const char **at) {
 
 static const char *first_word(const Planner *planner, const Command *command) {
     const char *at = planner->self->input + command->begin;
-    while (take_number(&at) <= 0) continue; /* empty requests */
+    while (take_number(&at) <= 0) continue; /* Skip empty requests. */
     return at;
 }
 
@@ -65,7 +64,7 @@ static bool is_for_group(const Command *command) {
     return command->role == PLAIN || command->role == CONTAINER || command->role >= WATCH;
 }
 
-/* The positions of a command's keys; for a local command that of its first argument. */
+/* Return the positions that ACL patterns apply to: a command's keys, or a local command's first argument. */
 static Row names_of(const Planner *planner, const Command *command) {
     Row row = is_for_group(command) ? planner->self->rows[command->id] : (Row){.first_key = 1, .last_key = 1, .step = 1};
     if (row.last_key < 0) row.last_key += (int)command->argc;
@@ -129,7 +128,9 @@ static int matches_one(PyObject *patterns, Word name) {
     return count < 0 ? -1 : 0;
 }
 
-/* Whether each name matches one of the patterns; without patterns, whether none is reserved for databases. */
+/* Return whether every key matches one of the patterns.  If `patterns` is NULL, check instead that no key
+ * starts with a reserved database prefix.
+ */
 static int has_allowed_names(const Planner *planner, const Command *command, PyObject *patterns) {
     Row names = names_of(planner, command);
     const char *at = first_word(planner, command);
@@ -174,7 +175,7 @@ static int add_answered(Plan *plan, PyObject *reply) {
     return 1;
 }
 
-/* Add a step whose request is the plan's data from `step.offset` on. */
+/* Add a step whose request runs from `step.offset` to the end of the plan's data. */
 static int add_step(Planner *planner, Step step) {
     Plan *plan = planner->plan;
     step.size = plan->data.size - step.offset;
@@ -278,7 +279,7 @@ static int plan_command(Planner *planner, const Command *command, bool is_slow, 
     }
 }
 
-/* Make one transaction of all steps for groups.  That keeps their order, whichever keys they share. */
+/* Combine all group steps into one cross-group transaction, which keeps their order whatever keys they share. */
 static int join_steps(const Planner *planner) {
     Plan *plan = planner->plan;
     if (planner->forbids_joining || (planner->has_reads && planner->has_writes) || planner->client->watch_words) return 0;

@@ -1,4 +1,4 @@
-/* From ready sockets to bundles. */
+/* Reads requests from ready sockets and collects them into bundles. */
 #include "multiplexer.h"
 
 #include <errno.h>
@@ -7,7 +7,8 @@
 #include <sys/socket.h>
 
 enum { LEFT_TO_PYTHON = 0, HANDLED = 1 };
-enum { FAILED = -1, NOTHING_YET = -2 }; /* in place of a number of bytes; 0 is the end, or a broken socket */
+/* Special results of a read, which otherwise returns a byte count.  0 means end of file or a broken socket. */
+enum { FAILED = -1, NOTHING_YET = -2 };
 
 static int no_memory(void) {
     PyErr_NoMemory();
@@ -81,7 +82,7 @@ PyObject *multiplexer_take(Multiplexer *self, PyObject *Py_UNUSED(unused)) { ret
 
 /* ---- pipelines ---- */
 
-/* Add the steps for the group of step `first` to a bundle; they count as ANSWERED from now on. */
+/* Add all steps with the same group as step `first` to a bundle, and mark them ANSWERED to skip them later. */
 static int add_member(Multiplexer *self, int fd, const Client *client, int64_t first) {
     const Plan *plan = &self->plan;
     Step *begin = plan->steps + first, *end = plan->steps + plan->count;
@@ -110,7 +111,7 @@ static int add_member(Multiplexer *self, int fd, const Client *client, int64_t f
     return buffer_append(&bundle->members, &member, sizeof member);
 }
 
-/* Put the steps of the plan in flight, from `first` on. */
+/* Start the client's pipeline with the planned steps, skipping those before `first`. */
 static int begin_pipeline(Multiplexer *self, int fd, Client *client, Turn *turn, int64_t first) {
     const Plan *plan = &self->plan;
     client->inflight = PyMem_Calloc((size_t)(plan->count - first), sizeof *client->inflight);
@@ -130,21 +131,21 @@ static int begin_pipeline(Multiplexer *self, int fd, Client *client, Turn *turn,
     return 0;
 }
 
-/* Replace `*kept` by a piece of the input, or by NULL if that is empty. */
+/* Replace `*kept` with a copy of the input range [begin, end), or with NULL if the range is empty. */
 static int keep(const Multiplexer *self, PyObject **kept, size_t begin, size_t end) {
     Py_CLEAR(*kept);
     if (begin == end) return 0;
     return (*kept = PyBytes_FromStringAndSize(self->input + begin, (Py_ssize_t)(end - begin))) == NULL ? -1 : 0;
 }
 
-/* Copy what `keep` has kept to the input at an offset; return the offset after it. */
+/* Copy saved bytes back into the input at `offset`, and return the offset after them. */
 static Py_ssize_t restore(Multiplexer *self, PyObject *kept, Py_ssize_t offset) {
     if (kept == NULL) return offset;
     memcpy(self->input + offset, PyBytes_AsString(kept), (size_t)PyBytes_Size(kept));
     return offset + PyBytes_Size(kept);
 }
 
-/* Whether the caller wants the commands in the first `size` bytes of the input; -1 after an exception. */
+/* Ask whether Python wants to handle the first `size` bytes of input itself.  Return -1 on an exception. */
 static int is_left(const Multiplexer *self, const Turn *turn, Py_ssize_t size) {
     PyObject *commands = PyBytes_FromStringAndSize(self->input, size);
     PyObject *answer = commands != NULL ? PyObject_CallFunctionObjArgs(turn->is_left, commands, NULL) : NULL;
@@ -154,7 +155,7 @@ static int is_left(const Multiplexer *self, const Turn *turn, Py_ssize_t size) {
     return result;
 }
 
-/* Take the pipeline in the first `size` bytes of the input. */
+/* Scan, plan and start the pipeline in the first `size` bytes of the input, or leave it to Python. */
 static int take_input(Multiplexer *self, int fd, Client *client, Turn *turn, Py_ssize_t size) {
     int64_t head[HEAD_FIELDS];
     redraft_scan(self->table, client->groups.buf, client->one_slot, self->read_bytes, self->read_bytes, self->input, 0,
@@ -211,7 +212,7 @@ static Py_ssize_t read_socket(const Multiplexer *self, int fd, char *to) {
 static int handle_event(Multiplexer *self, int fd, unsigned mask, Turn *turn) {
     Client *client = client_at(self, fd);
     if (client == NULL) return LEFT_TO_PYTHON;
-    mask &= ~(unsigned)EPOLLOUT; /* an attached client has no buffered output */
+    mask &= ~(unsigned)EPOLLOUT; /* An attached client has no buffered output. */
     if (mask == 0 && !client->readable) return HANDLED;
     if (mask & ~(unsigned)EPOLLIN || client->unread != NULL) return LEFT_TO_PYTHON;
     if (client->inflight != NULL) {
@@ -221,7 +222,7 @@ static int handle_event(Multiplexer *self, int fd, unsigned mask, Turn *turn) {
     Py_ssize_t kept = restore(self, client->rest, restore(self, client->unfinished, 0));
     char *input = self->input + kept;
     Py_ssize_t size = client->recv != NULL ? read_stream(self, client, input) : read_socket(self, fd, input);
-    client->readable = size == self->read_bytes || size == 0; /* Python has to find the end, too */
+    client->readable = size == self->read_bytes || size == 0; /* Python must see the end of file too. */
     if (size == NOTHING_YET && client->rest_has_commands) size = 0;
     else if (size <= 0) return size == FAILED ? -1 : size == NOTHING_YET ? HANDLED : LEFT_TO_PYTHON;
     int result = take_input(self, fd, client, turn, kept + size);

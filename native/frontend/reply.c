@@ -1,4 +1,4 @@
-/* From the replies to a bundle to the sockets of its clients. */
+/* Distributes a bundle's replies to the sockets of its clients. */
 #include "multiplexer.h"
 
 #include <string.h>
@@ -30,7 +30,9 @@ static bool waits_for(const InflightCommand *command, int group) {
     return command->group == group && command->reply == NULL;
 }
 
-/* Store `count` replies from `first` on with the client's commands, unless they are too large or in pieces. */
+/* Attach `count` replies, starting at `first`, to the client's commands.  Return false if they are too large
+ * or one of them is a chunked LongReply.
+ */
 static bool keep_replies(const Multiplexer *self, Client *client, int group, PyObject *replies, Py_ssize_t first,
                          int64_t count) {
     int64_t size = client->reply_bytes, waiting = 0;
@@ -62,7 +64,7 @@ static Py_ssize_t join_replies(const Client *client, char *output) {
     return size;
 }
 
-/* Return how many bytes the socket has taken.  After an error Python tries again, and handles it. */
+/* Send the output and return the bytes sent.  A socket error gives 0, so that Python retries and handles it. */
 static Py_ssize_t send_output(const Multiplexer *self, const Client *client, int fd, Py_ssize_t size) {
     if (client->send == NULL) {
         Py_ssize_t sent = send(fd, self->output, (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -77,7 +79,7 @@ static Py_ssize_t send_output(const Multiplexer *self, const Client *client, int
     return 0;
 }
 
-/* What `reply` returns. */
+/* The result of `Multiplexer.reply`. */
 typedef struct {
     Py_ssize_t answered, sent_bytes;
     PyObject *left, *readable;

@@ -1,3 +1,5 @@
-/* The request scanner and the patterns, compiled into this module too: extension modules can't link to each other. */
+/* Compiles the scanner and the glob matcher into this module, since extension modules can't link to each
+ * other.
+ */
 #include "../glob.c"
 #include "../scan.c"

@@ -1,9 +1,8 @@
-/*
- * The part of Lua 5.1's C API that this module uses.  The interpreter is lupa's, which exports the functions and
- * has no headers, so they are looked up when the module is bound to it.
+/* The part of Lua 5.1's C API that this module uses.  The interpreter comes from lupa, which exports the
+ * functions but ships no headers, so `bind` looks them up at run time.
  *
- * A Lua error is a long jump.  So no function here owns memory or a Python reference while it calls one that may
- * raise: what it builds lives in Lua's heap, and counts for the script's limit.
+ * A Lua error is a longjmp, so no function here owns memory or a Python reference across a call that may
+ * raise.  Results are built in Lua's heap instead, where they count towards the script's memory limit.
  */
 #ifndef REDRAFT_LUA_API_H
 #define REDRAFT_LUA_API_H
@@ -54,14 +53,14 @@ enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
 #define API_FIELD(result, name, ...) result (*name)(lua_State *, ##__VA_ARGS__);
 extern struct lua_api {
     LUA_API(API_FIELD)
-    /* luaL_error: the message gets the caller's position.  Its format knows %s, %d, %c and %f. */
+    /* luaL_error, which prefixes the caller's position.  The format supports %s, %d, %c and %f. */
     __attribute__((noreturn)) int (*fail)(lua_State *, const char *, ...);
 } lua;
 
 static inline void pop(lua_State *L, int count) { lua.settop(L, -count - 1); }
 static inline void push_text(lua_State *L, slice text) { lua.pushlstring(L, text.data, text.size); }
 
-/* A zero byte follows the text. */
+/* Return the string at a stack index.  Lua terminates it with a zero byte. */
 static inline slice text_at(lua_State *L, int index) {
     slice text;
     text.data = lua.tolstring(L, index, &text.size);
@@ -73,27 +72,28 @@ static inline const char *type_name(lua_State *L, int index) {
     return lua.typename(L, type == T_NONE ? T_NIL : type);
 }
 
-/* Recursion ends here too: Lua gives a function in C 8,000 places, and each level takes one at least. */
+/* Reserve Lua stack space.  This also bounds recursion: a C function gets 8,000 slots, and each level uses at
+ * least one.
+ */
 static inline void need_stack(lua_State *L) {
     if (!lua.checkstack(L, 8)) lua.fail(L, "stack overflow");
 }
 
-/*
- * module.c: call the host's checkpoint if it is due.  That may raise, and the node may do other work meanwhile.  It
- * needs two places on the stack.
+/* module.c: call the host's checkpoint callback if it is due.  The callback may raise, or yield to the node's
+ * other work.  Two free stack slots are required.
  */
 void checkpoint(lua_State *L);
-/* Push a field of the table that the files of redraft/transactions/scripting/lua/ share. */
+/* Push a field of the table shared by the files in redraft/transactions/scripting/lua/. */
 void push_shared(lua_State *L, const char *name);
 
 enum { STEPS_PER_CHECKPOINT = 1024 };
 
-/* A function that walks a value counts its steps, so that it gives way and can be killed like code in Lua. */
+/* Count one step of a traversal, so that long-running C code yields and can be killed just like Lua code. */
 static inline void step(lua_State *L, unsigned *steps) {
     if (++*steps % STEPS_PER_CHECKPOINT == 0) checkpoint(L);
 }
 
-/* A string that is being put together.  When `first` is full, it moves to a userdata at `index` of the stack. */
+/* A string builder.  When the inline buffer `first` is full, the data moves to a userdata at stack `index`. */
 typedef struct {
     lua_State *L;
     char *data;
@@ -103,7 +103,7 @@ typedef struct {
     char first[512];
 } output;
 
-/* Takes a place on the stack. */
+/* Initialize a string builder, which occupies one slot of the Lua stack. */
 static inline void begin_output(lua_State *L, output *out) {
     lua.pushnil(L);
     out->L = L;
@@ -129,12 +129,12 @@ static inline int push_output(const output *out) {
     return 1;
 }
 
-/* The libraries.  Each function has the arguments and results of its twin in redraft/transactions/scripting/lua/. */
+/* The library functions.  Each has the signature of its Lua version in redraft/transactions/scripting/lua/. */
 lua_function json_encode, json_decode, msgpack_pack, msgpack_unpack, resp_encode;
 
-/* resp.c: push the value of the reply at the start of `rest`, which then begins behind it. */
+/* resp.c: decode the RESP reply at the start of `rest`, push it as a Lua value, and advance `rest`. */
 void push_reply(lua_State *L, slice *rest, unsigned *steps);
-/* Return a number as an argument of a command. */
+/* Format a Lua number as a command argument. */
 slice number_as_word(char room[32], double number);
 
 #endif

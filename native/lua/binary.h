@@ -1,4 +1,4 @@
-/* Numbers as big-endian bytes, as in redraft/transactions/scripting/lua/binary.lua. */
+/* Converts numbers to and from big-endian bytes, like redraft/transactions/scripting/lua/binary.lua. */
 #ifndef REDRAFT_LUA_BINARY_H
 #define REDRAFT_LUA_BINARY_H
 
@@ -18,7 +18,7 @@ static inline void put_float(output *out, double number, size_t size) {
     put_bits(out, size == 4 ? narrow.bits : wide.bits, size);
 }
 
-/* Of at most eight bytes. */
+/* Decode up to eight big-endian bytes. */
 static inline uint64_t bits_of(slice bytes) {
     uint64_t bits = 0;
     for (size_t at = 0; at < bytes.size; at++) bits = bits << 8 | (uint8_t)bytes.data[at];
@@ -32,7 +32,7 @@ static inline double float_of(slice bytes) {
 }
 
 static inline double integer_of(slice bytes, bool is_signed) {
-    size_t low = bytes.size < 4 ? bytes.size : 4; /* each half is exact, so the sum is rounded once */
+    size_t low = bytes.size < 4 ? bytes.size : 4; /* Each half is exact, so the sum is rounded only once. */
     double high = is_signed && bytes.size && bytes.data[0] & 0x80 ? -1 : 0;
     for (size_t at = 0; at < bytes.size - low; at++) high = high * 256 + (uint8_t)bytes.data[at];
     return high * (double)(1ULL << 8 * low) + (double)bits_of(skip(bytes, bytes.size - low));

@@ -1,4 +1,6 @@
-/* Encoding and decoding for `cjson`; redraft/transactions/scripting/lua/cjson.lua is the twin, and keeps the settings. */
+/* Encoding and decoding for `cjson`.  redraft/transactions/scripting/lua/cjson.lua is the specification, and
+ * holds the settings.
+ */
 #include <limits.h>
 #include <math.h>
 #include <stdio.h>
@@ -8,14 +10,14 @@
 
 enum { SETTINGS = 2 };
 
-/* Push a value of a setting. */
+/* Push the value at `position` of a cjson setting. */
 static void push_setting(lua_State *L, const char *name, int position) {
     lua.getfield(L, SETTINGS, name);
     lua.rawgeti(L, -1, position);
     lua.replace(L, -2);
 }
 
-/* A switch is 0 or 1, or 2 for "null". */
+/* Return a cjson setting as an integer.  A switch gives 0 or 1, or 2 for "null". */
 static int setting(lua_State *L, const char *name, int position) {
     push_setting(L, name, position);
     int type = lua.type(L, -1);
@@ -72,7 +74,7 @@ static void put_number(encoder *e, int index) {
     }
 }
 
-/* Returns 0 for a table that is an object. */
+/* Return the array length of the table on top of the stack, or 0 if it must be encoded as an object. */
 static int array_length(output *out) {
     lua_State *L = out->L;
     double length = 0, count = 0;
@@ -138,7 +140,7 @@ static void put_value(encoder *e, int depth) {
     case T_BOOLEAN: put(out, lua.toboolean(L, -1) ? LITERAL("true") : LITERAL("false")); break;
     case T_TABLE: put_table(e, depth); break;
     case T_NIL:
-    case T_POINTER: put(out, LITERAL("null")); break; /* cjson.null is the only pointer */
+    case T_POINTER: put(out, LITERAL("null")); break; /* cjson.null is the only light userdata. */
     default: refuse(L, -1, "type not supported");
     }
 }
@@ -153,18 +155,18 @@ int json_encode(lua_State *L) {
     return push_output(&e.out);
 }
 
-/* ---- decoding: the text ends with a zero byte, which no token passes ---- */
+/* ---- decoding: the text ends with a zero byte, at which every token stops ---- */
 
-/* The names are part of the error messages. */
+/* These token names appear in cjson's error messages. */
 static const char OBJECT[] = "T_OBJ_BEGIN", OBJECT_END[] = "T_OBJ_END", ARRAY[] = "T_ARR_BEGIN",
                   ARRAY_END[] = "T_ARR_END", COLON[] = "T_COLON", COMMA[] = "T_COMMA", END[] = "T_END",
                   STRING[] = "T_STRING", NUMBER[] = "T_NUMBER", BOOLEAN[] = "T_BOOLEAN", NULL_VALUE[] = "T_NULL";
 
 typedef struct {
-    output out; /* for strings with escapes */
+    output out; /* Scratch space for unescaping strings. */
     const char *text, *at;
     int depth_max;
-    /* The last token: one of the names above or a complaint, where it begins, and its value. */
+    /* The most recent token: its name or an error message, where it starts, and its value. */
     const char *kind, *start;
     slice string;
     double number;
@@ -173,7 +175,7 @@ typedef struct {
 static bool is_digit(char c) { return c >= '0' && c <= '9'; }
 static bool is_letter(char c) { return (c | 32) >= 'a' && (c | 32) <= 'z'; }
 
-/* Returns -1 unless \u and four hex digits follow. */
+/* Decode a \uXXXX escape, or return -1 if `at` does not point to one. */
 static int code_at(const char *at) {
     if (at[0] != '\\' || at[1] != 'u') return -1;
     int code = 0;
@@ -184,7 +186,7 @@ static int code_at(const char *at) {
     return code;
 }
 
-/* Returns the length of a \u escape or of a surrogate pair, 0 if it is invalid. */
+/* Append a \u escape or surrogate pair as UTF-8.  Return the bytes consumed, or 0 if it is invalid. */
 static int put_unicode(output *out, const char *at) {
     int code = code_at(at), length = 6;
     if (code >= 0xD800 && code <= 0xDFFF) {
@@ -301,7 +303,7 @@ static void push_table(decoder *d, int depth) {
     }
 }
 
-/* Push the value that begins with the last token. */
+/* Parse and push the JSON value that starts with the token just read. */
 static void push_value(decoder *d, int depth) {
     lua_State *L = d->out.L;
     step(L, &d->out.steps);

@@ -1,9 +1,9 @@
-/*
- * The module redraft.accel._lua: runs a program in a Lua state of lupa's, and passes its commands to Python.
- * redraft/accel/_lua.pyi describes the functions.  Without it, lupa and redraft/transactions/scripting/lua/ do the same.
+/* The module redraft.accel._lua, which runs a script in one of lupa's Lua states and passes its commands to
+ * Python.  redraft/accel/_lua.pyi documents the functions.  Without this module, lupa and the Lua code in
+ * redraft/transactions/scripting/lua/ do the same work.
  *
- * Only `run` lets Lua call Python from here, and it keeps Python's lock.  No Python object gets into Lua, and no
- * exception: one ends the script, and `run` raises it.
+ * Lua calls Python through this module only during `run`, which holds the GIL.  Neither Python objects nor
+ * exceptions enter Lua: an exception aborts the script, and `run` re-raises it.
  */
 #include <dlfcn.h>
 #include <time.h>
@@ -11,12 +11,13 @@
 #include "../engine/bytes.c"
 #include "api.h"
 
-enum { HOOK_INSTRUCTIONS = 200 }; /* few, as one may call a slow function in C */
+/* The Lua instructions between hook calls.  It is low because any instruction may call a slow C function. */
+enum { HOOK_INSTRUCTIONS = 200 };
 enum { CHECKPOINT_NS = 1000 * 1000 };
 
 struct lua_api lua;
 
-/* The arguments of `run`, and what it owns until it returns. */
+/* The arguments of `run`, and the references that it owns until it returns. */
 typedef struct {
     PyObject *call, *in_script, *sha, *name, *words;
     Py_ssize_t key_count;
@@ -24,7 +25,7 @@ typedef struct {
     PyObject *reply, *result, *failure[3];
 } running;
 
-/* One for each Lua state, in its registry. */
+/* This module's data for one Lua state, stored in that state's registry. */
 typedef struct {
     lua_State *L;
     size_t memory_bytes_max, copied_bytes_max;
@@ -56,7 +57,9 @@ void push_shared(lua_State *L, const char *name) {
 
 /* ---- limits ---- */
 
-/* Needs two places on the stack.  A hook has them, but must not ask: the script may use all that Lua would grant. */
+/* Push a host callback, using two stack slots.  A hook always has these, but must not call checkstack: the
+ * script may already have reached the stack limit.
+ */
 static void push_callback(lua_State *L, const char *name) {
     push_shared(L, "host");
     lua.getfield(L, -1, name);
@@ -79,11 +82,12 @@ void checkpoint(lua_State *L) {
 
 static void hook(lua_State *L, void *Py_UNUSED(record)) { checkpoint(L); }
 
-/* Takes a new coroutine, or nothing for the running one. */
+/* Install the instruction hook on the given coroutine, or on the running one if there is no argument. */
 static int set_hook(lua_State *L) {
     lua_State *coroutine = lua.tothread(L, 1);
     lua.sethook(coroutine ? coroutine : L, hook, COUNT_HOOK, HOOK_INSTRUCTIONS);
-    if (coroutine) checkpoint(L); /* each counts from zero */
+    /* Each coroutine counts instructions from zero, so short ones would never reach the hook. */
+    if (coroutine) checkpoint(L);
     return 0;
 }
 
@@ -91,10 +95,10 @@ void grow_output(output *out, size_t size) {
     out->capacity = out->size + (size > out->size ? size + sizeof out->first : out->size);
     out->data = memcpy(lua.newuserdata(out->L, out->capacity), out->data, out->size);
     lua.replace(out->L, out->index);
-    checkpoint(out->L); /* a few steps may be long ones */
+    checkpoint(out->L); /* Even a few steps can take long if they copy large strings. */
 }
 
-/* ---- redis.call and redis.pcall, as `ask` in redis.lua ---- */
+/* ---- redis.call and redis.pcall, mirroring `ask` in redis.lua ---- */
 
 /* Push an error table. */
 static void push_failure(lua_State *L, slice text) {
@@ -103,7 +107,7 @@ static void push_failure(lua_State *L, slice text) {
     lua.setfield(L, -2, "err");
 }
 
-/* Returns false if one of the arguments is no word. */
+/* Return whether all command arguments are strings or numbers.  Raise a Lua error if they are too large. */
 static bool check_words(lua_State *L, const bridge *b, int count) {
     size_t size = 0;
     for (int at = 1; at <= count; at++) {
@@ -119,7 +123,7 @@ static bool check_words(lua_State *L, const bridge *b, int count) {
     return true;
 }
 
-/* Returns NULL after an exception.  Raises no Lua error. */
+/* Pass a command to Python and return its reply, or NULL on an exception.  Never raises a Lua error. */
 static PyObject *call_host(lua_State *L, const running *r, int count, long proto) {
     PyObject *words = PyList_New(count), *number = PyLong_FromLong(proto), *reply = NULL;
     for (int at = 0; words && at < count; at++) {
@@ -139,7 +143,7 @@ static PyObject *call_host(lua_State *L, const running *r, int count, long proto
     return reply;
 }
 
-/* Push the host's reply to the command on the stack; returns whether it is an error. */
+/* Execute the command on the Lua stack and push its reply.  Return whether the reply is an error. */
 static bool ask(lua_State *L) {
     bridge *b = bridge_of(L);
     running *r = b->running;
@@ -180,7 +184,9 @@ static int redis_pcall(lua_State *L) {
 
 /* ---- opening ---- */
 
-/* For package.loadlib.  Takes the shared table and the two limits; returns the functions for the Lua files. */
+/* The entry point for package.loadlib.  Its Lua arguments are the shared table, the memory limit and the
+ * limit on copied bytes.  It returns a table of the C functions.
+ */
 __attribute__((visibility("default"))) int luaopen_redraft(lua_State *L) {
     lua.pushlightuserdata(L, &shared_key);
     lua.pushvalue(L, 1);

@@ -1,9 +1,11 @@
-/* Encoding and decoding for `cmsgpack`; redraft/transactions/scripting/lua/cmsgpack.lua is the twin, and checks the arguments. */
+/* Encoding and decoding for `cmsgpack`.  redraft/transactions/scripting/lua/cmsgpack.lua is the
+ * specification, and checks the arguments.
+ */
 #include "binary.h"
 
-enum { DEPTH_MAX = 16 }; /* deeper tables become nil */
+enum { DEPTH_MAX = 16 }; /* Tables nested more deeply are encoded as nil. */
 enum { FIXMAP = 0x80, FIXARRAY = 0x90, FIXSTR = 0xA0, NIL = 0xC0, FALSE = 0xC2, TRUE = 0xC3, NEGATIVE_FIXINT = 0xE0 };
-/* Each is followed by the next larger size. */
+/* MessagePack type markers.  Adding 1 to a marker gives the next wider variant. */
 enum { FLOAT32 = 0xCA, UINT8 = 0xCC, INT8 = 0xD0, STR8 = 0xD9, STR16 = 0xDA, ARRAY16 = 0xDC, MAP16 = 0xDE };
 
 static void put_number(output *out, double number) {
@@ -96,7 +98,9 @@ static slice take(input *in, uint64_t size) {
 
 static void push_value(input *in);
 
-/* The table grows as it does in Redis: the length of one with holes depends on that. */
+/* Decode an array or map.  The table must grow as it does in Redis, because the length of a Lua table with
+ * holes depends on how it grew.
+ */
 static void push_table(input *in, uint64_t count, bool is_map) {
     lua_State *L = in->L;
     need_stack(L);
@@ -128,7 +132,7 @@ static void push_value(input *in) {
     else lua.fail(L, "Bad data format in input.");
 }
 
-/* Takes the data, a limit and an offset within the data. */
+/* Unpack values from the Lua arguments (data, limit, offset).  Return the next offset or -1, then the values. */
 int msgpack_unpack(lua_State *L) {
     slice data = text_at(L, 1);
     double limit = lua.tonumber(L, 2);

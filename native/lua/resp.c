@@ -1,14 +1,16 @@
-/* Replies as Lua values and back; redraft/transactions/scripting/lua/resp.lua is the twin.  Python's lock must be held. */
+/* Converts RESP replies to Lua values and back.  The caller must hold the GIL.
+ * Specification: redraft/transactions/scripting/lua/resp.lua.
+ */
 #include "../engine/doubles.h"
 #include "api.h"
 
-enum { DEPTH_MAX = 1000 }; /* a table may contain itself */
+enum { DEPTH_MAX = 1000 }; /* Nesting must be limited because a table may contain itself. */
 
 slice number_as_word(char room[DOUBLE_BYTES_MAX], double number) {
     return number == 0 ? LITERAL("0") : format_double(room, number, true);
 }
 
-/* ---- from replies, which a zero byte follows ---- */
+/* ---- decoding replies, which must be zero-terminated ---- */
 
 static slice take(lua_State *L, slice *rest, size_t size) {
     if (size > rest->size || rest->size - size < 2) lua.fail(L, "the reply is incomplete");
@@ -30,7 +32,8 @@ static void push_text_field(lua_State *L, const char *name, slice text) {
 static void push_aggregate(lua_State *L, slice *rest, unsigned *steps, char kind, int count) {
     need_stack(L);
     if (kind != '*') lua.createtable(L, 0, 1);
-    lua.createtable(L, 0, 0); /* it grows as in Redis: with nulls of RESP3 its length depends on that */
+    /* Grow the table as Redis does: if RESP3 nulls leave holes, its length depends on how it grew. */
+    lua.createtable(L, 0, 0);
     for (int at = 1; at <= count; at++) {
         push_reply(L, rest, steps);
         if (kind == '%') push_reply(L, rest, steps);
@@ -73,7 +76,7 @@ void push_reply(lua_State *L, slice *rest, unsigned *steps) {
         push_text_field(L, "format", (slice){text.data, 3});
         push_text_field(L, "string", skip(text, 4));
         lua.setfield(L, -2, "verbatim_string");
-    } else if (kind == '|') { /* scripts do not get attributes */
+    } else if (kind == '|') { /* RESP3 attributes are hidden from scripts. */
         push_aggregate(L, rest, steps, '%', (int)number);
         pop(L, 1);
         push_reply(L, rest, steps);
@@ -82,7 +85,7 @@ void push_reply(lua_State *L, slice *rest, unsigned *steps) {
     }
 }
 
-/* ---- to replies: the value is on top of the stack, and stays there; no code of the script runs ---- */
+/* ---- encoding replies: the value stays on top of the stack, and no script code runs ---- */
 
 static void put_line(output *out, char kind, slice text) {
     put_byte(out, kind);
@@ -101,7 +104,7 @@ static void put_bulk(output *out, slice text) {
     put(out, LITERAL("\r\n"));
 }
 
-/* A line, or for RESP2 a bulk string (kind '$'), with spaces for the line breaks in the text. */
+/* Append text as a RESP line, or as a bulk string if `kind` is '$', replacing line breaks with spaces. */
 static void put_one_line(output *out, char kind, slice text) {
     if (kind == '$') put_bulk(out, text);
     else put_line(out, kind, text);
@@ -115,7 +118,7 @@ static slice before_zero(slice text) {
     return zero ? (slice){text.data, (size_t)(zero - text.data)} : text;
 }
 
-/* Push a field of the table at `index` if it has that type. */
+/* Push a field of the table at `index` if it has the given type, and return whether it was pushed. */
 static bool push_field(lua_State *L, int index, slice name, int type) {
     push_text(L, name);
     lua.rawget(L, index);
@@ -130,7 +133,7 @@ static void put_verbatim(output *out, slice format, slice text) {
     put_line(out, ':', text);
 }
 
-/* Returns whether the table stands for a single value; may leave more on the stack. */
+/* Encode a scalar such as {err=...}, or return false for any other table.  May leave values on the stack. */
 static bool put_tagged(output *out, int table, int proto) {
     lua_State *L = out->L;
     if (push_field(L, table, LITERAL("err"), T_STRING)) {

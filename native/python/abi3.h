@@ -1,15 +1,16 @@
-/*
- * Comes first in every module on the limited API (setup.py), so that a build by any Python runs on the oldest one.
+/* Included first in every limited-API module (setup.py), so that a build by any Python version runs on the
+ * oldest supported one.
  *
- * Newer headers rely on their own interpreter, whatever Py_LIMITED_API says.
+ * Newer Python headers assume their own interpreter version, whatever Py_LIMITED_API says.
  */
 #ifndef REDRAFT_ABI3_H
 #define REDRAFT_ABI3_H
 
 #include <Python.h>
 
-/* From 3.13 on the headers ignore PY_SSIZE_T_CLEAN, and 3.11 and 3.12 then refuse the format '#'.  The functions that
- * take it everywhere are part of the stable ABI. */
+/* Since 3.13 the headers ignore PY_SSIZE_T_CLEAN, which makes 3.11 and 3.12 reject the '#' format.  The
+ * _SizeT functions accept that format in every version and are part of the stable ABI.
+ */
 #if PY_VERSION_HEX >= 0x030D0000
 PyAPI_FUNC(int) _PyArg_ParseTuple_SizeT(PyObject *, const char *, ...);
 PyAPI_FUNC(int) _PyArg_ParseTupleAndKeywords_SizeT(PyObject *, PyObject *, const char *, char *const *, ...);
@@ -23,7 +24,7 @@ PyAPI_FUNC(PyObject *) _PyObject_CallMethod_SizeT(PyObject *, const char *, cons
 #define PyObject_CallMethod _PyObject_CallMethod_SizeT
 #endif
 
-/* From 3.12 on some headers take no reference to these objects, which 3.11 frees like any other. */
+/* Since 3.12 these macros may skip the incref because the objects are immortal, but 3.11 would free them. */
 #undef Py_RETURN_NONE
 #undef Py_RETURN_TRUE
 #undef Py_RETURN_FALSE

@@ -1,15 +1,15 @@
-/*
- * The module redraft.accel._usage: counts commands and the use of keys, a batch at a time.
- * redraft/accel/usage.py is the specification, and has the formats.
+/* The module redraft.accel._usage, which counts commands and key accesses a batch at a time.
+ * redraft/accel/usage.py is the specification and describes the formats.
  */
-#include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
+#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
 
 enum { NAME_BYTES_MAX = 32, USE_BYTES = 8, BUCKET_CELLS = 8, COUNTER_NEW = 5, COUNTER_MAX = 255 };
-enum { SHORT_WORD_BYTES = 256 }; /* more than a word whose length has two digits */
-enum { QUEUED_AT = 4 };          /* the word of a folded transaction that has its commands */
+/* With more input than this, a word of up to 99 bytes needs no bounds check. */
+enum { SHORT_WORD_BYTES = 256 };
+enum { QUEUED_AT = 4 };          /* The index of the word that holds an EXEC request's queued commands. */
 enum { PREFETCHED_BYTES = 8 * USE_BYTES };
 
-/* ---- requests: the scanner has checked them, so this only stays within the bytes ---- */
+/* ---- requests: the scanner has validated them, so these parsers only check bounds ---- */
 
 static inline size_t take_length(slice *rest) {
     size_t at = 1, number = 0;
@@ -36,10 +36,10 @@ static uint64_t use_of(slice key) { return (uint64_t)slot_of(key) << 32 | crc32_
 
 static void append_use(buffer *out, slice key) { append_u64(out, __builtin_bswap64(use_of(key))); }
 
-/* Requests with the same command, one after the other. */
+/* A run of consecutive requests for the same command. */
 typedef struct {
-    slice word;     /* that the next one must begin with; empty after a subcommand */
-    PyObject *name; /* NULL if it is unknown */
+    slice word;     /* The first word of a request that continues the run; empty after a subcommand. */
+    PyObject *name; /* The command's name, or NULL for an unknown command. */
     long count, first, last, step;
 } run;
 
@@ -79,7 +79,7 @@ static PyObject *unless_failed(PyObject *result) {
     return result;
 }
 
-/* What `count_commands` has found so far. */
+/* The running totals of `count_commands`. */
 typedef struct {
     PyObject *ranges, *counts;
     buffer uses;
@@ -155,7 +155,7 @@ static bool append_to_group(PyObject *found, PyObject *group, const char *uses, 
 static PyObject *uses_by_group(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *group_of_slot, *group = NULL;
     const char *uses;
-    Py_ssize_t size, begin = 0, at = 0; /* the uses between these two are of `group` */
+    Py_ssize_t size, begin = 0, at = 0; /* The accesses in [begin, at) all belong to `group`. */
     if (!PyArg_ParseTuple(args, "y#O!", &uses, &size, &PyList_Type, &group_of_slot)) return NULL;
     PyObject *found = allocated(PyDict_New());
     for (; at + USE_BYTES <= size; at += USE_BYTES) {
@@ -180,7 +180,7 @@ static PyObject *notable_replies(PyObject *Py_UNUSED(module), PyObject *const *a
         const char *data = reply ? PyBytes_AsString(reply) : NULL;
         if (!data) break;
         bool is_error = data[0] == '-';
-        /* A LongReply is longer than its own bytes. */
+        /* A LongReply reports a greater length than the bytes object itself holds. */
         Py_ssize_t size = PyBytes_CheckExact(reply) ? Py_SIZE(reply) : PyObject_Size(reply);
         if (size < 0) break;
         if (is_error || (size_min >= 0 && size >= size_min)) append_object(positions, allocated(PyLong_FromSsize_t(i)));
@@ -223,13 +223,15 @@ static uint64_t *bucket_of(const table *t, uint64_t use) {
     return t->cells + ((use & UINT32_MAX) * BUCKET_CELLS & (t->count - 1));
 }
 
-/* The key's own cell ranks highest.  No branch depends on the cells: the processor could not predict it. */
+/* Return a key's own cell, or else the coldest cell of its bucket.  The loop is branchless, because the CPU
+ * could not predict branches on the cells.
+ */
 static inline uint64_t *find_cell(const table *t, uint64_t use) {
     uint64_t *bucket = bucket_of(t, use), worst = 0;
 #pragma GCC unroll 8
     for (int i = 0; i < BUCKET_CELLS; i++) {
         uint64_t score = score_of(t, bucket[i]) | -(uint64_t)(bucket[i] >> 40 == mark_of(use));
-        uint64_t rank = score * BUCKET_CELLS + (BUCKET_CELLS - 1 - i); /* the first of equal ones */
+        uint64_t rank = score * BUCKET_CELLS + (BUCKET_CELLS - 1 - i); /* Ties go to the first cell. */
         worst = rank > worst ? rank : worst;
     }
     return bucket + (BUCKET_CELLS - 1 - worst % BUCKET_CELLS);

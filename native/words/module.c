@@ -1,8 +1,7 @@
-/*
- * The module redraft.accel._words: the words of requests as Python objects, and the words of replies.
- * redraft/accel/words.py and doubles.py are the specification.
+/* The module redraft.accel._words, which splits requests into Python objects and encodes reply values.
+ * Specification: redraft/accel/words.py and doubles.py.
  */
-#include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
+#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
 #include "../engine/doubles.h"
 #include "words.h"
 

@@ -10,14 +10,14 @@ enum { SHARE_SLOTS, SHARE_KEYS, SHARE_REQUESTS };
 /* The words of the current command for one group. */
 typedef struct {
     long group;
-    PyObject *share; /* borrowed */
+    PyObject *share; /* The group's (slots, keys, requests); a borrowed reference. */
     int64_t count;
     buffer bulks;
 } part;
 
 typedef struct {
     PyObject *rules, *slot_map, *shares, *recipe, *shapes;
-    buffer words, parts, request; /* scratch space for one command */
+    buffer words, parts, request; /* Scratch space for one command. */
     bool is_in_transaction;
 } division;
 
@@ -39,7 +39,7 @@ static bool find_rule(division *d, slice name, int64_t count, rule *r) {
     return is_found && r->first > 0 && r->step > 0 && (r->arity >= 0 ? count == r->arity : count >= -r->arity);
 }
 
-/* Return the part of a group, which is added to `groups` if it is new.  Returns NULL after an exception. */
+/* Return a group's part of the command, adding the group to `groups` if new.  Return NULL on an exception. */
 static part *part_of(division *d, PyObject *groups, PyObject *group) {
     long id = PyLong_AsLong(group);
     for (part *p = (part *)d->parts.data; p && p < (part *)d->parts.data + Py_SIZE(groups); p++) {
@@ -58,7 +58,7 @@ static part *part_of(division *d, PyObject *groups, PyObject *group) {
     return p;
 }
 
-/* Add a key to the share of its group, and `count` words from the key on to that group's part. */
+/* Record a key under its group, and append `count` words, starting with the key, to that group's request. */
 static bool add_key(division *d, const slice *key, int count, PyObject *groups, PyObject *order) {
     int slot = slot_of(*key);
     PyObject *group = PySequence_GetItem(d->slot_map, slot);
@@ -151,7 +151,7 @@ static PyObject *next_reply(PyObject *following, PyObject *group) {
     return reply;
 }
 
-/* Move a string or a null from the rest of an array to `out`. */
+/* Move the next element of a RESP array, a bulk string or a null, from `rest` to `out`. */
 static bool move_item(slice *rest, buffer *out) {
     slice item = *rest;
     if (!take_bulk(rest, &(slice){0})) {
@@ -200,7 +200,7 @@ static PyObject *merge_parts(PyObject *step, PyObject *following, buffer *out) {
     return ok ? new_bytes(contents(out)) : NULL;
 }
 
-/* Remove the replies from `first` on, and return them as an array. */
+/* Remove `replies[first:]` and return them as one RESP array. */
 static PyObject *fold(PyObject *replies, Py_ssize_t first, buffer *out) {
     bool is_complete = true;
     if (first < 0) return NULL;

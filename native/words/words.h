@@ -1,4 +1,4 @@
-/* What the files of the module redraft.accel._words share. */
+/* RESP parsing and declarations shared by the files of redraft.accel._words. */
 #ifndef REDRAFT_WORDS_H
 #define REDRAFT_WORDS_H
 
@@ -14,7 +14,6 @@ static inline bool take_line(slice *rest, char type, int64_t *number) {
     return true;
 }
 
-/* Consume a bulk string. */
 static inline bool take_bulk(slice *rest, slice *word) {
     int64_t size;
     if (!take_line(rest, '$', &size) || size < 0 || (size_t)size + 2 > rest->size) return false;
