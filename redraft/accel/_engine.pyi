@@ -7,10 +7,10 @@ from redraft.accel.multiplexer import Permit
 KeyIndexes = PythonKeyIndexes
 
 def use_malloc(value: bool, /) -> None:
-    """Say where the items and tree nodes of all tables come from, from now on (`native/engine/bytes.h`)."""
+    """Choose malloc or Python's allocator for future items and tree nodes (`native/engine/bytes.h`)."""
 
 class SlotNumbers:
-    """See `redraft.accel.by_slot.PythonSlotNumbers`."""
+    """A 64-bit integer for each slot, specified by `redraft.accel.by_slot.PythonSlotNumbers`."""
 
     def __init__(self, numbers: dict[int, int] = ..., /) -> None: ...
     def __getitem__(self, slot: int, /) -> int: ...
@@ -18,7 +18,7 @@ class SlotNumbers:
     def nonzero(self) -> dict[int, int]: ...
 
 class SlotSet:
-    """See `redraft.accel.by_slot.PythonSlotSet`."""
+    """A bitmap of slots, specified by `redraft.accel.by_slot.PythonSlotSet`."""
 
     def __init__(self, slots: Iterable[int] = ..., /) -> None: ...
     def __contains__(self, slot: int, /) -> bool: ...
@@ -30,10 +30,10 @@ class SlotSet:
     def complement(self) -> SlotSet: ...
 
 class Table:
-    """Keys, members and deadlines in memory (`native/engine/table.h`).
+    """An in-memory table of keys, collection members and expiry times (`native/engine/table.h`).
 
-    `slot` and `number` name a sorted map: the members of a collection, or with 0 the keys of the slot.  A
-    rank is a position in that map.
+    `slot` and `number` identify a sorted map: the members of the collection with that id, or the slot's keys
+    if `number` is 0.  A rank is a position in that map.
     """
 
     def get(self, slot: int, key: bytes) -> bytes | None: ...
@@ -41,19 +41,19 @@ class Table:
     def delete(self, slot: int, key: bytes) -> bytes | None: ...
     def slot_size(self, slot: int) -> int: ...
     def position_rank(self, slot: int, position: int, /) -> int:
-        """Return the number of keys with a lower scan position."""
+        """Return the number of keys in a slot whose SCAN position is below `position`."""
 
     def delete_slot(self, slot: int, /) -> None: ...
     def lookup(self, slot: int, number: int, name: bytes, default: bytes | None, /) -> bytes | None: ...
     def lookup_many(self, slot: int, number: int, names: Iterable[bytes], /) -> list[bytes | None]: ...
     def write(self, slot: int, number: int, name: bytes, value: bytes | None, /) -> bytes | None:
-        """Store a value, or delete the name (None); return the old value."""
+        """Store a value, or delete the name if `value` is None.  Return the old value."""
 
     def write_many(
         self, slot: int, number: int, names: Iterable[bytes], values: Iterable[bytes | None], /
     ) -> None: ...
     def rank(self, slot: int, number: int, name: bytes | None, /) -> int:
-        """Return the number of names before one; of all names for None."""
+        """Return how many names sort before `name`, or the size of the map if `name` is None."""
 
     def read(
         self,
@@ -66,7 +66,7 @@ class Table:
         with_values: bool,
         /,
     ) -> tuple[list[bytes], list[bytes]]:
-        """Return the names and values with ranks in [first, end), until they have `bytes_max` bytes."""
+        """Return the names and values with ranks in [first, end), stopping once `bytes_max` is reached."""
 
     def drop_members(self, slot: int, number: int) -> None: ...
     def copy_members(self, slot: int, number: int, to_slot: int, to_number: int, /) -> None:
@@ -91,55 +91,62 @@ class Table:
         """Set the memtables of a cache.  Their `read` returns None as the value of a deleted name."""
 
     def cache_bytes(self) -> tuple[int, int, int, int]:
-        """Return the memory of the memtable, the cached keys, the cached members, and the heads."""
+        """Return the bytes used by the memtable, cached keys, cached members and cached record heads."""
 
     def survey(
         self, requests: bytes, keys_max: int, uses_heads: bool, /
     ) -> tuple[list[int], list[bytes], list[int], list[bytes], bytes]:
-        """Return the slots and keys of commands in C that only the store knows, and the other requests.
+        """Find the keys that must be read from disk before the requests run, stopping after `keys_max`.
 
-        With `uses_heads`, the second pair of lists has the keys of which a head will do.
-        Commands on uncached collections are among the others too.  It stops after `keys_max` keys.
+        Return (slots, keys, head slots, head keys, other requests).  With `uses_heads`, the second pair lists
+        the keys for which the record's head is enough (`native/engine/record_heads.h`).  The other requests
+        are those that C does not implement, and those on uncached collections.
         """
 
     def uncached(self, slots: list[int], keys: list[bytes], /) -> tuple[list[int], list[bytes]]:
-        """Return those of some keys that only the store knows."""
+        """Filter the given slots and keys down to those that need a disk read."""
 
     def keys_in_store(
         self, slots: list[int], keys: list[bytes], versions: dict[int, int], first_version: int, /
     ) -> list[bytes]:
-        """Return the keys under which a store has them (`redraft.storage.engine.store_format`)."""
+        """Encode keys as the disk store names them (`redraft.storage.engine.store_format`)."""
 
     def fill(self, slots: list[int], keys: list[bytes], records: list[bytes | None], /) -> bool:
-        """Cache such keys, or that the store lacks them; return whether one has an uncached collection."""
+        """Cache records read from disk, with None for a missing key.
+
+        Return whether any of them is a collection whose members are not cached.
+        """
 
     def use_heads(self, kinds: SlotNumbers, bytes_min: int, /) -> None:
-        """Give heads to records of so many bytes, to none if 0; writes set the bits of their slots' kinds."""
+        """Store a separate head for each record of at least `bytes_min` bytes, or for none if that is 0.
+
+        Writes then set bits in `kinds` to show whether each slot has records with and without heads.
+        """
 
     def fill_heads(self, slots: list[int], keys: list[bytes], heads: list[bytes | None], /) -> None:
-        """Keep the heads that the store has, until their keys are written; None if it lacks the key."""
+        """Cache record heads read from disk until their keys are written.  None marks a missing key."""
 
     def forget_heads(self, bytes_max: int, /) -> None:
-        """Drop the heads and the names of absent keys, if they exceed a size."""
+        """Drop all cached record heads and missing-key markers if they exceed `bytes_max`."""
 
     def stored_keys(
         self, memtable: Table, version: int, slots: list[int], at: int, rank: int, /
     ) -> tuple[list[bytes], list[bytes | None], list[bytes], list[bytes | None], int, int]:
-        """Return some keys of a cache's memtable, from a rank in `slots[at]` on, as the store has them.
+        """Encode the next batch of a memtable's keys for the store, starting at `rank` in `slots[at]`.
 
-        The result has keys, records, the keys of heads, heads, and `at` and `rank` for the next call.
+        Return the keys, the records, the heads' keys, the heads, and `at` and `rank` for the next call.
         """
 
     def trim(self) -> None:
-        """Evict down to the limit; `survey` and `fill` let the cache exceed it until then."""
+        """Evict keys down to the cache's limit, which `survey` and `fill` let it exceed temporarily."""
 
     def cache_members(self, slot: int, number: int, source: Table, /) -> None:
-        """Take all members of a collection from another table, without a write to the memtable."""
+        """Cache a whole collection from another table, without writing it to the memtable."""
 
     def write_uncached(
         self, slot: int, number: int, names: Iterable[bytes], values: Iterable[bytes | None], /
     ) -> None:
-        """Write to the memtable of a cache alone: keys that do not exist, or to a map that is not cached."""
+        """Write only to the memtable.  The names must be new keys, or members of an uncached map."""
 
     def limit_keys(self, bytes_max: int, /) -> None:
         """Set `key_bytes_max` of a cache, and evict keys down to it."""
@@ -148,20 +155,20 @@ class Table:
         """Evict collections without writes in the memtable; return whether the rest is within the limit."""
 
     def first_expiring(self) -> tuple[int, int, bytes] | None:
-        """Return the first (deadline, slot, key) of the slots that are not paused."""
+        """Return the earliest (expiry time, slot, key) among slots whose expiry is not paused, or None."""
 
     def pause_expiry(self, slot: int, paused: bool, /) -> None: ...
     def used_slots(self) -> list[int]:
         """Return the slots that have keys or members."""
 
     def share_slot(self, table: Table, slot: int, /) -> None:
-        """Give an empty slot the keys, members and deadlines that it has in a table, in constant time."""
+        """Copy another table's keys, members and expiry times into an empty slot, in constant time."""
 
     def clone(self) -> Table:
-        """Return a copy of keys and members, which shares their memory."""
+        """Return a copy-on-write snapshot of the keys and members."""
 
     def discard(self, table: Table, /) -> None:
-        """Empty a table; `free_garbage` of this one frees its memory."""
+        """Empty another table, leaving its memory for this table's `free_garbage` to release."""
 
     def free_garbage(self, limit: int, /) -> bool:
         """Free about `limit` deleted keys and members; return whether there are more."""
@@ -178,23 +185,24 @@ class Table:
         checks_slots: bool,
         /,
     ) -> tuple[list[bytes], int]:
-        """Execute requests; return the replies, and the offset of the request at which it has stopped, or -1.
+        """Execute requests.  Return the replies, and the offset at which `handler` stopped the batch or -1.
 
-        `handler` gets (position, protocol, words) of those that C declines, and stops it by returning None.
-        C declines all with a key in an `observed` slot, and with `checks_slots` in a guarded one.  `resume`
-        ends a transaction that C has begun (`redraft.commands.transaction.resume_transaction`).
+        `handler` is called with (position, protocol, words) for each request that C declines, and stops the
+        batch by returning None.  C declines any request with a key in an `observed` slot and, with
+        `checks_slots`, in `Keyspace.guarded`.  `resume` finishes a transaction that C has started
+        (`redraft.commands.transaction.resume_transaction`).
         """
 
     def expire_due(self, keyspace: object, cutoff_ms: int, limit: int, member_bytes: int, /) -> int:
-        """Delete keys as `expiry.expire_due` does, without telling its observers; not for a cache."""
+        """Delete expired keys like `expiry.expire_due`, but notify no observers.  Not valid on a cache."""
 
 class Overlay:
-    """Executes commands on a cache, for one workspace.  It must be closed: its references may be a cycle."""
+    """Executes commands on the cache table of one workspace.  Close it to break reference cycles."""
 
     fallback: Callable[[int, list[bytes]], bytes]
     touching: frozenset[bytes]
     uses: dict[bytes, int]
-    """`call` counts here the keys of the commands whose names are in `touching`."""
+    """The access count of each key, which `call` updates for the commands named in `touching`."""
 
     def __init__(
         self,
@@ -207,35 +215,38 @@ class Overlay:
         calls: dict[bytes, int],
         /,
     ) -> None:
-        """`clocks` has the time and its offset for groups; it may grow.  Each command may visit so many."""
+        """Set up an overlay in which each command may visit up to `visits_max` members.
+
+        `clocks` maps groups to (time, clock offset), and the caller may add to it later.
+        """
 
     def execute(self, proto: int, words: list[bytes], clock: tuple[int, int], /) -> bytes | None:
-        """Return the reply to a command; None if C declines it.  Raises what reading a key does."""
+        """Return a command's reply, or None if C declines it.  Errors from loading a key propagate."""
 
     def allow(self, commands: dict[bytes, int], permits: tuple[Permit, ...] | None, prefix: bytes, /) -> None:
-        """Set what `call` executes: these commands, if the permit with their id agrees, in a database."""
+        """Set the commands that `call` may run (name to id), their ACL rules, and the database prefix."""
 
     def call(self, proto: int, words: list[bytes], /) -> bytes:
-        """Execute an allowed command by the clock of its first key's group, and count it in `calls`.
+        """Execute an allowed command at the earliest clock of its keys' groups, and count it in `calls`.
 
-        `fallback` gets all others, those with a key that has no clock or has the prefix of a database,
-        and one after every 256 KB of writes.
+        All other commands go to `fallback`, as do those with a key that has no known clock or starts with a
+        database prefix.  So does one command after every 256 KB of writes, to let Python check the limits.
         """
 
     def save(self) -> None:
-        """Bring the counts and the random numbers of the context up to date; they are read again later."""
+        """Write the counters and random state back to the context.  The next command reloads them."""
 
     def close(self) -> None:
-        """Save, and forget the context."""
+        """Write pending state back to the context and drop the references to it."""
 
     @staticmethod
     def share_members(cache: Table, source: Table, slot: int, number: int, /) -> bool:
-        """Give the cache a collection of another table, in constant time; return whether that has it."""
+        """Share another table's collection with the cache in constant time.  Return whether it was added."""
 
     @staticmethod
     def written_records(cache: Table, slots: list[int], /) -> dict[bytes, bytes | None]:
-        """Return the keys of some slots that are in the memtable; None: deleted."""
+        """Return the memtable's records in the given slots, with None for deleted keys."""
 
     @staticmethod
     def reset(cache: Table, slots: list[int], /) -> None:
-        """Empty a cache and its memtable, given all slots that are in use."""
+        """Empty a cache and its memtable.  `slots` must list every slot in use."""

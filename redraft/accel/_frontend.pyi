@@ -16,21 +16,22 @@ class Multiplexer:
         one_group: bool = False,
         /,
     ) -> None:
-        """`commands` is the table that the scanner is configured with; C needs a copy.
+        """Create a multiplexer with its own copy of the scanner's command table.
 
-        A pipeline is what one read of `read_bytes` has.  It is taken if at most `kept_bytes_max` are left
-        over, of a transaction and of what follows.  A bundle takes no more clients once it has `bundle_bytes`
-        or `bundle_commands`.  With `one_group`, a pipeline for several groups is not taken.
+        A pipeline is the input from one read of up to `read_bytes`.  It is accepted only if an unfinished
+        transaction and other leftover input fit in `kept_bytes_max`.  A bundle accepts no more clients once
+        it reaches `bundle_bytes` or `bundle_commands`.  `one_group` declines pipelines that span several
+        groups.
         """
 
     def attach(self, fd: int, number: int, profile: Profile, stream: Stream | None = None, /) -> None:
-        """Serve a non-blocking socket, by `stream` if there is one."""
+        """Start serving a non-blocking socket, doing its I/O through `stream` if one is given."""
 
     def detach(self, fd: int, /) -> Detached:
-        """Serve a socket no longer; its requests stay in their bundles.  Raises KeyError."""
+        """Stop serving a socket, leaving its requests in their bundles.  Raise KeyError if not attached."""
 
     def watch(self, fd: int, watch: Watch, /) -> None:
-        """Replace a client's watched keys.  Raises KeyError."""
+        """Replace a client's watched keys.  Raise KeyError if the socket is not attached."""
 
     def receive(
         self,
@@ -41,13 +42,13 @@ class Multiplexer:
         is_left: Callable[[bytes], bool] | None = None,
         /,
     ) -> Received:
-        """Take the pipelines of attached clients; `roles` has the `Role` of each command.
+        """Read and bundle the pipelines of ready clients.  `roles` holds the `Role` of each command.
 
-        `is_left` gets the complete commands of each pipeline, and says whether the caller wants them.
+        `is_left` receives each pipeline's complete commands, and returns True to leave them to the caller.
         """
 
     def take(self) -> list[Bundled]:
-        """Return and forget the bundles of what was received."""
+        """Remove and return the bundles collected so far."""
 
     def reply(self, group: int, members: bytes, replies: list[bytes], /) -> Replied:
-        """Take the replies to a bundle, and answer the clients that have all of theirs."""
+        """Distribute a bundle's replies, and answer each client whose pipeline is now complete."""

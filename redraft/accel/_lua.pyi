@@ -1,10 +1,10 @@
 from collections.abc import Callable
 
 def bind(path: bytes, /) -> bool:
-    """Use the Lua 5.1 of a shared library that is loaded; return False if it does not export the C API."""
+    """Bind to Lua 5.1 in an already loaded library.  Return False if it does not export the C API."""
 
 def take_bridge() -> object | None:
-    """Return the bridge to the Lua state that has just called `luaopen_redraft`; it ends with that."""
+    """Return a handle to the Lua state that just called `luaopen_redraft`, valid while that state lives."""
 
 def run(
     bridge: object,
@@ -17,7 +17,7 @@ def run(
     words: list[bytes],
     /,
 ) -> bytes | None:
-    """Return the result of `shared.run` in `main.lua`; None if that fails.  Raises what `call` has raised.
+    """Call `shared.run` in `main.lua` and return its result, or None on a Lua error.
 
-    `in_script[0]` is 0 during each `call`, and 1 after it.
+    An exception from `call` is re-raised.  `in_script[0]` is set to 0 during each `call`, and to 1 after it.
     """

@@ -1,6 +1,6 @@
-"""The request batches in an entry, in C or in Python; `read_batches_python` specifies `native/batches/`.
+"""Parses the request batches in a log entry, in C or in Python.
 
-`redraft.replica.request_batch` has the grammar.
+`read_batches_python` specifies `native/batches/`.  The grammar is in `redraft.replica.request_batch`.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from redraft.accel.native import NATIVE
 BATCH_HEADER: Final = struct.Struct("<IQQQBI")
 LENGTH: Final = struct.Struct("<I")
 FLAG_REGISTERS: Final = 1
-"""The batch may open its origin's session; set until the group has answered the first batch."""
+"""The batch may open a session for the sending node.  Set until the group answers the node's first batch."""
 FLAG_USES_RESERVE: Final = 2
-"""It only ends transactions, so a leader takes it although its disk is full.  Apply ignores this."""
+"""The batch only ends transactions, so a leader accepts it even on a full disk.  Ignored when applying."""
 FLAG_HAS_AUTHORS: Final = 4
-"""Its node wants to know which connection has changed a key."""
+"""The sending node wants to know which of its connections changed each key."""
 
 _Batch = TypeVar("_Batch")
 
 
 def read_batches_python(make: Callable[..., _Batch], payload: bytes, at: int, end: int, /) -> list[_Batch]:
-    """Return the batches, each after its length, that fill `payload[at:end]`; raises ValueError.
+    """Parse the length-prefixed batches in `payload[at:end]`, raising ValueError if they are malformed.
 
-    `make` gets the fields of a `redraft.replica.request_batch.RequestBatch`.
+    `make` is called with the fields of each `redraft.replica.request_batch.RequestBatch`.
     """
     _check(at <= end <= len(payload))
     batches = []

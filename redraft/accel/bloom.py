@@ -1,8 +1,9 @@
-"""The bits of Bloom filters, in C or in Python; the `_python` functions specify `native/bloom/`.
+"""Tests and sets the bits of Bloom filters; the `_python` functions specify `native/bloom/`.
 
-An item has two hashes, as in RedisBloom.  Its bits in a layer are (start + n * step) mod 2**64 mod `modulus`,
-for each n below the layer's number of hashes.  Bit 0 is the lowest of the first byte.  A layer's bytes are
-cut into pieces of PIECE_BYTES, of which only the last may be shorter; a missing piece is all zeros.
+As in RedisBloom, an item has two hashes, `start` and `step`.  Its bits in a layer are (start + n * step) mod
+2**64 mod `modulus`, for each n below the layer's number of hashes.  Bit 0 is the lowest bit of the first
+byte.  A layer is stored in chunks of PIECE_BYTES, called pieces.  Only the last piece may be shorter, and a
+missing piece is all zeros.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from redraft.accel.twins.hyperloglog import murmur_hash_64a
 
 PIECE_BYTES: Final = 1024
 ABSENT, PRESENT, ADDED = range(3)
-"""What is known of an item."""
+"""An item's state during a Bloom filter lookup: not found so far, found, or newly added."""
 
 Shape = tuple[int, int, int, int]
-"""Of a layer: the number of its first piece, its bytes, its modulus, and its number of hashes."""
+"""A filter layer's first piece number, size in bytes, modulus, and number of hash functions."""
 Load = Callable[[list[bytes]], list[bytes | None]]
-"""Returns pieces by their names."""
+"""A callback that loads chunks of the bit array by name, returning None for those not stored."""
 Change = tuple[bytes, bytes, bytes | None]
-"""A piece's name, its new bytes, and its old ones."""
+"""A changed chunk of the bit array: its name, its new bytes, and its old bytes or None."""
 
 piece_name: Final = struct.Struct(">I").pack
 
@@ -32,7 +33,7 @@ _HASH: Final = struct.Struct("<QQ")
 
 
 def hash_items_python(items: list[bytes], /) -> bytes:
-    """Return the hashes of items, for `probe`."""
+    """Return each item's two 64-bit hashes, packed for `probe`."""
     starts = ((item, murmur_hash_64a(item, _SEED)) for item in items)
     return b"".join([_HASH.pack(start, murmur_hash_64a(item, start)) for item, start in starts])
 
@@ -40,9 +41,9 @@ def hash_items_python(items: list[bytes], /) -> bytes:
 def probe_python(
     hashes: bytes, states: bytes, shape: Shape, room: int, load: Load, /
 ) -> tuple[bytes, list[Change]]:
-    """Look for the ABSENT items in a layer, in order, and add up to `room` of those that it lacks.
+    """Test the ABSENT items against a filter layer, in order, and add up to `room` of those not found.
 
-    Returns the new states and the changed pieces.  `load` is called once, for all pieces of these items.
+    Return the new states and the changed pieces.  `load` is called once, with all the pieces needed.
     """
     first, size, modulus, count = shape
     bits_by_item = {

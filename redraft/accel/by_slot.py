@@ -1,7 +1,8 @@
-"""Numbers by slot and sets of slots: a replica has several, and a node may have thousands of replicas.
+"""Compact per-slot counters and sets of slots.
 
-The classes here are the specification of `native/engine/by_slot.c`.  There the numbers take 1 KiB, and as
-much again for each run of 128 slots that was written to; a set takes 2 KiB.
+Size matters because each replica has several, and a node may have thousands of replicas.  These classes
+specify `native/engine/by_slot.c`, where the counters take 1 KiB plus 1 KiB for each page of 128 slots that
+has been written, and a set takes 2 KiB.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from redraft.accel.twins.scan import SLOTS
 
 
 class PythonSlotNumbers:
-    """A signed number of 64 bits for each slot, 0 unless it was set."""
+    """A signed 64-bit integer for each slot, initially 0."""
 
     __slots__ = ("_numbers",)
     __hash__ = None  # type: ignore[assignment]
@@ -35,15 +36,15 @@ class PythonSlotNumbers:
         return isinstance(other, PythonSlotNumbers) and self.nonzero() == other.nonzero()
 
     def nonzero(self) -> dict[int, int]:
-        """Return the numbers other than 0, in the order of their slots."""
+        """Return a dict of the slots whose number is not 0, in slot order."""
         return {slot: number for slot, number in sorted(self._numbers.items()) if number}
 
 
 class PythonSlotSet(set[int]):
-    """Slots, and the -1 and -2 that the scan reports in place of one.
+    """A set of slots, which may also contain the scanner's NO_KEY (-1) and SEVERAL (-2).
 
-    Of the methods of a set, C has `in`, `len`, `iter`, `isdisjoint`, `update`, `difference_update`, and `==`
-    with its own kind.
+    The only set operations that the C version supports are `in`, `len`, `iter`, `isdisjoint`, `update`,
+    `difference_update`, and `==` with another SlotSet.
     """
 
     __slots__ = ()
@@ -62,7 +63,7 @@ _ALL_SLOTS: Final = tuple(range(SLOTS))
 
 
 def by_slot(numbers: Sequence[int]) -> SlotNumbers:
-    """Return the numbers of a sequence that has one for each slot, or none at all."""
+    """Convert a sequence indexed by slot to SlotNumbers.  An empty sequence gives all zeros."""
     return SlotNumbers(dict(zip(compress(_ALL_SLOTS, numbers), filter(None, numbers), strict=True)))
 
 

@@ -1,6 +1,6 @@
-"""The machine's clocks, in C or in Python; the `_python` functions specify `native/clock/`.
+"""The system clocks, in C or in Python; the `_python` functions specify `native/clock/`.
 
-A request reads them some twenty times on its way.
+They are worth writing in C because serving one request reads them about twenty times.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from redraft.accel.native import NATIVE
 
 
 def now_ms_python() -> float:
-    """Return monotonic time, including the time while the machine is suspended."""
+    """Return monotonic time in milliseconds, including any time that the machine was suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) * 1000.0
 
 

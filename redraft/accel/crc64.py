@@ -20,14 +20,13 @@ _TABLE = [_table_entry(byte) for byte in range(256)]
 
 
 def crc64_python(data: bytes, crc: int = 0) -> int:
-    """Return the checksum of `data`, computed in Python."""
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8
     return crc
 
 
 def crc64(data: bytes, crc: int = 0) -> int:
-    """Return the checksum of `data`; `crc` is that of the bytes before it."""
+    """Return the CRC-64 of `data`, continuing from the checksum `crc` of any preceding bytes."""
     if NATIVE is None:
         return crc64_python(data, crc)
     checksum: int = NATIVE.lib.redraft_crc64(data, len(data), crc)

@@ -19,7 +19,7 @@ _ARGS = 1 << 14
 
 
 class _State:
-    """The command table from `configure`, and the arrays of `scan_args`."""
+    """The command table set by `configure`, and the output arrays that `scan_args` reuses."""
 
     table: Any = ffi.gc(lib.redraft_commands_new(), lib.redraft_commands_free)
     commands: Any = ffi.new("int64_t[]", 3 * _ARGS)
@@ -28,7 +28,6 @@ class _State:
 
 
 def configure(commands: Sequence[CommandSpec]) -> None:
-    """Set the command table, before the first scan."""
     table = ffi.gc(lib.redraft_commands_new(), lib.redraft_commands_free)
     for position, (name, kind, arity, first, last, step) in enumerate(commands):
         added = lib.redraft_commands_add(table, name, len(name), kind, arity, first, last, step)
@@ -37,8 +36,6 @@ def configure(commands: Sequence[CommandSpec]) -> None:
 
 
 class Scanner(twin.Scanner):
-    """Scans requests and keeps the commands that it found until the next scan."""
-
     def __init__(
         self,
         bulk_max: int,
@@ -54,7 +51,6 @@ class Scanner(twin.Scanner):
         self._count = 0
 
     def scan(self, data: bytes, start: int = 0) -> ScanResult:
-        """Find the complete commands in `data` from `start` on."""
         result = self._result
         _scan(
             _State.table,
@@ -74,17 +70,14 @@ class Scanner(twin.Scanner):
         return found
 
     def scan_buffer(self, data: bytearray) -> ScanResult:
-        """Do what `scan` does for a buffer, which C does not copy."""
         with ffi.from_buffer(data) as held:
             return self.scan(held)
 
     def commands(self) -> list[int]:
-        """Return end offset, id (-1: unknown), kind, slot, argc and group of each command, in a flat list."""
         flat: list[int] = _unpack(self._found, 6 * self._count)
         return flat
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
-        """Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on."""
         with ffi.from_buffer(data) as held:
             lib.redraft_probe(self.bulk_max, held, cursor, left, len(data), self._result)
         result = _unpack(self._result, _RESULT)
@@ -92,19 +85,17 @@ class Scanner(twin.Scanner):
 
 
 def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], list[int]]:
-    """Do what `scan_args` does for a buffer, which C does not copy."""
     with ffi.from_buffer(data) as held:
         return scan_args(held)
 
 
 def scan_args(data: bytes) -> tuple[list[int], list[int]]:
-    """Parse complete, valid requests."""
     state = _State
     size = len(data)
     count = _scan_args(state.table, data, size, state.commands, _ARGS, state.args, _ARGS, state.found)
     if count >= 0:
         return _unpack(state.commands, 3 * count), _unpack(state.args, 2 * state.found[0])
-    if count == -2:  # rare: the largest arrays that these bytes can need
+    if count == -2:  # The shared arrays are too small, which is rare.  Allocate for the worst case.
         commands, args = ffi.new("int64_t[]", size), ffi.new("int64_t[]", size)
         count = _scan_args(state.table, data, size, commands, size // 3, args, size // 2, state.found)
         if count >= 0:

@@ -1,4 +1,4 @@
-"""Doubles in replies, in C or in Python; `double_text_python` specifies `native/engine/doubles.h`."""
+"""Formats doubles for replies; `double_text_python` specifies `native/engine/doubles.h`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ _INTEGER_MAX: Final = 1 << 62
 
 
 def double_text_python(number: float, shortest: bool = True, /) -> bytes:
-    """Return a number as Redis 7.2 writes it; without `shortest` as Redis 7.0 does, with 17 digits.
+    """Format a number as Redis 7.2 does, or with 17 digits like Redis 7.0 if `shortest` is false.
 
-    Integers up to 2^62 have all their digits, other numbers the fewest that identify them.  There is an
-    exponent instead of more than seven trailing zeros, and instead of seven or more decimals unless the
-    number is between 0.001 and 10,000.
+    Integers up to 2^62 are written in full, and other numbers with the fewest digits that round-trip.
+    Exponent notation replaces more than seven trailing zeros.  It also replaces seven or more decimals,
+    unless the number is between 0.001 and 10,000.
     """
     if not shortest or not math.isfinite(number) or number == 0:
         return b"%.17g" % number

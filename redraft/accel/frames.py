@@ -12,24 +12,24 @@ from typing import TYPE_CHECKING, Any
 from redraft.accel.native import NATIVE
 
 Layout = tuple[int, type[Any], str, tuple[str, ...]]
-"""The type of a frame, the class of its message, a letter for each field, and the names of the fields.
+"""A frame's layout: its type code, its message class, a format letter per field, and the field names.
 
-The letters are `Q`, `I`, `B` and `?` as in `struct`.  The last field may also be `b`, bytes up to the end of
-the frame; `r`, replies; or `e`, log entries that follow the index in the second field.
+The letters `Q`, `I`, `B` and `?` are as in `struct`.  The last field may also be `b` (the rest of the frame
+as bytes), `r` (replies), or `e` (log entries, numbered on from the index in the second field).
 """
 
 
 def configure_python(_layouts: Sequence[Layout], _entry: type[Any], _bytes_max: int, /) -> None:
-    """Say which frames to handle, and the class of log entries; `bytes_max` limits frames and buffers."""
+    """Register the frame layouts and the log entry class.  `bytes_max` caps frame and buffer sizes."""
 
 
 def append_frame_python(_buffer: bytearray, _group: int, _message: object, /) -> bool:
-    """Append the frame of a message, and return True; or leave the buffer as it is."""
+    """Append a message's frame to the buffer and return True, or decline by returning False."""
     return False
 
 
 def decode_frames_python(_data: bytes, start: int, _messages: list[Any], /) -> int:
-    """Append (group, message) for frames from `start` on; return where the first other frame begins."""
+    """Decode frames at `start` into (group, message) pairs.  Return the offset of the first not decoded."""
     return start
 
 

@@ -2,12 +2,11 @@
 
     `*` any bytes, `?` any byte, `[abc]` `[a-z]` `[^abc]` one byte of a class, `\\` quotes the next byte
 
-One pattern and one text are matched by `compile_pattern`, many in C (`native/glob.c`), for which the Python
-functions are the specification.
+Single matches use `compile_pattern`.  Bulk matches run in `native/glob.c`, which the Python code specifies.
 
-A pattern becomes a regular expression that does not backtrack over a `*`: each piece between two stars
-matches at the first place where it fits.  That is enough to match the whole, and it bounds the time that a
-hostile pattern can take.
+A pattern is compiled to a regular expression that never backtracks over a `*`: each part between two stars
+matches at the earliest possible position.  This loses no matches, and it bounds the time that a hostile
+pattern can take.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from redraft.accel.native import NATIVE
 
 
 def _class(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """Return the expression of the class whose `[` is before `at`, and the offset after the class.
+    """Translate the character class whose `[` precedes `at`.  Return its regex and the offset after it.
 
     As in Redis, a class may lack its `]`, an empty class matches nothing, and ranges may be reversed.
     """
@@ -68,14 +67,14 @@ def compile_pattern(pattern: bytes) -> re.Pattern[bytes]:
             pieces[-1] += re.escape(character)
     if len(pieces) == 1:
         return re.compile(pieces[0] + rb"\Z", re.DOTALL)
-    if len(pieces) > 2 and not any(pieces):  # `*` matches the empty key, `**` does not
+    if len(pieces) > 2 and not any(pieces):  # `*` matches the empty key, but `**` does not.
         return re.compile(rb".+\Z", re.DOTALL)
     between = b"".join(b"(?>.*?%b)" % piece for piece in pieces[1:-1] if piece)
     return re.compile(b"%b%b.*%b\\Z" % (pieces[0], between, pieces[-1]), re.DOTALL)
 
 
 def matches(pattern: bytes, text: bytes) -> bool:
-    """Whether the whole text matches a pattern."""
+    """Return whether the whole text matches a glob pattern."""
     return compile_pattern(pattern).match(text) is not None
 
 
@@ -83,12 +82,10 @@ def matches(pattern: bytes, text: bytes) -> bool:
 
 
 def matching_texts_python(pattern: bytes, texts: Sequence[bytes]) -> list[bytes]:
-    """Return the texts that match a pattern, by regular expressions."""
     return list(filter(compile_pattern(pattern).match, texts))
 
 
 def matching_texts(pattern: bytes, texts: Sequence[bytes]) -> list[bytes]:
-    """Return the texts that match a pattern."""
     if NATIVE is None:
         return matching_texts_python(pattern, texts)
     ffi, found = NATIVE.ffi, bytearray(len(texts))
@@ -101,7 +98,7 @@ def matching_texts(pattern: bytes, texts: Sequence[bytes]) -> list[bytes]:
 
 
 class Patterns:
-    """Patterns that are matched together."""
+    """A list of glob patterns, packed so that one C call matches a text against all of them."""
 
     __slots__ = ("_joined", "_patterns", "_sizes")
 
@@ -110,11 +107,10 @@ class Patterns:
         self._joined, self._sizes = b"".join(self._patterns), array("I", map(len, self._patterns))
 
     def matching_python(self, text: bytes) -> list[bytes]:
-        """Return the patterns that match a text, in their order, by regular expressions."""
         return [pattern for pattern in self._patterns if matches(pattern, text)]
 
     def matching(self, text: bytes) -> list[bytes]:
-        """Return the patterns that match a text, in their order."""
+        """Return the patterns that match a text, in their original order."""
         if NATIVE is None:
             return self.matching_python(text)
         ffi, found = NATIVE.ffi, bytearray(len(self._patterns))

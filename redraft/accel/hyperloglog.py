@@ -30,7 +30,6 @@ if TYPE_CHECKING or NATIVE is not None:
 def add_elements(
     registers: bytearray, elements: Sequence[bytes], room: int, *, dense: bool
 ) -> tuple[bool, int]:
-    """Add elements to encoded registers."""
     length, added, changed = ffi.new("size_t *", len(registers)), ffi.new("size_t *"), ffi.new("int *")
     data, sizes = b"".join(elements), array("I", map(len, elements))
     registers.extend(bytes(max(0, room - len(registers))))
@@ -46,7 +45,6 @@ def add_elements(
 
 
 def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
-    """Raise sparse registers to at least `values`; raises CorruptError."""
     length = ffi.new("size_t *", len(registers))
     registers.extend(bytes(max(0, room - len(registers))))
     with ffi.from_buffer("uint8_t[]", registers) as held:
@@ -58,7 +56,6 @@ def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
 
 
 def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool) -> bytes:
-    """Return the larger of the values and those of encoded registers; raises CorruptError."""
     merged = bytearray(values)
     with ffi.from_buffer("uint8_t[]", merged) as held:
         result = lib.redraft_hll_merge(held, ffi.from_buffer("uint8_t[]", registers), len(registers), dense)
@@ -68,11 +65,10 @@ def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool)
 
 
 def histogram(values: bytes) -> list[int]:
-    """Return how many registers have each value, from 0 to 63."""
     counts = ffi.new("uint32_t[64]")
     lib.redraft_hll_histogram(ffi.from_buffer("uint8_t[]", values), counts)
     return list(counts)
 
 
-if not TYPE_CHECKING and NATIVE is None:  # The twins replace the calls into C above.
+if not TYPE_CHECKING and NATIVE is None:  # Without the extension, use the Python versions instead.
     from redraft.accel.twins.hyperloglog import add_elements, histogram, merge_registers, raise_registers

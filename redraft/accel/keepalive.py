@@ -1,13 +1,12 @@
-"""The keepalive thread in C or in Python; `PythonKeepalive` specifies `native/keepalive.c`.
+"""The keepalive thread, in C or in Python; `PythonKeepalive` specifies `native/keepalive.c`.
 
-It tells the peers that this node is alive while its main thread is busy with one long command.  Once the main
-thread has not checked in for BUSY_AFTER_S, but uses the processor, each connection gets a message every
-INTERVAL_S (`is_busy`).  A thread that hangs in a system call gets no messages, and one that is busy for
-BUSY_MAX_S none any more: others take over its groups.  Inside Lua the limit is SCRIPT_BUSY_MAX_S: a long log
-entry would keep the next leader just as busy, but a script runs on one node only.
+The thread tells peers that this node is alive while its main thread is busy with one long command.  If the
+main thread has not checked in for BUSY_AFTER_S but is still using the CPU, a message is sent on each
+connection every INTERVAL_S.  Nothing is sent if the main thread is stuck in a system call or has been busy
+for BUSY_MAX_S, so that other nodes take over its groups.  Inside Lua the limit is SCRIPT_BUSY_MAX_S: a slow
+log entry would keep the next leader just as busy, whereas a script runs on only one node.
 
-In Python the thread needs the interpreter, which a single long operation, such as sorting, may keep for
-seconds.
+The Python version needs the GIL, which a single long operation such as a sort can hold for seconds.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ SCRIPT_BUSY_MAX_S: Final = 1.0
 
 
 def encode_message(message: int, key: bytes, sequence: int) -> bytes:
-    """Return a message as it is sent after `sequence` others: with a MAC if there is a key."""
+    """Encode a keepalive.  With a key, append a MAC that also covers the message's sequence number."""
     data = MESSAGE.pack(message)
     if not key:
         return data
@@ -47,47 +46,50 @@ def encode_message(message: int, key: bytes, sequence: int) -> bytes:
 
 
 def is_busy(silent_s: float, used_s: float, busy_max_s: float = BUSY_MAX_S) -> bool:
-    """Whether to tell the peers that the watched thread is busy.
+    """Return whether to tell the peers that the watched thread is busy.
 
-    It has not checked in for `silent_s`, and used the processor for `used_s` in the last interval.
+    `silent_s` is the time since its last check-in, and `used_s` is its CPU time in the last interval.
     """
     return BUSY_AFTER_S < silent_s < busy_max_s and used_s > 0.0
 
 
 class PythonKeepalive:
-    """Watches the thread that creates it."""
+    """Sends keepalives to peers while the thread that created this object is busy."""
 
     in_script: MutableSequence[int] = bytearray(1)
-    """The process sets this flag while its main thread is inside Lua.  A call would cost too much."""
+    """Element 0 is set while the main thread runs Lua.  A method call would be too slow for this."""
 
     def __init__(self) -> None:
         self._cpu_clock = time.pthread_getcpuclockid(threading.get_ident())
         self._lock = threading.Lock()
         self._stopped = threading.Event()
-        self._connections: dict[socket.socket, tuple[bytes, int]] = {}  # key, sequence
+        # Maps each socket to its signing key and the number of messages sent.
+        self._connections: dict[socket.socket, tuple[bytes, int]] = {}
         self._message = 0
         self._checked_in_s = time.monotonic()
         self._thread = threading.Thread(target=self._run, name="redraft-keepalive", daemon=True)
         self._thread.start()
 
     def check_in(self, message: int) -> None:
-        """The watched thread is not busy now; `message` is what to send when it is."""
+        """Report that the watched thread is responsive, and set the message to send once it is busy."""
         self._checked_in_s, self._message = time.monotonic(), message
 
     def add(self, connection: socket.socket, key: bytes = b"") -> None:
-        """Send on this non-blocking socket, signed if `key` is set; raises OSError if there are too many."""
+        """Register a non-blocking socket and an optional signing key.
+
+        Raise OSError if there are too many.
+        """
         with self._lock:
             if len(self._connections) >= CONNECTIONS_MAX:
                 raise OSError(errno.ENOSPC, "too many keepalive connections")
             self._connections[connection] = key, 0
 
     def remove(self, connection: socket.socket) -> None:
-        """Send nothing more on this socket: it may be closed."""
+        """Stop sending on a socket, so that the caller may close it."""
         with self._lock:
             self._connections.pop(connection, None)
 
     def stop(self) -> None:
-        """End the thread."""
         self._stopped.set()
         self._thread.join()
 
@@ -106,12 +108,12 @@ class PythonKeepalive:
         data = encode_message(self._message, key, sequence)
         with contextlib.suppress(OSError):
             if connection.send(data) < len(data):
-                connection.shutdown(socket.SHUT_RDWR)  # a part of a message would shift all later ones
+                connection.shutdown(socket.SHUT_RDWR)  # A partial send would misalign all later messages.
             self._connections[connection] = key, sequence + 1
 
 
 class NativeKeepalive:
-    """Does the same with a thread that needs no interpreter lock."""
+    """The C version of `PythonKeepalive`, whose thread does not need the GIL."""
 
     in_script: MutableSequence[int] = lib.redraft_keepalive_in_script if NATIVE else bytearray(1)
 
@@ -121,21 +123,17 @@ class NativeKeepalive:
             raise OSError(errno.EAGAIN, "the keepalive thread can't be started")
 
     def check_in(self, message: int) -> None:
-        """The watched thread is not busy now; `message` is what to send when it is."""
         lib.redraft_keepalive_check_in(self._keepalive, message)
 
     def add(self, connection: socket.socket, key: bytes = b"") -> None:
-        """Send on this non-blocking socket, signed if `key` is set; raises OSError if there are too many."""
         assert len(key) in (0, KEY_BYTES)
         if lib.redraft_keepalive_add(self._keepalive, connection.fileno(), key or ffi.NULL):
             raise OSError(errno.ENOSPC, "too many keepalive connections")
 
     def remove(self, connection: socket.socket) -> None:
-        """Send nothing more on this socket: it may be closed."""
         lib.redraft_keepalive_remove(self._keepalive, connection.fileno())
 
     def stop(self) -> None:
-        """End the thread."""
         if self._keepalive is not None:
             lib.redraft_keepalive_stop(self._keepalive)
             self._keepalive = None

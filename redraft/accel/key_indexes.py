@@ -1,8 +1,8 @@
-"""A log index for each hash of a key: the tables of `redraft.storage.keyspace.recent_writes`.
+"""Maps key hashes to log indexes, for `redraft.storage.keyspace.recent_writes`.
 
 `PythonKeyIndexes` is the specification of `native/engine/key_indexes.c`.
 
-    dump = { hash u64, index i64 }    big-endian, in the order of the hashes
+    dump = { hash u64, index i64 }    big-endian, sorted by hash
 """
 
 from __future__ import annotations
@@ -17,16 +17,19 @@ from redraft.accel.twins.hyperloglog import murmur_hash_64a
 DUMPED: Final = struct.Struct(">Qq")
 BUCKETS: Final = 1 << 14
 BUCKET_SHIFT: Final = 50
-"""The hash of a table `by_bucket` is the bucket, shifted left by this."""
+"""With `by_bucket`, a key's 64-bit hash is its bucket number shifted left by this many bits."""
 
 
 class PythonKeyIndexes:
-    """The hash is MurmurHash64A, or `by_bucket` the last 14 bits of CRC-32.  The index 0 stands for none."""
+    """Maps key hashes to log indexes.
+
+    The hash is MurmurHash64A, or with `by_bucket` the low 14 bits of the CRC-32.
+    """
 
     __slots__ = ("_hash", "_indexes")
 
     def __init__(self, dumped: bytes = b"", *, by_bucket: bool = False, expected: int = 0) -> None:  # noqa: ARG002
-        """Begin with a `dump`; C makes room for the `expected` number of keys at once."""
+        """Load the output of `dump`.  The C version preallocates room for `expected` keys."""
         if len(dumped) % DUMPED.size:
             raise ValueError("not a dump of KeyIndexes")
         self._hash = _hash_by_bucket if by_bucket else murmur_hash_64a
@@ -36,16 +39,16 @@ class PythonKeyIndexes:
         return len(self._indexes)
 
     def put(self, key: bytes, index: int, /) -> None:
-        """Set the index of a key's hash, unless it is 0."""
+        """Store a log index under a key's hash.  An index of 0 is ignored."""
         if index:
             self._indexes[self._hash(key)] = index
 
     def get(self, key: bytes, /) -> int:
-        """Return the index of a key's hash."""
+        """Return the log index stored under a key's hash, or 0 if there is none."""
         return self._indexes.get(self._hash(key), 0)
 
     def dump(self) -> bytes:
-        """Return the contents; the order in which they were put does not matter."""
+        """Serialize the table.  The result does not depend on insertion order."""
         return b"".join([DUMPED.pack(*each) for each in sorted(self._indexes.items())])
 
 

@@ -1,8 +1,8 @@
-"""Lets the reads of an extension module fail where they would wait for the disk.
+"""Makes an extension module's reads fail instead of waiting for the disk.
 
-`native/library_reads.c` wraps the module's calls of pread.  So the node's thread can read what the page cache
-has, and no more; and another thread can wait for the rest without the interpreter's lock, which the module
-would keep.  Python can't do that: without the C extension all reads wait.
+`native/library_reads.c` intercepts the module's pread calls.  The event loop can then read only what is in
+the page cache, while another thread waits for the rest without the GIL, which the module itself would hold.
+There is no Python equivalent: without the C extension, all reads block.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ def redirect_reads(module: ModuleType) -> bool:
 
 
 def tells_waits(file: Path) -> bool:
-    """Whether the file system of a file can refuse a read that would wait."""
-    if not hasattr(os, "RWF_NOWAIT"):  # a Python that was built with an old C library
+    """Return whether a file's file system supports non-blocking reads (RWF_NOWAIT)."""
+    if not hasattr(os, "RWF_NOWAIT"):  # This Python was built against an old C library.
         return False
     with file.open("rb") as opened:
         try:
@@ -36,9 +36,10 @@ def tells_waits(file: Path) -> bool:
 
 
 def without_waiting(read: Callable[..., T], *arguments: object, may_open: bool = False) -> T:
-    """Call a function of a prepared module; raises BlockingIOError if it needs what is not in the page cache.
+    """Call into a redirected module, raising BlockingIOError if it needs data outside the page cache.
 
-    That takes the place of whatever the module has made of the refusal.  To open a file counts as a wait.
+    That error replaces whatever the module returned or raised.  Opening a file also counts as blocking,
+    unless `may_open` is set.
     """
     assert NATIVE is not None
     NATIVE.lib.redraft_refuse_waits(may_open)
@@ -50,6 +51,6 @@ def without_waiting(read: Callable[..., T], *arguments: object, may_open: bool =
 
 
 def wait_for_refused(ahead_bytes: int) -> None:
-    """Wait until the page cache has what this thread was refused last; other threads run meanwhile."""
+    """Load the data of this thread's last refused read into the page cache, with the GIL released."""
     assert NATIVE is not None
     NATIVE.lib.redraft_wait_for_refused(ahead_bytes)

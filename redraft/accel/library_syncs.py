@@ -1,9 +1,9 @@
-"""Lets other threads run while an extension module that keeps the interpreter's lock syncs a file.
+"""Releases the GIL while an extension module that would otherwise hold it syncs a file.
 
-`native/library_syncs.c` wraps the module's calls of fsync and fdatasync; each is still made, and has the same
-result.  Python can't do that: without the C extension the lock stays held.
+`native/library_syncs.c` intercepts the module's fsync and fdatasync calls.  Every call is still made and
+returns the same result.  There is no Python equivalent: without the C extension, the GIL stays held.
 
-It also paces the writes of RocksDB's compactions, because rocksdict can't change the rate of an open store.
+The same code throttles RocksDB's compactions, because rocksdict can't change the rate of an open store.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from redraft.accel.native import NATIVE
 
 
 def redirect_syncs(module: ModuleType) -> None:
-    """Prepare an extension module for `unlocked_syncs`; one that the C code can't handle stays as it is."""
+    """Prepare an extension module for `unlocked_syncs`.  Do nothing if the module can't be patched."""
     if NATIVE is not None:
         NATIVE.lib.redraft_redirect_syncs(os.fsencode(module.__file__ or ""))
 
 
 @contextmanager
 def unlocked_syncs(*, reads_too: bool = False) -> Iterator[None]:
-    """Release the interpreter's lock during the syncs that such modules make in this thread.
+    """Release the GIL whenever a module prepared by `redirect_syncs` syncs in this thread.
 
-    The thread waits for the lock after each sync.  So the module must not hold a mutex there that another
-    thread may wait for while it has the lock.  `reads_too` is only safe for a store that no other thread
-    uses.
+    The thread reacquires the GIL after each sync.  To avoid deadlock, the module must not then hold a mutex
+    that another thread might wait for while holding the GIL.  `reads_too` is safe only for a store that no
+    other thread uses.
 
-    The files that it writes meanwhile stay in the page cache, even if it advises the kernel to drop them.
+    Files written meanwhile stay in the page cache, even if the module advises the kernel to drop them.
     """
     if NATIVE is None:
         yield
@@ -48,6 +48,6 @@ def pace_compactions(bytes_per_s: float) -> int:
 
 
 def hurry_compactions(seconds: int) -> None:
-    """Let those threads ignore their rate for some time from now on.  This replaces an earlier call."""
+    """Suspend the compaction rate limit for the next `seconds`, replacing any earlier suspension."""
     if NATIVE is not None:
         NATIVE.lib.redraft_hurry_compactions(seconds)

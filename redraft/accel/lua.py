@@ -1,4 +1,4 @@
-"""Lua's libraries and `redis.call` in C (`native/lua/`); `transactions/scripting/lua/` has the twins."""
+"""Lua's libraries and `redis.call` in C (`native/lua/`), specified by `transactions/scripting/lua/`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ if TYPE_CHECKING or NATIVE is not None:
     from redraft.accel import _lua
     from redraft.accel._lua import run, take_bridge
 else:
-    run = take_bridge = None  # without a library nobody calls them
+    run = take_bridge = None  # These are never called without the C extension.
 
 
 def library_for(interpreter_path: str) -> bytes | None:
-    """Return the file that a Lua state of this shared library may load; None if it has to use the twins."""
+    """Return the path of the C library for a Lua interpreter to load, or None if it must use pure Lua."""
     if NATIVE is None or not _lua.bind(os.fsencode(interpreter_path)):
         return None
     return os.fsencode(_lua.__file__)

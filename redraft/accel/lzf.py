@@ -1,10 +1,10 @@
-"""Decompresses LZF, which Redis uses for strings in payloads, and writes it for runs of zeros.
+"""Decompresses LZF, which Redis uses for strings in payloads, and compresses runs of zeros.
 
     data    = (literal | copy)*
     literal = 1 byte below 0x20: the number of bytes that follow, minus one
     copy    = 3 bits length, 5 bits distance; one more byte of length if it is 7; one byte of distance
 
-A copy is two bytes longer than its length, and its source is one byte further back than its distance.
+A copy produces length + 2 bytes, starting distance + 1 bytes back in the output.
 `decompress_part_python` is the specification of `native/lzf.c`.
 """
 
@@ -16,16 +16,16 @@ from typing import Final
 from redraft.accel.native import NATIVE
 
 DISTANCE_MAX: Final = 8192
-GROWTH_MAX: Final = 88  # three bytes stand for up to 264
+GROWTH_MAX: Final = 88  # The highest expansion ratio: three bytes decode to at most 264.
 _LITERAL_END: Final = 0x20
 _LONG: Final = 7
 _REPEAT: Final = b"\xe0\xff\0"
 _REPEAT_BYTES: Final = 264
-"""The longest copy of the last byte, and its length."""
+"""`_REPEAT` is the longest LZF item that repeats the previous byte, and it produces this many bytes."""
 
 
 def compress_sparse(parts: Iterable[tuple[int, bytes]], size: int) -> bytes:
-    """Return the LZF of `size` bytes that are zero but for some parts, given in order with their offsets."""
+    """Compress `size` bytes that are all zero except for `parts`, which are sorted (offset, data) pairs."""
     out, at = bytearray(), 0
     for offset, data in parts:
         out += _zeros(offset - at) + _literals(data)
@@ -55,9 +55,9 @@ def decompress(data: bytes, size: int) -> bytes | None:
 
 
 def decompress_part(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
-    """Return the output of the items from `at` on that fit into `room`, and the offset of the next item.
+    """Decompress whole items at `at` into at most `room` bytes.  Return the output and the next offset.
 
-    `before` has the last DISTANCE_MAX bytes of the earlier output.  The result is None for invalid data.
+    `before` holds the last DISTANCE_MAX bytes of earlier output.  Return None if the data is invalid.
     """
     if NATIVE is None:
         return decompress_part_python(data, at, before, room)
@@ -70,7 +70,6 @@ def decompress_part(data: bytes, at: int, before: bytes, room: int) -> tuple[byt
 
 
 def decompress_part_python(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
-    """Do what `decompress_part` does, in Python."""
     out = bytearray(before)
     while at < len(data):
         control = data[at]
@@ -86,7 +85,7 @@ def decompress_part_python(data: bytes, at: int, before: bytes, room: int) -> tu
             if start < 0:
                 return None
             run = bytes(out[start : start + length])
-            run = (run * (length // len(run) + 1))[:length]  # a copy may overlap its source
+            run = (run * (length // len(run) + 1))[:length]  # A copy may overlap its source.
         if len(out) + len(run) > len(before) + room:
             break
         out += run

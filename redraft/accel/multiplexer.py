@@ -1,30 +1,31 @@
 """The interface of the multiplexer, the part of the fast path that is written in C (`native/frontend/`).
 
-The multiplexer serves the client sockets that are attached to it, for as long as they send commands that it
-can plan.  It reads the ready sockets, joins their requests into one *bundle* for each group, and later sends
-each client its replies.  It handles no other case and no error: it reports the socket, and `detach` returns
-all that it knows of the client.  It plans these commands:
+The multiplexer serves attached client sockets for as long as they send commands that it supports.  It reads
+the ready sockets, combines their requests into one *bundle* per group, and later sends each client its
+replies.  On any other command or any error it reports the socket to the caller, and `detach` hands over the
+client's state.  Commands are planned as follows:
 
-    a command with the keys of one group    a request for that group
-    MULTI ... EXEC with those of one group  one request (`redraft.commands.transaction`)
-    either with keys of several groups      a request for JOINED, as are the others of its pipeline
-    MULTI without its EXEC                  answered at once, and kept until the rest comes
-    WATCH with the keys of one group        a request for that group; the commands after it wait for its reply
-    a local command, such as PING           a request for the node
-    a local command that must wait          executed *afterwards*: when the group has replied
-    a script that comes alone               a request for the node, as it was sent
+    a command with keys in one group      a request for that group
+    MULTI ... EXEC within one group       a single request (`redraft.commands.transaction`)
+    either, with keys in several groups   a request for JOINED, like the other requests of its pipeline
+    MULTI without its EXEC                answered at once, and buffered until the rest arrives
+    WATCH with keys in one group          a request for that group; later commands wait for its reply
+    a local command, such as PING         a request for the node
+    a local command that must wait        deferred until the group has replied (*afterwards*)
+    a script sent on its own              passed to the node unchanged
 
-The caller's tables say which command is what, and what the client may do.
+The caller supplies each command's role and each client's permissions.
 
-Always true: a pipeline is planned as a whole, up to a WATCH, or not at all; one that would get an error from
-the node is not planned.  Commands wait for afterwards only at the end of a pipeline for one group.
+Invariants:
 
-A client has at most one pipeline in flight, and is not read meanwhile; its requests for one
-group follow each other in one bundle, in the order sent; its replies are sent together, in the order of its
-commands.
+- A pipeline is accepted as a whole (up to a WATCH) or not at all, and never if the node would reject a part.
+- Commands are deferred only at the end of a pipeline that addresses a single group.
+- A client has at most one pipeline in flight, and its socket is not read meanwhile.
+- A client's requests for one group are contiguous in one bundle, in the order sent.
+- A client's replies are sent together, in the order of its commands.
 
-The ordinary path of a connection specifies the replies, and serves all clients if there is no C extension.
-The tests also compare each call with a model, `tests/accel/multiplexer_model.py`.
+The ordinary connection code specifies the replies, and serves all clients if there is no C extension.  The
+tests also compare each call with a model, `tests/accel/multiplexer_model.py`.
 """
 
 from __future__ import annotations
@@ -41,115 +42,143 @@ SCRIPTS: Final = 0
 JOINED: Final = 0xFFFF
 LOCAL: Final = 1 << 16
 ANSWERED: Final = LOCAL + 1
-"""These stand in place of a group: the node runs the script; it divides the requests among their groups; it
-executes the command; the reply is known already."""
+"""The pseudo-groups for requests that don't go to a single Raft group.
+
+The node runs SCRIPTS requests, divides JOINED requests among groups, and executes LOCAL requests itself.
+ANSWERED means that the reply is already known.
+"""
 
 MEMBER: Final = struct.Struct("=4q")
-"""One client's share of a bundle: its number, its descriptor, how many requests, and their bytes."""
+"""One client's share of a bundle: client number, file descriptor, request count, and size in bytes."""
 
 Events = list[tuple[int, int]]
-"""(descriptor, mask), as epoll reports them."""
+"""The (file descriptor, event mask) pairs that epoll reports."""
 Afterwards = tuple[int, int, bytes]
-"""The position of a member, and its plan's `afterwards_role` and `afterwards`."""
+"""Commands deferred until a bundle is answered: (the client's position in it, role, request bytes)."""
 Bundled = tuple[int, bytes, int, int, bool, bytes, bool, list[Afterwards]]
-"""Group, requests, their number, protocol, whether they go through the log, a MEMBER for each client, whether
-there is a transaction, and the local commands that wait for the replies."""
+"""The combined requests of many clients for one group.
+
+The fields are the group, the request bytes, the request count, the RESP version, whether the bundle goes
+through the log, a packed MEMBER per client, whether it contains a transaction, and the deferred commands.
+"""
 Received = tuple[Events, int, int, bytes, list[Bundled], list[int]]
-"""The events that are left to the caller; the bytes taken; how many clients have added to the bundles of
-`take`; a MEMBER for each client that needs only a `reply` for ANSWERED; the bundles for LOCAL; and the
-numbers of the clients whose watch has ended."""
+"""The result of `Multiplexer.receive`.
+
+1. The events that the caller must handle.
+2. The number of bytes consumed.
+3. The number of clients that added requests to the bundles that `take` returns.
+4. A packed MEMBER for each client whose replies are all known, to pass to `reply` with ANSWERED.
+5. The LOCAL bundles.
+6. The client numbers whose WATCH has ended.
+"""
 Replied = tuple[int, int, list[tuple[int, bytes | None]], list[int]]
-"""How many clients have all their replies, and the bytes sent.  Then the members that are left to the caller,
-by position: with the bytes that the socket did not take; or with None if the replies were not taken, as they
-are too large or the client is detached.  Last the descriptors that have more to read, and need an event."""
+"""The result of `Multiplexer.reply`.
+
+1. The number of clients whose pipelines are now complete.
+2. The number of bytes sent.
+3. The clients that the caller must finish, as (position in the bundle, unsent bytes).  The bytes are None if
+   the replies were not accepted, because they are too large or the client was detached.
+4. The descriptors that have more input, for which the caller must supply an event.
+"""
 Detached = tuple[int, float, list[tuple[int, bytes | None]], bytes, bytes, bytes, bool]
-"""The id of a client's last command (-1: none) and its time; for each step in flight its group and its reply,
-if that has come; an unfinished transaction; what follows that, or a WATCH; the bytes after that, which were
-read for an event that is left to the caller; and whether the socket may have more, for which no event will
-come."""
+"""The state of a client that `Multiplexer.detach` hands back.
+
+1. The id of the last command, or -1.
+2. The time of that command.
+3. (group, reply or None) for each request in flight.
+4. The commands of an unfinished transaction.
+5. The buffered input that follows them, or that follows a WATCH.
+6. Further input, read for an event that was then left to the caller.
+7. Whether the socket may have more input that epoll won't report again.
+"""
 
 
 class Stream(Protocol):
-    """Stands between the multiplexer and a socket, as TLS does; it behaves like a non-blocking socket."""
+    """A socket wrapper, such as TLS, that behaves like a non-blocking socket."""
 
     def recv(self, size: int, /) -> bytes:
-        """Return less than `size` bytes only if more comes with an event."""
+        """Read up to `size` bytes.  After a short read, any further input must trigger an epoll event."""
 
     def send(self, data: bytes, /) -> int:
-        """Return how many bytes are sent."""
+        """Send as much as possible without blocking, and return the number of bytes sent."""
 
 
 class Role(IntEnum):
-    """What a command is to the multiplexer."""
+    """How the multiplexer treats a command."""
 
     OTHER = 0
-    """Left to the caller."""
+    """The multiplexer leaves the command to its caller."""
     PLAIN = 1
-    """Taken if a scan finds its group."""
+    """The command is accepted if the scanner finds a single group for its keys."""
     CONTAINER = 2
-    """The same, but not in a transaction, and not at the end of a pipeline."""
+    """Like PLAIN, but not accepted in a transaction or last in a pipeline.
+
+    Commands that have subcommands or are forbidden in MULTI get this role.
+    """
     SCRIPT = 3
-    """Taken if it comes alone, whatever its arguments and its user."""
+    """The command is accepted if it is alone in its pipeline.  Arguments and permissions are not checked."""
     EARLY = 4
     """A local command that need not wait for the commands before it."""
     LATE = 5
-    """A local command that must."""
+    """A local command that must wait for the commands before it."""
     MULTI = 6
     EXEC = 7
     WATCH = 8
-    """Taken if it comes first."""
+    """WATCH is accepted only as the first command of a pipeline."""
     JOINABLE = 9
-    """Like PLAIN, and also taken in a pipeline for JOINED, whose commands must all read or all write."""
+    """Like PLAIN, but also accepted in a cross-group pipeline that only reads or only writes."""
     DIVISIBLE = 10
-    """Like JOINABLE, and its own keys may be in several groups."""
+    """Like JOINABLE, but the command's own keys may span several groups."""
 
 
 Permit = tuple[tuple[bytes, ...] | None, ...]
-"""Alternatives, of which one must allow a command: None always does, and patterns do if each key matches one
-of them.  For a local command the first argument has to match."""
+"""A user's alternative ACL rules for one command, at least one of which must allow it.
+
+None always allows the command.  A tuple of patterns allows it if every key matches one of them.  For a local
+command, the first argument is matched instead.
+"""
 
 
 class Watch(NamedTuple):
-    """Watched keys, as the last words of an EXEC for their group."""
+    """A client's watched keys, encoded as the last words of the EXEC request for their group."""
 
     group: int = 0
-    """0: no transaction is taken, if there are words."""
+    """The group of the watched keys.  If it is 0 while keys are watched, EXEC is left to the caller."""
     words: int = 0
     data: bytes = b""
 
 
 class Profile(NamedTuple):
-    """What a client has set up."""
+    """The connection settings that the multiplexer needs to serve a client."""
 
     proto: int
     groups: array[int]
-    """A scanner's, like `one_slot`; they may change."""
+    """The group of each slot.  The array is shared with a scanner and may change in place."""
     one_slot: bool = False
     reads_only: bool = False
     prefix: bytes = b""
-    """That of its database."""
+    """The key prefix of the client's selected database."""
     permits: Sequence[Permit] | None = None
-    """A tuple with one for each command; None: it may do everything."""
+    """A tuple of ACL rules indexed by command id, or None if everything is allowed."""
     watch: Watch = Watch()
     joins_max: int = 0
-    """The most requests of a pipeline for JOINED."""
+    """The maximum number of requests in a pipeline that runs as one cross-group transaction."""
 
 
 class NoMultiplexer:
-    """Takes the place of the multiplexer without the C extension: it leaves every event to the caller."""
+    """A stand-in for the multiplexer if there is no C extension.  It leaves every event to the caller."""
 
     def __init__(self, *_limits: object) -> None:
-        """Ignore the limits."""
+        """Accept and ignore the C multiplexer's arguments."""
 
     def attach(self, *_client: object) -> None:
-        """Ignore the client."""
+        """Do nothing, so that the ordinary connection code keeps serving the client."""
 
     def detach(self, _fd: int, /) -> Detached:
         """Report that nothing was read from the client."""
         return -1, 0.0, [], b"", b"", b"", False
 
     def receive(self, events: Events, *_rules: object) -> Received:
-        """Return all events."""
         return events, 0, 0, b"", [], []
 
 

@@ -1,8 +1,8 @@
 """Decides whether the C extension or its pure-Python replacements are used.
 
-`REDRAFT_PURE=1` selects Python; so does an extension that is missing, can't be loaded, or was built from
-other C files than those of this checkout.  The modules of this package check `NATIVE` when they are imported.
-Nothing above the package knows which one it uses.
+Python is used if `REDRAFT_PURE=1`, or if the extension is missing, can't be loaded, or was built from
+different sources than this checkout's.  The modules of this package check `NATIVE` at import time, so their
+callers need not know which implementation they get.
 
     from redraft.accel.native import NATIVE
     if NATIVE is not None:
@@ -20,12 +20,12 @@ from typing import Final
 from redraft.accel.source_id import source_id
 
 SOURCES: Final = Path(__file__).resolve().parents[2] / "native"
-"""The C files, in a checkout; an installed package has none."""
+"""The directory of C sources, which exists in a checkout but not in an installed package."""
 OUTDATED: Final = "the C extension is outdated: build it again with `python setup.py build_ext --inplace`"
 
 
 def load_native() -> tuple[ModuleType | None, str]:
-    """Return the cffi module (with `ffi` and `lib`), or None and why Python has to replace it."""
+    """Return (the cffi module, ""), or (None, the reason for falling back to Python)."""
     if os.environ.get("REDRAFT_PURE", "") not in ("", "0"):
         return None, "REDRAFT_PURE is set"
     try:

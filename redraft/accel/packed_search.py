@@ -1,8 +1,7 @@
-"""Searches the entries of a packed collection, in C or in Python.
+"""Searches a small collection that is packed into its record, in C or in Python.
 
-The functions in Python are the specification of `native/packed_search.c`.
-`redraft.storage.engine.value_record` has the format of a body.  An entry is one member with its value or
-score.
+The `_python` functions specify `native/packed_search.c`.  The format of a record's body is in
+`redraft.storage.engine.value_record`.  An entry is one member with its value or score.
 """
 
 from __future__ import annotations
@@ -14,12 +13,12 @@ from typing import Any, Final
 from redraft.accel.native import NATIVE
 
 ENTRIES_AT: Final = 3
-"""The offset of the first entry in a body."""
+"""The offset of a packed collection's first entry, after the type letter and the count."""
 NUMBER_BYTES: Final = 8
-"""The length of an integer or a score."""
+"""The size of a packed integer or score."""
 
 _LAYOUTS: Final = {b"H": (0, 2), b"S": (0, 1), b"L": (0, 1), b"I": (NUMBER_BYTES, 0), b"Z": (NUMBER_BYTES, 1)}
-"""By a body's letter: the bytes with which an entry begins, and the number of strings after them."""
+"""Maps a type letter to the size of each entry's leading number, and how many strings follow that number."""
 
 _lib: Any = NATIVE.lib if NATIVE is not None else None
 
@@ -36,12 +35,12 @@ def _entries(body: bytes) -> Iterator[tuple[int, int]]:
 
 
 def entry_offset_python(body: bytes, index: int) -> int:
-    """Return the offset of the entry with an index, or the end if there are no more entries than that."""
+    """Return the offset of entry number `index`, or `len(body)` if the index is out of range."""
     return next((at for at, _ in islice(_entries(body), index, None)), len(body))
 
 
 def find_entry_python(body: bytes, member: bytes) -> int:
-    """Return the offset of the first entry with a field or member, 0 if there is none; not for integers."""
+    """Return the offset of the first entry matching `member`, or 0.  Integer sets are not supported."""
     fixed, _ = _LAYOUTS[body[:1]]
     for at, _ in _entries(body):
         if body[at + fixed] == len(member) and body.startswith(member, at + fixed + 1):
@@ -59,19 +58,16 @@ def entry_rank_python(body: bytes, bound: bytes) -> int:
 
 
 def entry_offset_native(body: bytes, index: int) -> int:
-    """Do what `entry_offset_python` does, in C."""
     at: int = _lib.redraft_packed_offset(body, len(body), index)
     return at
 
 
 def find_entry_native(body: bytes, member: bytes) -> int:
-    """Do what `find_entry_python` does, in C."""
     at: int = _lib.redraft_packed_find(body, len(body), member, len(member))
     return at
 
 
 def entry_rank_native(body: bytes, bound: bytes) -> int:
-    """Do what `entry_rank_python` does, in C."""
     rank: int = _lib.redraft_packed_rank(body, len(body), bound, len(bound))
     return rank
 

@@ -1,6 +1,6 @@
-"""Encodes strings for DUMP, many at once in C.
+"""Encodes strings for DUMP payloads, using C for large batches.
 
-`redraft.commands.rdb.payload` and `compact_encodings` have the formats.  `encode_strings_python` and
+The formats are in `redraft.commands.rdb.payload` and `compact_encodings`.  `encode_strings_python` and
 `encode_elements_python` are the specification of `native/payload.c`.
 """
 
@@ -16,10 +16,10 @@ from typing import Any, Final
 from redraft.accel.native import NATIVE
 
 RAW: Final = -1
-"""In place of a number of bytes to skip: the string is copied as it is."""
+"""A special value in `skips` that copies the string to the output without encoding it."""
 
 NATIVE_MIN: Final = 16
-"""Fewer strings are encoded in Python, which is faster for them."""
+"""The smallest number of strings for which calling C is faster than encoding them in Python."""
 
 _INTEGER: Final = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z")
 _INT8, _INT16, _INT32 = 0xC0, 0xC1, 0xC2
@@ -27,13 +27,13 @@ _LENGTH_32, _LENGTH_64 = 0x80, 0x81
 _INTEGER_TEXT_BYTES_MAX: Final = 11
 _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
-"""The largest sizes that are encoded in one, two, three and four bytes."""
+"""The largest listpack element sizes whose backlen takes one, two, three and four bytes."""
 
 _new: Any = NATIVE.ffi.new_allocator(should_clear_after_alloc=False) if NATIVE is not None else None
 
 
 def encode_length(size: int) -> bytes:
-    """Return an encoded length."""
+    """Encode a length in RDB's variable-width format."""
     if size < 1 << 6:
         return bytes((size,))
     if size < 1 << 14:
@@ -46,7 +46,7 @@ def _fits(number: int, width: int) -> bool:
 
 
 def encode_string(value: bytes) -> bytes:
-    """Return an encoded string; integers that fit are encoded as such."""
+    """Encode an RDB string, using the integer encoding for numbers that fit in 32 bits."""
     if len(value) <= _INTEGER_TEXT_BYTES_MAX and _INTEGER.match(value):
         number = int(value)
         if _fits(number, 1):
@@ -59,9 +59,9 @@ def encode_string(value: bytes) -> bytes:
 
 
 def encode_strings_python(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
-    """Return `encode_string` of each value, joined; computed in Python.
+    """Encode the values as RDB strings and concatenate them.
 
-    The beginning of each value is left out: `skips` has the numbers of bytes, and starts again at its end.
+    The first `skips[i % len(skips)]` bytes of value i are dropped.
     """
     return b"".join([
         value if skip == RAW else encode_string(value[skip:])
@@ -70,7 +70,7 @@ def encode_strings_python(values: Sequence[bytes], skips: Sequence[int] = (0,)) 
 
 
 def encode_back_size(size: int) -> bytes:
-    """Return the bytes that follow an element of this size in a listpack."""
+    """Return the backlen that follows a listpack element of `size` bytes."""
     length = next((steps for steps, most in enumerate(_BACK_SIZES, 1) if size <= most), 5)
     digits = [size >> shift & 0x7F | 0x80 for shift in range(7 * (length - 1), -1, -7)]
     digits[0] &= 0x7F
@@ -92,13 +92,12 @@ def _encode_element(element: bytes) -> bytes:
 
 
 def encode_elements_python(elements: Sequence[bytes]) -> bytes:
-    """Return the elements of a listpack, joined; computed in Python."""
+    """Encode strings as listpack elements and concatenate them."""
     written = map(_encode_element, elements)
     return b"".join([each + encode_back_size(len(each)) for each in written])
 
 
 def encode_strings_native(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
-    """Do what `encode_strings_python` does, computed in C."""
     assert NATIVE is not None
     ffi, lib = NATIVE.ffi, NATIVE.lib
     data, sizes = b"".join(values), array("I", map(len, values))
@@ -111,7 +110,6 @@ def encode_strings_native(values: Sequence[bytes], skips: Sequence[int] = (0,)) 
 
 
 def encode_elements_native(elements: Sequence[bytes]) -> bytes:
-    """Do what `encode_elements_python` does, computed in C."""
     assert NATIVE is not None
     ffi, lib = NATIVE.ffi, NATIVE.lib
     data, sizes = b"".join(elements), array("I", map(len, elements))
@@ -122,12 +120,12 @@ def encode_elements_native(elements: Sequence[bytes]) -> bytes:
 
 
 def encode_strings(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
-    """Do what `encode_strings_python` does."""
+    """Encode RDB strings like `encode_strings_python`, in C if there are enough of them."""
     native = NATIVE is not None and len(values) >= NATIVE_MIN
     return encode_strings_native(values, skips) if native else encode_strings_python(values, skips)
 
 
 def encode_elements(elements: Sequence[bytes]) -> bytes:
-    """Do what `encode_elements_python` does."""
+    """Encode listpack elements like `encode_elements_python`, in C if there are enough of them."""
     native = NATIVE is not None and len(elements) >= NATIVE_MIN
     return encode_elements_native(elements) if native else encode_elements_python(elements)

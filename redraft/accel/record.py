@@ -63,22 +63,19 @@ _BATCH_COLUMNS = (("batch_offsets", 64), ("batch_durables", 64), ("batch_records
 
 
 def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
-    """Return the CRC-32C (Castagnoli) of `data`, continued from `crc`."""
     return int(lib.redraft_crc32c(crc, ffi.from_buffer("uint8_t[]", data), len(data)))
 
 
 def crc32c_table(data: bytes) -> int:
-    """The fallback for CPUs without the instruction; here for tests."""
+    """Compute CRC-32C with the fallback for CPUs that lack the instruction.  Exposed for tests."""
     return int(lib.redraft_crc32c_table(0, ffi.from_buffer("uint8_t[]", data), len(data)))
 
 
 def batch_seal(batch: bytearray, seed: int, chain: int, durable: int) -> int:
-    """Fill in a batch's checksums, chain and durable sequence; return the chain for the next batch."""
     return int(lib.redraft_batch_seal(ffi.from_buffer("uint8_t[]", batch), len(batch), seed, chain, durable))
 
 
 def batch_scan(window: bytes | bytearray, cursor: ScanCursor) -> Scanned:
-    """Scan the valid batches of `window` from the cursor on; advance the cursor past the last whole one."""
     state, keep = _scan_state()
     state.position, state.seed, state.chain = cursor.position, cursor.seed, cursor.chain
     state.sequence, state.bound = cursor.sequence, cursor.bound
@@ -103,16 +100,14 @@ def _scan_state() -> tuple[Any, dict[str, Any]]:
 
 
 def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int, bound: int = 0) -> int:
-    """Find the first batch header which says that at least `durable` was durable; return its offset or -1."""
     view = ffi.from_buffer("uint8_t[]", window)
     return int(lib.redraft_claim_find(view, len(window), position, seed, durable, bound))
 
 
 def records_verify(window: bytes | bytearray, seed: int, offsets: Sequence[int]) -> int:
-    """Return the index in `offsets` of the first record with a wrong checksum, or -1."""
     view, rows = ffi.from_buffer("uint8_t[]", window), ffi.new("uint64_t[]", offsets)
     return int(lib.redraft_records_verify(view, len(window), seed, rows, len(offsets)))
 
 
-if not TYPE_CHECKING and NATIVE is None:  # The twins replace the calls into C above.
+if not TYPE_CHECKING and NATIVE is None:  # Without the extension, use the Python versions instead.
     from redraft.accel.twins.record import batch_scan, batch_seal, claim_find, crc32c, records_verify

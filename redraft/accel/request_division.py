@@ -1,15 +1,15 @@
-"""Divides requests among the groups of their keys, and merges the groups' replies.
+"""Divides requests among the groups that own their keys, and merges the groups' replies.
 
-The `_python` functions specify `native/words/request_division.c`.  A division has a *recipe*, whose steps
-each make one reply:
+The `_python` functions specify `native/words/request_division.c`.  Dividing also yields a *recipe* for the
+merge, in which each step produces one reply:
 
     a group                       the next reply of that group
-    (FIRST | SUM, groups, order)  the first or the sum of the next replies of these groups
-    (BY_KEY, groups, order)       an array of their items; `order` has a position in `groups` for each key
+    (FIRST | SUM, groups, order)  the first, or the sum, of the next replies of these groups
+    (BY_KEY, groups, order)       an array of their items; `order` gives each key's index in `groups`
     a negative number -n          an array that replaces the last n replies, as EXEC returns it
-    a function                    what it returns for the groups' replies; only callers add such a step
+    a function                    its result for the groups' replies; only callers add such a step
 
-An empty reply of a group stands for a request that was not executed.  Whatever is made of it is empty too.
+An empty reply from a group means that the request was not executed.  Any reply built from it is empty too.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ INDIVISIBLE, FIRST, SUM, BY_KEY = range(4)
 _FOLDED_WORDS: Final = 5
 
 Rules = dict[bytes, tuple[int, int, int, int, int]]
-"""By lower-case name, a command's arity, first key, last key, step, and the way to merge its replies."""
+"""Maps a lower-case command name to its arity, first key, last key, key step, and how to merge replies."""
 Following = Mapping[int, Iterator[bytes]]
-"""By group, the replies that are not merged yet."""
+"""Maps each group to an iterator over its replies that have not been merged yet."""
 Recipe = list[int | tuple[int, list[int], list[int]] | Callable[[Following], bytes]]
 Division = tuple[dict[int, tuple[list[int], list[bytes], list[bytes]]], Recipe, set[tuple[bytes, int]]]
-"""Each group's slots, keys and requests; the recipe; and the commands' names with their numbers of words."""
+"""The result of `divide`: (slots, keys, requests) by group, the merge steps, and (name, word count) pairs."""
 
 
 def divide_python(data: bytes, rules: Rules, slot_map: Sequence[int], /) -> Division | None:
-    """Divide well-formed requests, among which may be folded transactions that watch nothing.
+    """Divide well-formed requests by group.  They may include EXEC requests without watched keys.
 
-    Returns None if a command has no rule or the wrong number of words, or combines keys of several groups.
+    Return None if a command has no rule, has the wrong arity, or spans groups but can't be divided.
     """
     division: Division = {}, [], set()
     shares, recipe, shapes = division
@@ -71,7 +71,7 @@ def divide_python(data: bytes, rules: Rules, slot_map: Sequence[int], /) -> Divi
 
 
 def merge_python(recipe: Recipe, following: Following, /) -> list[bytes]:
-    """Return the reply to each request that was divided, and take those of the groups for that."""
+    """Consume the groups' replies and build one reply for each original request."""
     replies: list[bytes] = []
     for step in recipe:
         if isinstance(step, tuple):
@@ -95,7 +95,7 @@ def _merge_parts(way: int, parts: list[bytes], order: list[int]) -> bytes:
 
 
 def _items(reply: bytes) -> Iterator[bytes]:
-    """Yield each item of an array of strings and nulls, encoded as it is."""
+    """Yield the still-encoded items of a RESP array of bulk strings and nulls."""
     at = reply.index(b"\n") + 1
     while at < len(reply):
         end = reply.index(b"\n", at) + 1

@@ -40,13 +40,13 @@ else:
     from redraft.accel.cscan import configure as configure_chosen
 
 COMMAND_FIELDS = 6
-"""Numbers that `Scanner.commands` has of each command."""
+"""The number of integers per command in the list that `Scanner.commands` returns."""
 
 _configured: list[CommandSpec] = []
 
 
 def configure(commands: Sequence[CommandSpec]) -> None:
-    """Set the command table of both implementations, unless it is the same already."""
+    """Set the command table of both the C and the Python scanner, unless it is unchanged."""
     if _configured == list(commands):
         return
     _configured[:] = commands

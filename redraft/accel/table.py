@@ -1,4 +1,4 @@
-"""The table of the engine in memory, in C; `storage.engine.python_table` is its twin in Python."""
+"""The in-memory engine's table in C, which `storage.engine.python_table` specifies."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from redraft.accel.native import NATIVE
 if TYPE_CHECKING or NATIVE is not None:
     from redraft.accel._engine import Overlay, Table, use_malloc
 else:
-    Overlay = Table = object  # for annotations; nobody makes an instance
+    Overlay = Table = object  # These placeholders serve annotations and are never instantiated.
 
     def use_malloc(_value: bool, /) -> None:
-        """Do nothing: there are no tables."""
+        """Do nothing: without the C extension there is no allocator to choose."""
 
 
 __all__ = ["Overlay", "Table", "use_malloc"]

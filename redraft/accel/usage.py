@@ -1,10 +1,11 @@
-"""Counts commands and the use of keys, in C or in Python; the `_python` functions specify `native/usage/`.
+"""Counts commands, and key accesses for LRU and LFU; the `_python` functions specify `native/usage/`.
 
     use   = slot << 32 | CRC-32 of the key                       u64, little-endian
     cell  = the 24 highest bits of a use, counter u8, clock u32  u64
 
-A table has a power of two of buckets, each of 8 cells.  A key without a cell takes the one with the highest
-score, and until then has that score itself.  The counter is Redis's: logarithmic, and it decays with time.
+A *use* records one access to a key.  The table of accesses has a power-of-two number of buckets with 8 cells
+each.  A key without a cell is scored like its bucket's coldest cell, and replaces that cell when accessed.
+The counter is Redis's LFU counter, which is logarithmic and decays over time.
 """
 
 from __future__ import annotations
@@ -25,23 +26,23 @@ _QUEUED_AT: Final = 4
 _U32: Final = (1 << 32) - 1
 
 KeyRanges = dict[bytes, tuple[int, int, int] | None]
-"""By a command's name, the keys that it uses as (first, last, step); None if it has subcommands."""
+"""Maps a command name to the key positions (first, last, step), or to None if it has subcommands."""
 
 
 class Rules(NamedTuple):
-    """The time, and how uses are counted."""
+    """The current time and the LRU or LFU settings with which key accesses are recorded."""
 
     clock: int
     by_frequency: bool
     log_factor: int
     decay_time: int
-    """By the clock; 0: none."""
+    """The idle time, in units of `clock`, that lowers an LFU counter by one.  0 disables decay."""
 
 
 def count_commands_python(
     data: bytes, ranges: KeyRanges, is_folded: bool = False, /
 ) -> tuple[dict[bytes, int], bytes]:
-    """Return how often valid requests call each known command, and their uses of keys.
+    """Return the call count of each known command in valid requests, and their packed key accesses.
 
     With `is_folded`, `EXEC 1 count protocol requests ...` counts as MULTI, those requests, and EXEC.
     """
@@ -67,12 +68,12 @@ def _requests(data: bytes, *, is_folded: bool) -> Iterator[list[bytes]]:
 
 
 def uses_of_python(keys: list[bytes]) -> bytes:
-    """Return a use of each key."""
+    """Return one packed access record (CRC-32 and slot) for each key."""
     return b"".join([struct.pack("<II", crc32(key), key_slot(key)) for key in keys])
 
 
 def uses_by_group_python(uses: bytes, group_of_slot: list[int]) -> dict[int, bytearray]:
-    """Return the uses of each group's keys, in order."""
+    """Partition packed key accesses by group, keeping their order."""
     found: dict[int, bytearray] = {}
     for crc, slot in struct.iter_unpack("<II", uses):
         found.setdefault(group_of_slot[slot], bytearray()).extend(struct.pack("<II", crc, slot))
@@ -80,12 +81,12 @@ def uses_by_group_python(uses: bytes, group_of_slot: list[int]) -> dict[int, byt
 
 
 def notable_replies_python(replies: list[bytes], size_min: int, /) -> list[int]:
-    """Return the positions of the replies that are errors, or that reach a size which is not negative."""
+    """Return the indexes of error replies, and of replies with at least `size_min` bytes if that is >= 0."""
     return [at for at, reply in enumerate(replies) if reply.startswith(b"-") or 0 <= size_min <= len(reply)]
 
 
 def record_uses_python(table: bytearray, uses: bytes, slots: bytes, rules: Rules, seed: int) -> int:
-    """Record the uses of keys in the slots that have a byte other than 0; return the next random seed."""
+    """Record key accesses in the table, skipping those where `slots[slot]` is 0.  Return the next seed."""
     with memoryview(table).cast("Q") as cells:
         for crc, slot in struct.iter_unpack("<II", uses):
             if slot >= len(slots) or not slots[slot]:
@@ -99,14 +100,17 @@ def record_uses_python(table: bytearray, uses: bytes, slots: bytes, rules: Rules
 
 
 def count_use(counter: int, log_factor: int, seed: int) -> tuple[int, int]:
-    """Return a counter after one more use, and the next random seed."""
+    """Return an LFU counter after one more access, and the next random seed."""
     seed = (seed * 1664525 + 1013904223) & _U32
     odds = max(0, counter - COUNTER_NEW) * log_factor + 1
     return counter + (counter < COUNTER_MAX and seed <= _U32 // odds), seed
 
 
 def scores_of_python(table: bytearray, keys: list[bytes], rules: Rules) -> list[int]:
-    """Return the idle time of each key; by frequency, plus what its counter lacks of the maximum << 32."""
+    """Return each key's eviction score, which is higher for colder keys.
+
+    The low 32 bits are the idle time.  Under LFU, the high bits are COUNTER_MAX minus the key's counter.
+    """
     with memoryview(table).cast("Q") as cells:
         return [_score(cells[_find(cells, crc32(key), key_slot(key), rules)[0]], rules) for key in keys]
 

@@ -1,4 +1,4 @@
-"""The words of requests and replies, in C or in Python; the `_python` functions specify `native/words/`."""
+"""Splits requests into words and encodes bulk strings; the `_python` functions specify `native/words/`."""
 
 from __future__ import annotations
 
@@ -18,15 +18,11 @@ def split_request_python(data: bytes) -> list[bytes]:
 
 
 def slots_of_keys_python(keys: Sequence[bytes]) -> list[int]:
-    """Return the slot of each key."""
     return list(map(key_slot, keys))
 
 
 def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> bytes:
-    """Return the values as bulk strings.
-
-    The beginning of each value is left out: `skips` has the numbers of bytes, and starts again at its end.
-    """
+    """Encode the values as RESP bulk strings, dropping the first `skips[i % len(skips)]` bytes of value i."""
     strings = (value[skip:] for value, skip in zip(values, cycle(skips), strict=False))
     return b"".join([b"$%d\r\n%b\r\n" % (len(string), string) for string in strings])
 
@@ -38,7 +34,7 @@ else:
     from redraft.accel._words import encode_bulks, slots_of_keys, split_single
 
     def split_request(data: bytes) -> list[bytes]:
-        """See `split_request_python`, to which C leaves all but a single request."""
+        """Return a request's words, falling back to Python unless `data` is exactly one request."""
         return split_single(data) or split_request_python(data)
 
 

@@ -1,11 +1,11 @@
-"""The log's writer in C or in Python; `PythonWriter` specifies `native/writer.c`.
+"""The log's writer thread, in C or in Python; `PythonWriter` specifies `native/writer.c`.
 
-It takes batches in order, seals them (`batch_seal`), writes them, syncs, and signals an eventfd.  All batches
-queued during an fdatasync are written before the next one (group commit).  A batch in a later file is written
-only after the earlier file was synced.  After the first failure nothing is written any more.
+The writer checksums batches (`batch_seal`), writes them in order, syncs, and signals an eventfd.  All batches
+queued during one fdatasync share the next (group commit).  A file is synced before any batch is written to a
+later file.  Nothing is written after the first failure.
 
-The thread in C never needs the interpreter's lock, but writes only real files.  `PythonWriter` takes the
-system calls as arguments, so that tests and simulations can pass their own.  Errors are errno values, or 0.
+The C thread never needs the GIL, but can only write real files.  `PythonWriter` accepts the system calls as
+arguments, so that tests and simulations can substitute their own.  Errors are errno values, with 0 for none.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _Job(NamedTuple):
 def write_all(
     pwrite: Callable[[int, memoryview, int], int], fd: int, data: bytes | bytearray, offset: int
 ) -> None:
-    """Write all of `data`, with as many calls as it takes."""
+    """Write all of `data` at `offset`, retrying after short writes."""
     view = memoryview(data)
     while view:
         wrote = pwrite(fd, view, offset)
@@ -47,7 +47,7 @@ def write_all(
 
 
 class PythonWriter:
-    """Writes in a thread, or in `step` if it has none."""
+    """Writes log batches in a background thread, or only when `step` is called if `threaded` is false."""
 
     def __init__(
         self,
@@ -76,13 +76,13 @@ class PythonWriter:
             self._thread.start()
 
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
-        """Queue a batch, which belongs to the writer from now on; `restart`: it is the first of a segment."""
+        """Queue a log batch and take ownership of it.  `restart` marks the first batch of a segment."""
         with self._queued:
             self._jobs.append(_Job(fd, offset, batch, seed, restart))
             self._queued.notify()
 
     def durable(self) -> int:
-        """Return the last sequence that is durable."""
+        """Return the sequence number of the last batch that has been synced."""
         return self._durable
 
     def error(self) -> int:
@@ -90,7 +90,7 @@ class PythonWriter:
         return self._error
 
     def sync_times(self) -> Histogram:
-        """Return how long the syncs took; not after `stop`."""
+        """Return the histogram of sync durations.  Must not be called after `stop`."""
         return self._sync_times
 
     def step(self) -> None:
@@ -106,7 +106,7 @@ class PythonWriter:
         os.eventfd_write(self._event_fd, 1)
 
     def stop(self) -> int:
-        """Write all queued batches, end the thread, and return the error."""
+        """Write all queued batches and stop the thread.  Return the errno of any failure, or 0."""
         if self._thread is None:
             self.step()
             return self._error
@@ -139,7 +139,7 @@ class PythonWriter:
 
 
 class NativeWriter:
-    """Writes in a thread in C, and keeps each batch alive until it is durable."""
+    """The C version of `PythonWriter`.  It keeps each batch's buffer alive until the batch is durable."""
 
     def __init__(self, event_fd: int, durable: int, chain: int) -> None:
         self._writer: Any = lib.redraft_writer_start(event_fd, durable, chain)
@@ -147,19 +147,17 @@ class NativeWriter:
             raise OSError(errno.EAGAIN, "the log's writer thread can't be started")
         self._submit = lib.redraft_writer_submit
         self._from_buffer = ffi.from_buffer
-        self._held: deque[Any] = deque()  # buffers of batches, oldest first
-        self._held_first = durable + 1  # sequence of the oldest
-        self._outcome: tuple[int, int] | None = None  # durable, error: once stopped
+        self._held: deque[Any] = deque()  # The buffers that C may still be using, oldest first.
+        self._held_first = durable + 1  # The sequence number of the first batch in `_held`.
+        self._outcome: tuple[int, int] | None = None  # The final (durable, error), set by `stop`.
 
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
-        """Queue a batch, which belongs to the writer from now on; `restart`: it is the first of a segment."""
         buffer = self._from_buffer("uint8_t[]", batch)
         if self._submit(self._writer, fd, offset, buffer, len(batch), seed, restart):
             raise MemoryError("no memory for a log write")
         self._held.append(buffer)
 
     def durable(self) -> int:
-        """Return the last sequence that is durable."""
         if self._outcome is not None:
             return self._outcome[0]
         durable: int = lib.redraft_writer_durable(self._writer)
@@ -170,21 +168,18 @@ class NativeWriter:
         return durable
 
     def error(self) -> int:
-        """Return the errno of the failure that stopped the writer, or 0."""
         return self._outcome[1] if self._outcome is not None else int(lib.redraft_writer_error(self._writer))
 
     def sync_times(self) -> Histogram:
-        """Return how long the syncs took; not after `stop`."""
         assert self._outcome is None
         counts = ffi.new("uint64_t[]", lib.REDRAFT_SYNC_BUCKETS)
         usec = lib.redraft_writer_sync_times(self._writer, counts)
         return Histogram(list(counts), usec)
 
     def step(self) -> None:
-        """Do nothing: the thread writes."""
+        """Do nothing, because the C thread writes on its own."""
 
     def stop(self) -> int:
-        """Write all queued batches, end the thread, and return the error."""
         if self._outcome is None:
             durable = ffi.new("uint64_t *")
             error = int(lib.redraft_writer_stop(self._writer, durable))

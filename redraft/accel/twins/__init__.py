@@ -1,1 +1,4 @@
-"""The longer twins: Python that specifies a C file, and replaces it if there is no C extension."""
+"""The longer Python implementations that specify C files, and replace them if there is no C extension.
+
+The modules are independent of each other.  Start with `scan`, which parses requests.
+"""

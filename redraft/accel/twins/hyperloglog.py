@@ -1,17 +1,17 @@
-"""The registers of HyperLogLogs: the functions that `redraft.accel.hyperloglog` offers, in Python.
+"""HyperLogLog registers in Python: the specification of `native/hyperloglog.c`.
 
-There are 16384 registers.  The lowest 14 bits of an element's hash select its register.  The other 50 bits
-give its rank, the number of trailing zeros plus one.  A register has the largest rank of its elements.  The
-*values* of all registers are 16384 bytes.  Strings store them in one of two encodings:
+There are 16384 registers.  The low 14 bits of an element's hash select its register.  The other 50 bits give
+its rank: the number of trailing zeros plus one.  A register holds the highest rank of its elements.  In this
+module, *values* means the decoded registers, one byte each.  They are stored in one of two encodings:
 
     dense  = 12288 bytes: six bits for each register, the lowest bits first
-    sparse = run*                         of 16384 registers in total
+    sparse = run*                         covering 16384 registers in total
     run    = 0b00 length:6                length + 1 zeros
-           | 0b01 length:14               the same, big endian
+           | 0b01 length:14               length + 1 zeros; big-endian
            | 0b1 value:5 length:2         length + 1 registers with value + 1
 
-The same registers can have several sparse encodings.  The order of the updates and the steps of
-`raise_register` determine which one results.  These steps are Redis's, so the bytes are the same as in Redis.
+The same registers can have several sparse encodings, depending on the order of the updates and on the
+algorithm.  `raise_register` follows Redis step by step, so it produces the same bytes.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ _FACTOR: Final = 0xC6A4A7935BD1E995
 _WORD: Final = (1 << 64) - 1
 
 VALUE_MAX: Final = 32
-"""The largest value that this encoding can represent."""
+"""The largest register value that the sparse encoding can represent."""
 
 EMPTY: Final = b"\x7f\xff"
-"""All registers are zero."""
+"""The sparse encoding of an empty HyperLogLog."""
 
 _VALUE: Final = 0x80
 _LONG: Final = 0x40
@@ -46,15 +46,19 @@ _VALUES_MAX: Final = 4
 _MERGE_STEPS: Final = 5
 
 _CUT_OFF: Final = REGISTERS
-"""Replaces a missing second byte: no run is that long."""
+"""A substitute for the missing second byte of a truncated run, which makes the run invalidly long."""
 
 
 _BASE64: Final = f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode()
-"""Base64 has six bits for each character too, but the highest first: it is the dense encoding backwards."""
+"""The base64 alphabet.
+
+Base64 also packs six-bit values, but high bits first, so applying it to reversed bytes converts dense
+registers.
+"""
 
 
 class CorruptError(CommandError):
-    """The runs do not have exactly 16384 registers."""
+    """A sparse HyperLogLog does not decode to exactly 16384 registers."""
 
     def __init__(self) -> None:
         super().__init__(b"INVALIDOBJ Corrupted HLL object detected")
@@ -85,9 +89,9 @@ def add_elements(
 
 
 def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
-    """Raise sparse registers to at least `values`; raises CorruptError.
+    """Merge `values` into sparse registers, keeping the maximum of each pair.  May raise CorruptError.
 
-    Returns False if the result does not fit into `room` bytes; some registers may have changed then.
+    Return False if the result does not fit in `room` bytes, in which case the merge may be partial.
     """
     return all(
         raise_register(registers, index, value, room) is not None
@@ -97,7 +101,7 @@ def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
 
 
 def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool) -> bytes:
-    """Return the larger of the values and those of encoded registers; raises CorruptError."""
+    """Return the element-wise maximum of `values` and the encoded registers.  May raise CorruptError."""
     return bytes(map(max, values, _unpack(bytes(registers)) if dense else _expand(bytes(registers))))
 
 
@@ -123,7 +127,7 @@ def murmur_hash_64a(data: bytes, seed: int = _SEED) -> int:
 
 
 def register_of(element: bytes) -> tuple[int, int]:
-    """Return an element's register and its rank."""
+    """Return the index of an element's HyperLogLog register, and the value that the element contributes."""
     hashed = murmur_hash_64a(element)
     rest = hashed >> INDEX_BITS | 1 << RANK_BITS
     return hashed & (REGISTERS - 1), (rest & -rest).bit_length()
@@ -144,12 +148,12 @@ def _raise_dense(registers: bytearray, index: int, value: int) -> bool:
 
 
 def _unpack(packed: bytes) -> bytes:
-    """Return the registers stored in `PACKED_BYTES` bytes: four in three bytes, the lowest bits first."""
+    """Decode dense registers into one byte each."""
     return b64encode(packed[::-1])[::-1].translate(bytes.maketrans(_BASE64, bytes(range(_RANKS))))
 
 
 def pack(registers: bytes) -> bytes:
-    """Return what dense registers with these values are."""
+    """Convert register values of one byte each to the dense encoding."""
     return b64decode(registers[::-1].translate(bytes.maketrans(bytes(range(_RANKS)), _BASE64)))[::-1]
 
 
@@ -157,7 +161,7 @@ def pack(registers: bytes) -> bytes:
 
 
 def _expand(runs: bytes) -> bytes:
-    """Return the registers, one byte each; raises CorruptError."""
+    """Decode sparse registers into one byte each.  May raise CorruptError."""
     at, values = 0, bytearray()
     while at < len(runs) and len(values) <= REGISTERS:
         value, span, at = _read_run(runs, at)
@@ -168,7 +172,7 @@ def _expand(runs: bytes) -> bytes:
 
 
 def _read_run(runs: bytes | bytearray, at: int) -> tuple[int, int, int]:
-    """Return the value of the run at an offset, the number of its registers, and where it ends."""
+    """Decode the sparse run at `at` into (register value, register count, offset of the next run)."""
     if at >= len(runs):
         raise CorruptError
     byte = runs[at]
@@ -181,7 +185,7 @@ def _read_run(runs: bytes | bytearray, at: int) -> tuple[int, int, int]:
 
 
 def _encode_run(value: int, span: int) -> bytes:
-    """Return an encoded run, nothing for no registers."""
+    """Encode a run of `span` equal registers.  An empty run encodes to no bytes."""
     if not span:
         return b""
     if value:
@@ -190,10 +194,9 @@ def _encode_run(value: int, span: int) -> bytes:
 
 
 def raise_register(runs: bytearray, index: int, value: int, room: int) -> bool | None:
-    """Raise a register to at least `value`, and return whether it changed.
+    """Increase a sparse register to at least `value`, and return whether it changed.
 
-    Returns None, without any change, if the result does not fit into `room` bytes or the value into this
-    encoding.
+    Return None and change nothing if the result exceeds `room` bytes or the value needs the dense encoding.
     """
     if value > VALUE_MAX:
         return None
@@ -218,7 +221,7 @@ def raise_register(runs: bytearray, index: int, value: int, room: int) -> bool |
 
 
 def _merge(runs: bytearray, at: int) -> None:
-    """Join adjacent runs with the same value, for a few steps from `at` on."""
+    """Coalesce adjacent runs of equal value, looking only a few runs past `at`, as Redis does."""
     for _ in range(_MERGE_STEPS):
         if at + 1 >= len(runs):
             break

@@ -61,7 +61,7 @@ assert RECORD_HEADER.size == RECORD_HEADER_BYTES
 
 
 class ScanStatus(IntEnum):
-    """Why a scan returned; the values are those of native/record.h."""
+    """The reason why a scan of the log stopped.  The values match native/record.h."""
 
     MORE = 0
     FULL = 1
@@ -75,27 +75,27 @@ class ScanCursor(Struct):
 
     seed: int
     chain: int
-    sequence: int  # of the next batch
-    bound: int = 0  # stop before this sequence; 0: no bound
-    position: int = 0  # in the window
+    sequence: int  # The sequence number expected of the next batch.
+    bound: int = 0  # The sequence number to stop before, or 0 for no bound.
+    position: int = 0  # The byte offset in the buffer being scanned.
 
 
 class Scanned(NamedTuple):
-    """The result of a scan: columns with an element per record, and columns with an element per batch."""
+    """The result of a log scan, as parallel lists with one element per record or (`batch_*`) per batch."""
 
     status: ScanStatus
-    needed: int  # MORE: bytes of the batch at the cursor, or of its header
-    failed_offset: int  # INVALID: where in the window
-    failed_group: int  # INVALID: whose record, -1 unknown
+    needed: int  # With status MORE, the size of the incomplete batch or of its header.
+    failed_offset: int  # With status INVALID, the offset of the damage in the buffer.
+    failed_group: int  # With status INVALID, the group of the damaged record, or -1 if unknown.
     offsets: list[int]
     lengths: list[int]
     groups: list[int]
-    types: list[int]  # type << 8 | kind
+    types: list[int]  # Each record's type << 8 | its entry kind.
     terms: list[int]
     indexes: list[int]
     batch_offsets: list[int]
     batch_durables: list[int]
-    batch_records: list[int]  # records up to this batch, included
+    batch_records: list[int]  # The running count of records at the end of each batch.
 
 
 def _table() -> tuple[int, ...]:
@@ -121,7 +121,10 @@ def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
 
 
 def batch_seal(batch: bytearray, seed: int, chain: int, durable: int) -> int:
-    """Fill in a batch's checksums, chain and durable sequence; return the chain for the next batch."""
+    """Fill in a log batch's checksums and durable sequence number.
+
+    Return its last checksum, from which the next batch is chained.
+    """
     view = memoryview(batch)
     struct.pack_into("<I", batch, 4, chain)
     struct.pack_into("<Q", batch, 16, durable)
@@ -156,10 +159,15 @@ class _Columns:
 
 
 def batch_scan(window: bytes | bytearray, cursor: ScanCursor) -> Scanned:
-    """Scan the valid batches of `window` from the cursor on; advance the cursor past the last whole one.
+    """Scan the log batches in `window`, advancing the cursor past each complete, valid batch.
 
-    MORE: the batch at the cursor continues after the window.  FULL: call again.  END: there are zeros instead
-    of a batch.  BOUND: the next sequence is the bound.  INVALID: the bytes at `failed_offset` are not valid.
+    The status says why the scan stopped:
+
+    - MORE: the batch at the cursor extends beyond the window.
+    - FULL: the result has reached its size limit, so call again.
+    - END: there are zeros instead of a batch.
+    - BOUND: the next sequence number is `cursor.bound`.
+    - INVALID: the bytes at `failed_offset` are invalid.
     """
     columns = _Columns()
     while True:
@@ -221,9 +229,10 @@ def _records(
 
 
 def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int, bound: int = 0) -> int:
-    """Find the first batch header that states that at least `durable` was durable; return its offset or -1.
+    """Return the offset of the first batch header which proves that batch `durable` was synced, or -1.
 
-    The header is at a multiple of 8, valid by itself, and its sequence is below `bound` (0: any).
+    The header must be 8-byte aligned, have a valid checksum, and have a sequence number below `bound`, unless
+    that is 0.
     """
     at = window.find(_MAGIC_BYTES, position + _MAGIC_AT) - _MAGIC_AT
     while at >= 0:

@@ -1,14 +1,13 @@
-"""The request scanner in Python: the specification of `native/scan.c`, and its replacement.
+"""The request scanner in Python: the specification of `native/scan.c`, and its fallback.
 
-It implements Redis's request grammar, computes the slots of keys and finds the command of each request.  The
-result for a buffer of requests is where each command ends, which command it is, and to which group its keys
-belong.
+The scanner implements Redis's request grammar.  For each request in a buffer, it reports where the request
+ends, which command it is, and the slot and group of its keys.
 
     request  = "*" count CRLF bulk*count        (a count of 0 or less is an empty request: skipped)
     bulk     = "$" length CRLF bytes any any    (Redis does not check the last two bytes either)
     anything that does not begin with "*" is an inline command, which the caller parses
 
-The scanner knows nothing of the meaning of commands, of connections and of routing policy.
+It knows nothing about connections, routing policy, or what commands do.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ from itertools import islice
 from redraft.base.databases import has_prefix
 
 KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2
-"""How a command can be routed: on the slow path; to its keys' group as a read; or as a write."""
+"""How a command is routed: through the slow path, or straight to its keys' group as a read or a write."""
 NO_KEY, SEVERAL = -1, -2
-"""Instead of a slot or group: the command has no key; its keys are in several."""
+"""Reported instead of a slot or group if a command has no keys, or if its keys span several."""
 
 OK, INLINE, BAD_COUNT, BIG_COUNT, BAD_TYPE, BAD_BULK, BIG_BULK = range(7)
-"""Why a scan ended: at an incomplete command or the end of the buffer; an inline command; protocol errors."""
+"""Why a scan stopped: normally (OK), at an inline command, or at one of five protocol errors."""
 
 LOOSE = 1 << 16
-"""Added by `scan_args` to the id of a request that has other bytes than CRLF after a length or bulk."""
+"""A flag that `scan_args` adds to the command id if a length or bulk string doesn't end in CRLF."""
 
 LINE_BYTES_MAX = 65536
 COMMANDS_MAX = 1024
@@ -38,18 +37,21 @@ BULK_BYTES_MIN = 6
 SLOTS = 16384
 
 CommandSpec = tuple[bytes, int, int, int, int, int]
-"""(name, kind, arity, first key, last key, step); arity and keys as in Redis's COMMAND."""
+"""A command's (name, kind, arity, first key, last key, key step), the last four as in Redis's COMMAND."""
 ScanResult = tuple[int, int, int, int, int, int, int, int, int]
-"""(consumed, status, needed, count, group, writes, last_id, cursor, left); see `Scanner.scan`."""
+"""The result of `Scanner.scan`: (consumed, status, needed, count, group, writes, last_id, cursor, left)."""
 GroupCommands = tuple[int, bytes, int, bool]
-"""(group, the bytes of its commands, their number, whether one of them is a write)"""
+"""One group's part of a pipeline: (group, request bytes, command count, whether any command writes)."""
 
 _commands: list[CommandSpec] = []
 _ids: dict[bytes, int] = {}
 
 
 class _StoppedError(Exception):
-    """The request is incomplete (`status` OK) or invalid; `needed` as in `Scanner.scan`."""
+    """Parsing stopped because the request is incomplete (`status` is OK) or invalid.
+
+    `Scanner.scan` explains `needed`.
+    """
 
     def __init__(self, status: int, needed: int) -> None:
         super().__init__(status, needed)
@@ -70,7 +72,7 @@ def configure(commands: Sequence[CommandSpec]) -> None:
 
 
 def key_slot(key: bytes) -> int:
-    """Return the slot of a key: CRC16/XMODEM modulo 16384 of its hash tag, or of all of it without one."""
+    """Return a key's slot: the CRC16/XMODEM of its hash tag, or else of the whole key, modulo 16384."""
     opened = key.find(b"{")
     if opened >= 0:
         closed = key.find(b"}", opened + 1)
@@ -115,7 +117,7 @@ def _bulk(data: bytes, at: int, left: int, bulk_max: int) -> tuple[int, int, int
 
 
 def accepts(command: int, argc: int) -> bool:
-    """Whether the command with this id may have `argc` words."""
+    """Return whether `argc` words satisfy the arity of the command with this id."""
     arity = _commands[command][2]
     return argc == arity if arity >= 0 else argc >= -arity
 
@@ -134,7 +136,7 @@ def _keys(name: bytes, argc: int) -> tuple[int, int, range]:
 
 
 def _common(values: list[int]) -> int:
-    """Return the value that all have in common, NO_KEY if there are none, SEVERAL if they differ."""
+    """Return the slot or group that all keys share, NO_KEY for an empty list, or SEVERAL if they differ."""
     if not values:
         return NO_KEY
     return values[0] if all(value == values[0] for value in values) else SEVERAL
@@ -161,27 +163,27 @@ class Scanner:
         self.args_max = args_max
         self.commands_max = commands_max
         self.groups = array("H", [0]) * SLOTS
-        """The group of each slot; it is changed in place, so that a multiplexer can share it."""
+        """The group of each slot.  The array is updated in place, so that the multiplexer can share it."""
         self._found: list[int] = []
 
     def set_groups(self, groups: Sequence[int]) -> None:
-        """Set the group of each slot: 16384 numbers, 0 for none."""
+        """Set the group that owns each of the 16384 slots, where 0 means unassigned."""
         assert len(groups) == SLOTS
         self.groups[:] = array("H", groups)
 
     def scan(self, data: bytes, start: int = 0) -> ScanResult:
-        """Find the complete commands in `data` from `start` on.
+        """Find the complete commands in `data[start:]`.
 
-        Returns (consumed, status, needed, count, group, writes, last_id, cursor, left):
+        Return (consumed, status, needed, count, group, writes, last_id, cursor, left):
 
-        - `consumed`: the offset of the first byte after the last complete command.
-        - `status`: OK if the rest is an incomplete command.  Then `needed` is the length that `data` must
-          have before another scan can find more, and `cursor` and `left` are arguments for `probe`.  With
-          BAD_TYPE, `needed` is the invalid byte.
-        - `count`: the number of commands; `writes`: whether one is a write; `last_id`: the id of the last
-          one.
-        - `group`: the group of all commands; 0 if they belong to several groups; -1 if one has to take the
-          slow path (it is slow, unknown, has the wrong arity, no key, a reserved one, or several groups).
+        - `consumed` is the offset just past the last complete command.
+        - `status` is OK unless an inline command or a protocol error follows.  With OK, `needed` is the
+          length that `data` must reach before another scan is worthwhile, and `cursor` and `left` are the
+          arguments for `probe`.  With BAD_TYPE, `needed` is the invalid byte.
+        - `count` is the number of commands, `writes` whether any writes, and `last_id` the last one's id.
+        - `group` is the group of all commands, or 0 if they differ.  It is -1 if any command needs the slow
+          path: it is KIND_SLOW or unknown, or has the wrong arity, no key, a key with a reserved database
+          prefix, or keys in several groups.
         """
         found: list[int] = []
         kinds: list[int] = []
@@ -230,18 +232,17 @@ class Scanner:
         return consumed, status, needed, len(kinds), all_group, writes, last_id, cursor, left
 
     def scan_buffer(self, data: bytearray) -> ScanResult:
-        """Do what `scan` does for a buffer, which C does not copy."""
+        """Like `scan`, but for a bytearray, which the C version reads without copying."""
         return self.scan(bytes(data))
 
     def commands(self) -> list[int]:
-        """Return end offset, id (-1: unknown), kind, slot, argc and group of each command, in a flat list."""
+        """Return the last scan's commands as a flat list of (end, id or -1, kind, slot, argc, group)."""
         return self._found
 
     def partition(self, data: bytes, start: int) -> tuple[list[GroupCommands], list[int]]:
-        """Split the last scan's commands by group; none of them may need the slow path.
+        """Split the last scan's commands by group.  None of them may need the slow path.
 
-        Returns the groups' commands, in the order of their first ones, and for each command the index of its
-        group in that list.
+        Return the groups' parts in order of first appearance, and the index of each command's part.
         """
         found = self.commands()
         ends, kinds, groups = found[0::6], found[2::6], found[5::6]
@@ -260,9 +261,9 @@ class Scanner:
         return slot, SEVERAL if self.one_slot and slot == SEVERAL else group
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
-        """Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on.
+        """Resume checking an incomplete command, which has `left` more bulk strings starting at `cursor`.
 
-        Returns (status, needed, cursor, left); `left` is 0 once the command is complete.
+        Return (status, needed, cursor, left), where `left` is 0 once the command is complete.
         """
         whole = bytes(data)
         try:
@@ -275,16 +276,15 @@ class Scanner:
 
 
 def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], list[int]]:
-    """Do what `scan_args` does for a buffer, which C does not copy."""
+    """Like `scan_args`, but for a bytearray, which the C version reads without copying."""
     return scan_args(bytes(data))
 
 
 def scan_args(data: bytes) -> tuple[list[int], list[int]]:
-    """Parse complete, valid requests.  Returns two flat lists: id, slot, argc of each command; start, end of
-    each argument.
+    """Parse requests into two flat lists: (id, slot, argc) per command, and (start, end) per argument.
 
-    Raises ValueError if `data` is anything else.  Id and slot are as in `Scanner.commands`, except that LOOSE
-    is added to the id of a request whose arguments can't be copied together with their framing.
+    Raise ValueError unless the requests are complete and valid.  Id and slot are as in `Scanner.commands`,
+    except that LOOSE is added to the id if the arguments can't be copied together with their framing.
     """
     commands: list[int] = []
     args: list[int] = []
@@ -314,7 +314,7 @@ def scan_args(data: bytes) -> tuple[list[int], list[int]]:
 
 
 def words_and_keys(data: bytes) -> Iterator[tuple[int, list[bytes], range]]:
-    """Yield for each complete, valid request the id of its command, its words, and the positions of keys."""
+    """Yield (command id, words, key positions) for each request.  All must be complete and valid."""
     commands, spans = scan_args(data)
     bounds = zip(spans[::2], spans[1::2], strict=True)
     for argc in commands[2::3]:
