@@ -1,12 +1,12 @@
-"""Addresses of nodes, as users write them.
+"""Parses and formats node addresses as users write them.
 
-`HOST:PORT[@PEERPORT]` names a node by its client port; the peer port is client port + 10000 unless given, as
-in CLUSTER NODES.  Nodes connect to each other by it.
+`HOST:PORT[@PEERPORT]` identifies a node by its client port, as in CLUSTER NODES.  The peer port, on which
+nodes connect to each other, defaults to the client port + 10000.
 
-`HOST[:PORT[:PRIMARY:REPLICA]]` is what a node announces to clients when they reach it at another address than
-the one it listens on: behind NAT, or in a container.
+`HOST[:PORT[:PRIMARY:REPLICA]]` is the address that a node announces to clients if they can't use the one that
+it listens on, for example behind NAT or in a container.
 
-Nothing here resolves a host name.
+Nothing here resolves host names.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ _ANNOUNCED: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]\s]+))(?::(\d+)(?::(\
 
 
 def join_host_port(host: str, port: int) -> str:
-    """Return `HOST:PORT`, an IPv6 host in brackets."""
+    """Return `HOST:PORT`, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class Address(NamedTuple):
-    """A node's client address; `given_peer_port` is 0 where it follows from the client port."""
+    """A node's client address.  `given_peer_port` is 0 if the peer port is derived from the client port."""
 
     host: str
     port: int
@@ -52,7 +52,7 @@ class Address(NamedTuple):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it."""
+        """Whether the address is reachable only from this machine."""
         if self.host == "localhost":
             return True
         try:
@@ -70,7 +70,10 @@ class Address(NamedTuple):
 
 
 def parse_address(text: str, *, any_port: bool = False) -> Address:
-    """Read `HOST:PORT[@PEERPORT]`, an IPv6 host in brackets; raises ConfigError.  `any_port` allows 0."""
+    """Parse `HOST:PORT[@PEERPORT]` or raise ConfigError.
+
+    An IPv6 host needs brackets, and port 0 is allowed only with `any_port`.
+    """
     where, _, bus = text.strip().partition("@")
     host, colon, port = where.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -83,12 +86,12 @@ def parse_address(text: str, *, any_port: bool = False) -> Address:
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
-    """Read addresses separated by commas."""
+    """Parse a comma-separated list of addresses."""
     return tuple(parse_address(part) for part in text.split(",") if part.strip())
 
 
 class AnnouncedAddress(NamedTuple):
-    """The host and the three client ports that clients are given for a node; "" and 0 where not given."""
+    """The host and the three client ports that a node announces to clients.  Unset parts are "" or 0."""
 
     host: str
     client_port: int = 0
@@ -101,9 +104,9 @@ class AnnouncedAddress(NamedTuple):
         return ":".join((host, *map(str, ports)))
 
     def with_ports(self, client_port: int, primary_port: int, replica_port: int) -> AnnouncedAddress:
-        """Return the address with all ports set, derived from those that the node listens on.
+        """Fill in the missing announced ports from the ports that the node listens on.
 
-        With a client port alone, the other two keep their distance from it.
+        If only the client port is announced, the primary and replica ports keep their offsets from it.
         """
         if self.primary_port:
             return self
@@ -112,15 +115,15 @@ class AnnouncedAddress(NamedTuple):
 
 
 NOT_ANNOUNCED: Final = AnnouncedAddress("")
-"""For a node that announces nothing: clients are given the address it listens on."""
+"""The announced address of a node that has none, so that clients get the address it listens on."""
 
 
 class Audience(Enum):
-    """A kind of clients, by which of a node's addresses they are given."""
+    """A class of clients, which determines which of a node's addresses they are given."""
 
     ANNOUNCED = auto()
     DIRECT = auto()
-    """They reach the nodes as the nodes reach each other (`announce_to`)."""
+    """Clients that get the addresses that nodes use among themselves (see the `announce_to` setting)."""
     TLS = auto()
 
 
@@ -128,14 +131,14 @@ class TlsPorts(NamedTuple):
     """What a node with TLS ports tells its peers about them."""
 
     port: int
-    """The TLS client port that it listens on; its primary port if that one is shared with other processes."""
+    """The node's TLS client port, or its TLS primary port if other processes share the client port."""
     announced: AnnouncedAddress
     exclusive: bool
-    """Whether its plain ports are closed."""
+    """Whether the node accepts clients only over TLS."""
 
 
 def parse_announced(text: str) -> AnnouncedAddress:
-    """Read `HOST[:PORT[:PRIMARY:REPLICA]]`, an IPv6 host in brackets; raises ConfigError."""
+    """Parse `HOST[:PORT[:PRIMARY:REPLICA]]` or raise ConfigError.  An IPv6 host needs brackets."""
     found = _ANNOUNCED.fullmatch(text.strip())
     digits = found.groups()[2:] if found is not None else ()
     if found is None or not all(1 <= int(each) <= PORT_MAX for each in digits if each is not None):

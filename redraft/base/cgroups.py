@@ -1,4 +1,4 @@
-"""Finds the cgroups of a process, version 1 or 2, in which a container's limits are."""
+"""Locates a process's cgroups (v1 or v2), which hold a container's resource limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from pathlib import Path
 
 
 def cgroups_of(process: Path, controller: str) -> Iterator[tuple[str, Path, Path]]:
-    """Yield the type of each mounted hierarchy, where it is mounted, and the process's cgroup below that."""
+    """Yield (file system type, mount point, relative cgroup path) for each hierarchy of a controller.
+
+    `process` is the process's directory in /proc.
+    """
     paths = {}
     for line in read_or_empty(process / "cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
@@ -30,7 +33,7 @@ def _unescape(field: str) -> str:
 
 
 def read_or_empty(path: Path) -> str:
-    """Return the text of a file, "" if it can't be read."""
+    """Return the text of a file, or "" if it can't be read."""
     with contextlib.suppress(OSError):
         return os.fsdecode(path.read_bytes())
     return ""

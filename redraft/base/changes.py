@@ -1,4 +1,4 @@
-"""What entries have changed, as tracking clients and keyspace notifications need to know it.
+"""Describes the keys that log entries change, for client tracking and keyspace notifications.
 
 The fields are part of the peer protocol (`redraft.node.transport.keyspace_messages`).
 """
@@ -8,17 +8,17 @@ from __future__ import annotations
 import msgspec
 
 KeyEvent = tuple[bytes, bytes]
-"""The name of an event, and the stored key."""
+"""A keyspace event's name, and its key including any database prefix."""
 
 Author = tuple[int, int, int, int]
-"""A request: the origin, incarnation and sequence of its batch, and its position there."""
+"""Identifies the request behind a change: (origin node, incarnation, batch sequence, position in batch)."""
 
 
 class KeyChange(msgspec.Struct, array_like=True, gc=False):
-    """What the entry with an index has changed, or a part of it."""
+    """Some or all of the key changes made by the log entry at `index`."""
 
     index: int
     keys: list[bytes] | None
-    """None: any key, as by FLUSHALL."""
+    """The changed keys, or None if any key may have changed, as after FLUSHALL."""
     events: list[KeyEvent] = []
     author: Author | None = None

@@ -1,4 +1,4 @@
-"""What a probe can ask about a node, and the answer (docs/operating/monitoring.md, "Health checks")."""
+"""The health checks of a node and their results (docs/operating/monitoring.md, "Health checks")."""
 
 from __future__ import annotations
 
@@ -11,32 +11,35 @@ from redraft.base.plurals import listed
 
 
 class Check(StrEnum):
-    """The questions; `redraft.server.monitoring.checks` has their rules."""
+    """The available health checks, which `redraft.server.monitoring.checks` implements."""
 
     CLUSTER = "cluster"
-    """Does the node reach a leader of every group?"""
+    """Passes if the node can reach a leader of every group."""
     NODE = "node"
-    """Should clients be sent to this node?"""
+    """Passes if clients should be sent to the node."""
     SAFE_TO_STOP = "safe-to-stop"
-    """Would all its groups go on without it?"""
+    """Passes if all the node's groups would stay available without it."""
 
     @property
     def goal(self) -> str:
-        """What a node is if it passes."""
+        """The phrase that describes a node that passes this check."""
         return "safe to stop" if self is Check.SAFE_TO_STOP else "ready"
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The answer of a node, or of a machine."""
+    """The result of a health check on one node or on a whole machine."""
 
     reason: str = ""
-    """Why the check fails; "" if it passes."""
+    """The reason why the health check failed, or "" if it passed."""
     is_final: bool = False
-    """Whether it fails because of the cluster's layout, so that waiting does not help."""
+    """Whether the check fails because of the cluster's layout, so that waiting won't help."""
 
 
 def verdict_of_machine(verdicts: Mapping[int, Verdict]) -> Verdict:
-    """Combine the verdicts of processes, by number.  A reason that may pass goes before a final one."""
+    """Combine the health check results of a machine's processes, keyed by process number.
+
+    Temporary failures take precedence over permanent ones.
+    """
     failed = {number: each for number, each in sorted(verdicts.items()) if each.reason}
     is_final = bool(failed) and all(each.is_final for each in failed.values())
     alike: dict[str, list[int]] = {}

@@ -1,7 +1,7 @@
-"""What a node finds out about the container that it runs in: its host, and the variables of Services.
+"""Detects a container's host addresses, and the variables that Kubernetes sets for Services.
 
-A runtime forwards a published port to the container, and the host's own clients then come from the gateway of
-the container's network.  Elsewhere the gateway is a router, or stands for strangers, and is not trusted.
+When a container runtime forwards a published port, clients on the host appear to come from the gateway of the
+container's network.  In other setups the gateway is a router or relays outside clients, and is not trusted.
 docs/operating/containers.md lists the source addresses under each runtime.
 """
 
@@ -23,13 +23,14 @@ _SERVICE_NAME: Final = re.compile(
     r"REDRAFT(_\w+)?_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)"
 )
 _SERVICE_PORT: Final = re.compile(r"REDRAFT(_\w+)?_PORT=(tcp|udp|sctp)://")
-_SIOCETHTOOL, _ETHTOOL_GDRVINFO, _DRVINFO_BYTES = 0x8946, 3, 196  # linux/sockios.h, linux/ethtool.h
+# These constants come from linux/sockios.h and linux/ethtool.h.
+_SIOCETHTOOL, _ETHTOOL_GDRVINFO, _DRVINFO_BYTES = 0x8946, 3, 196
 
 
 def service_variables(environ: Mapping[str, str]) -> set[str]:
     """Return the variables that Kubernetes has set for Services named `redraft` or `redraft-...`.
 
-    They are no settings, although a Service `redraft-http` gives REDRAFT_HTTP_PORT=tcp://IP:PORT.
+    They only look like settings: a Service named `redraft-http` sets REDRAFT_HTTP_PORT=tcp://IP:PORT.
     """
     return {
         name
@@ -39,7 +40,7 @@ def service_variables(environ: Mapping[str, str]) -> set[str]:
 
 
 def driver_of(interface: str) -> str:
-    """Return the name of a network interface's driver, "" if the system does not tell it."""
+    """Return the name of a network interface's driver, or "" if it can't be determined."""
     info = array.array("B", struct.pack("I", _ETHTOOL_GDRVINFO).ljust(_DRVINFO_BYTES, b"\0"))
     request = struct.pack("16sP16x", interface.encode(errors="replace"), info.buffer_info()[0])
     try:
@@ -53,10 +54,11 @@ def driver_of(interface: str) -> str:
 def host_addresses(
     environ: Mapping[str, str], routes: Path = ROUTES, driver: Callable[[str], str] = driver_of
 ) -> frozenset[str]:
-    """Return the IPv4 addresses from which the clients on a container's host come.
+    """Return the IPv4 source addresses of clients that run on the container's host.
 
-    These are the default gateways behind a veth pair.  On the host's own network and on a macvlan network the
-    gateway is a router.  In Kubernetes, clients of a NodePort or a load balancer come from the gateway too.
+    Only default gateways behind a veth pair qualify: with host networking or macvlan, the gateway is a
+    router.  None qualifies in Kubernetes, where NodePort and load balancer clients also come from the
+    gateway.
     """
     if "KUBERNETES_SERVICE_HOST" in environ:
         return frozenset()

@@ -1,10 +1,11 @@
-"""How the keys of numbered databases (SELECT) are stored: with a prefix, except those of database 0.
+"""Implements numbered databases (SELECT) by prefixing the keys of every database except 0.
 
-    prefix = MARK, the number in the low six bits of two bytes, the CRC16 of all that
+    prefix = MARK, the number in the low six bits of two bytes, the CRC16 of the preceding bytes
 
-The CRC16 of a prefix is 0 and it has no `{`, so a key has the same slot in every database.  Engines,
-migrations, locks and WATCH need not know of databases, and MOVE stays within a slot.  The client's node adds
-prefixes (`redraft.server.protocol.selected_database`); a handler that replies with a key removes them.
+A prefix has a CRC16 of 0 and contains no `{`, so a key has the same slot in every database.  Engines,
+migrations, locks and WATCH can therefore ignore databases, and MOVE stays within a slot.  The client's node
+adds the prefix (`redraft.server.protocol.selected_database`), and a handler that replies with a key strips
+it.
 """
 
 from __future__ import annotations
@@ -17,12 +18,15 @@ MARK: Final = b"\xffredraft"
 PREFIX_BYTES: Final = len(MARK) + 4
 DATABASES_MAX: Final = 1 << 12
 STANDBY_KEY: Final = b"redraft:standby-position"
-"""This key of database 0 says how far a standby is.  Indexes and copies of the data leave it out."""
+"""The key in database 0 that stores a standby's replication position.
+
+Search indexes and copies of the data skip this key.
+"""
 
 
 @cache
 def prefix_of(database: int) -> bytes:
-    """Return what the keys of a database begin with."""
+    """Return a database's key prefix, which is empty for database 0."""
     if not database:
         return b""
     heads = (MARK + bytes((0x80 | database >> 6, top | database & 0x3F)) for top in (0x80, 0xC0, 0x00))
@@ -31,7 +35,7 @@ def prefix_of(database: int) -> bytes:
 
 
 def has_prefix(key: bytes) -> bool:
-    """Whether a stored key is of another database than 0; clients can't use such a name."""
+    """Return whether a stored key belongs to a database other than 0.  Clients can't use such names."""
     return key.startswith(MARK) and len(key) >= PREFIX_BYTES and not crc_hqx(key[:PREFIX_BYTES], 0)
 
 
@@ -41,10 +45,13 @@ def database_of(key: bytes) -> int:
 
 
 def name_of(key: bytes) -> bytes:
-    """Return a stored key as clients know it."""
+    """Strip the database prefix from a stored key."""
     return key[PREFIX_BYTES:] if has_prefix(key) else key
 
 
 def split_database(words: list[bytes]) -> tuple[int, list[bytes]]:
-    """Return the database of a command on all its keys, which has the prefix as last word, and the others."""
+    """Split a database-wide command into (database number, remaining words).
+
+    Outside database 0, such a command carries the database's prefix as an extra last word.
+    """
     return (database_of(words[-1]), words[:-1]) if has_prefix(words[-1]) else (0, words)

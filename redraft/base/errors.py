@@ -1,7 +1,7 @@
-"""Errors that an operator has to know of; the message is one sentence that says what to do.
+"""Errors meant for the operator, each with a one-sentence message that says what to do.
 
-A client's mistake is an error reply (`redraft.base.resp.CommandError`).  A bug in redraft is an
-assertion that fails.
+A client's mistake produces an error reply instead (`redraft.base.resp.CommandError`), and a bug in redraft
+fails an assertion.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import re
 from typing import ClassVar, Final
 
 PRIVATE_KEY: Final = re.compile(r"AGE-SECRET-KEY-(PQ-)?1[0-9A-Z]{20,}", re.IGNORECASE)
-"""This matches a private key of age, which no message may quote."""
+"""Matches a private key of the `age` encryption tool, which must never appear in a message."""
 
 
 class RedraftError(Exception):
-    """Base class; the `redraft` command shows the message without a traceback, and exits with `exit_code`."""
+    """An error that the `redraft` command prints without a traceback before exiting with `exit_code`."""
 
     exit_code: ClassVar[int] = 1
 
@@ -44,7 +44,7 @@ class PeerRefusedError(RedraftError):
 
 
 class RemovedError(RedraftError):
-    """This node was removed from its cluster by an operator: no failure, so it must not be restarted."""
+    """An operator removed this node from its cluster.  The node exits with 0 so that it is not restarted."""
 
     exit_code = 0
 
@@ -54,7 +54,7 @@ class OutdatedError(RedraftError):
 
 
 def reason_of(error: BaseException) -> RedraftError | None:
-    """Return the error for an operator; None if a bug is among the errors, which Trio may have grouped."""
+    """Extract the operator-facing error from an exception or group.  Return None if any part is a bug."""
     if isinstance(error, BaseExceptionGroup):
         reasons = [reason_of(part) for part in error.exceptions]
         return None if None in reasons else reasons[0]

@@ -1,4 +1,4 @@
-"""Syncs, replaces and locks small files, and places temporary ones.  All functions raise OSError."""
+"""Syncs, atomically replaces and locks small files.  Failures raise OSError."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
 
 
 def default_work_directory() -> str | None:
-    """Return where large temporary files go; None stands for the system's choice."""
+    """Return the directory for large temporary files, or None to use the system default."""
     return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
 
 
@@ -27,9 +27,10 @@ def fsync_path(path: Path) -> None:
 
 
 def replace_file(path: Path, content: bytes, *, mode: int = 0o600, draft: Path | None = None) -> None:
-    """Write a file atomically and durably.  It keeps its permissions, and a new one gets `mode`.
+    """Write a file atomically and durably.  An existing file keeps its permissions; a new one gets `mode`.
 
-    A crash may leave `draft` behind.  Its default name is random, because several processes may be writing.
+    `draft` is the temporary file, which a crash may leave behind.  Its default name is random, because
+    several processes may be writing.
     """
     draft = draft or path.with_name(f"{path.name}.{os.urandom(4).hex()}")
     draft.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Durations, counted in buckets that double."""
+"""A histogram of durations with power-of-two buckets."""
 
 from __future__ import annotations
 
@@ -6,18 +6,21 @@ from dataclasses import dataclass, field
 from typing import Final
 
 BUCKETS: Final = 26
-"""Bucket n counts what took less than 2**n microseconds, the last one all from 16.8 s on."""
+"""The number of histogram buckets.
+
+Bucket n ends at 2**n microseconds, and the last one counts everything from 16.8 s up.
+"""
 
 
 @dataclass(slots=True)
 class Histogram:
-    """Each duration is in one bucket; `usec` is their sum."""
+    """Non-cumulative counts of durations per bucket, and their sum in microseconds."""
 
     counts: list[int] = field(default_factory=lambda: [0] * BUCKETS)
     usec: int = 0
 
     def add(self, usec: int, count: int = 1) -> None:
-        """Count a duration."""
+        """Record `count` occurrences of a duration of `usec` microseconds."""
         bucket = usec.bit_length()
         self.counts[bucket if bucket < BUCKETS else BUCKETS - 1] += count
         self.usec += usec * count

@@ -1,7 +1,10 @@
-"""Limits that are not settings: of queues, batches, frames and retries, each with its name and reason.
+"""The fixed limits on queues, batches, frames and retries.
 
-What an operator can change is in `redraft.base.configuration.settings`.  The relations between these limits
-are asserted below, so that a changed number can't contradict another one unnoticed.
+Limits that an operator can change are in `redraft.base.configuration.settings`.  The assertions at the end
+check the relations between limits, so that changing one can't silently contradict another.
+
+A *turn* is one iteration of a node's event loop.  A limit on which replicas must agree affects the result of
+applying a log entry, so changing it requires a new semantics version.
 """
 
 from __future__ import annotations
@@ -12,189 +15,302 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 
-# Offsets of a node's other ports from its client port; the peer port's is Redis's cluster bus.
+# A node's other ports are at these offsets from its client port.  The peer port matches Redis's cluster bus.
 PRIMARY_PORT_OFFSET: Final = 1000
 REPLICA_PORT_OFFSET: Final = 2000
 SENTINEL_REPLICA_PORT_OFFSET: Final = 3000
 PEER_PORT_OFFSET: Final = 10000
 PORT_MAX: Final = 65535
 
-# The cluster.
+# ---- the cluster ----
 NODES_MAX: Final = 1024
-PROCESSES_MAX: Final = 128  # of one machine
-GROUPS_MAX: Final = 16384  # one for each slot
-NODES_MAX_0_2: Final = 64  # these two until the cluster has the semantics of release 0.3
+PROCESSES_MAX: Final = 128
+"""The maximum number of node processes on one machine."""
+GROUPS_MAX: Final = 16384
+"""The maximum number of Raft groups, which is one per slot."""
+NODES_MAX_0_2: Final = 64
+"""The node limit until the cluster enables release 0.3's behavior.  GROUPS_MAX_0_2 applies just as long."""
 GROUPS_MAX_0_2: Final = 1024
-GROUP_ID_MAX: Final = 0xFFFE  # ids are never reused, and have 16 bits on the wire, where 0xFFFF is "none"
-SECRET_BYTES_MIN: Final = 16  # a shorter secret can be guessed
+GROUP_ID_MAX: Final = 0xFFFE
+"""The highest group id.  Ids are never reused and take 16 bits on the wire, where 0xFFFF means none."""
+SECRET_BYTES_MIN: Final = 16
+"""The minimum length of the cluster secret, below which it could be guessed."""
 SECRET_BYTES_MAX: Final = 4 * KIB
 
-# A client's connection.
-COMMAND_ARGUMENTS_MAX: Final = 8 * MIB  # in one command; each needs some 120 bytes while it is executed
-CLIENT_READ_BYTES: Final = 64 * KIB  # one recv; malloc would map and unmap a larger buffer each time
-CLIENT_BULK_READ_BYTES: Final = 256 * KIB  # one recv while a long argument arrives
-CLIENT_READS_PER_TURN: Final = 16  # reads of a long argument before other connections get their turn
-CLIENTS_READ_BYTES_PER_TURN: Final = 8 * MIB  # of all clients, before the node sees if it is overloaded
-LONG_REQUEST_BYTES: Final = 4 * MIB  # from this size on, long arguments of a write are sent in parts
-CLIENT_SEND_REPLIES: Final = 64  # queued replies in one sendmsg
-CLIENT_SEND_BYTES: Final = 4 * MIB  # of buffered replies, before other connections get their turn
-PIPELINE_COMMANDS_MAX: Final = 4096  # commands a connection may have in flight at once
-BUNDLE_BYTES: Final = 128 * KIB  # of commands on the fast path; further clients begin a new bundle
-FAST_PATH_REPLY_BYTES_MAX: Final = 128 * KIB  # of one pipeline; with more it leaves the fast path
-FAST_PATH_KEPT_BYTES_MAX: Final = 4 * KIB  # of commands that wait there for their ends, or for a WATCH
-CLIENT_RESERVE_SHARE: Final = 8  # beyond `maxmemory_clients`, small requests may use one part in so many more
-PIPELINES_PER_TURN: Final = 16  # answered at once, before other connections get their turn
-ACCEPTS_PER_TURN: Final = 256  # connections accepted from one listener before others get their turn
-CLIENT_READS_WITHIN_SECONDS: Final = 60  # what is buffered for it, or it is slow when memory is short
-INDEXES_REVIEW_MS: Final = 200  # how often search indexes are compared with their definitions and replicas
-CLIENTS_CRON_MS: Final = 1000  # how often idle clients, and those that do not read, are looked for
-HTTP_WARNING_MS: Final = 60_000  # between two warnings of HTTP requests, as in Redis
-FILES_WARNING_MS: Final = 60_000  # between two warnings that clients are refused for lack of open files
-TLS_HANDSHAKES_PER_TURN: Final = 4  # that go on before the node does everything else
-TLS_HANDSHAKE_TIMEOUT_MS: Final = 60_000  # redis-benchmark begins all its handshakes before it completes one
-TLS_WARNING_MS: Final = 1000  # between two warnings of failed handshakes
-FILES_MAX: Final = 1024 * KIB  # open files that a node asks for: Linux's own maximum by default
-FILES_RESERVED: Final = 512  # open files that clients leave to the log, the engines and the peers
-FILES_PER_NODE: Final = 3  # reserved besides for each node beyond NODES_MAX_0_2: a link and two keepalives
-KEEPALIVE_SECONDS_MAX: Final = 32767  # the kernel refuses a longer time before the first probe
-LEADERS_REFRESH_MS: Final = 100  # how long redirects may go by former leaders
-REDIRECT_RETRY_MS: Final = 10  # before a group that has refused a command gets it again; longer each time
+# ---- client connections ----
+COMMAND_ARGUMENTS_MAX: Final = 8 * MIB
+"""The maximum number of arguments in a command.  Each needs about 120 bytes during execution."""
+CLIENT_READ_BYTES: Final = 64 * KIB
+"""The size of one recv from a client.  malloc would map and unmap a larger buffer every time."""
+CLIENT_BULK_READ_BYTES: Final = 256 * KIB
+"""The size of one recv while a client is sending a long argument."""
+CLIENT_READS_PER_TURN: Final = 16
+"""The number of recv calls for one long argument before other connections are served."""
+CLIENTS_READ_BYTES_PER_TURN: Final = 8 * MIB
+"""The bytes read from all clients together before the node checks whether it is overloaded."""
+LONG_REQUEST_BYTES: Final = 4 * MIB
+"""A write request of at least this size has its long arguments sent to the group in parts."""
+CLIENT_SEND_REPLIES: Final = 64
+"""The maximum number of queued replies passed to one sendmsg."""
+CLIENT_SEND_BYTES: Final = 4 * MIB
+"""The bytes of buffered replies sent to one client before other connections are served."""
+PIPELINE_COMMANDS_MAX: Final = 4096
+"""The maximum number of commands that one connection may have in flight."""
+BUNDLE_BYTES: Final = 128 * KIB
+"""The size at which the fast path stops adding clients' commands to a bundle and starts another."""
+FAST_PATH_REPLY_BYTES_MAX: Final = 128 * KIB
+"""A pipeline whose replies exceed this size leaves the fast path."""
+FAST_PATH_KEPT_BYTES_MAX: Final = 4 * KIB
+"""The input that the fast path may buffer per client, while it is incomplete or waits behind a WATCH."""
+CLIENT_RESERVE_SHARE: Final = 8
+"""Small requests may exceed `maxmemory_clients` by that limit divided by this number."""
+PIPELINES_PER_TURN: Final = 16
+"""The number of pipelines served for one connection before other connections are served."""
+ACCEPTS_PER_TURN: Final = 256
+"""The number of connections accepted from one listener in one turn of the event loop."""
+CLIENT_READS_WITHIN_SECONDS: Final = 60
+"""When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
+INDEXES_REVIEW_MS: Final = 200
+"""The interval at which search indexes are reconciled with their definitions and the node's replicas."""
+CLIENTS_CRON_MS: Final = 1000
+"""The interval between checks for idle clients and for clients that don't read their replies."""
+HTTP_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings about HTTP requests on a Redis port, as in Redis."""
+FILES_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings that clients are being refused for lack of file descriptors."""
+TLS_HANDSHAKES_PER_TURN: Final = 4
+"""The number of TLS handshakes advanced in one turn of the event loop."""
+TLS_HANDSHAKE_TIMEOUT_MS: Final = 60_000
+"""The TLS handshake timeout is long because redis-benchmark starts all handshakes before finishing any."""
+TLS_WARNING_MS: Final = 1000
+"""The minimum interval between warnings about failed TLS handshakes."""
+FILES_MAX: Final = 1024 * KIB
+"""The open file limit that a node requests, which is Linux's default maximum."""
+FILES_RESERVED: Final = 512
+"""The file descriptors kept from clients for use by the log, the engines and peer connections."""
+FILES_PER_NODE: Final = 3
+"""The extra file descriptors reserved per node beyond NODES_MAX_0_2: one link and two keepalive sockets."""
+KEEPALIVE_SECONDS_MAX: Final = 32767
+"""The longest idle time before the first TCP keepalive probe that the kernel accepts."""
+LEADERS_REFRESH_MS: Final = 100
+"""The interval for refreshing the view of group leaders, which bounds how stale a redirect can be."""
+REDIRECT_RETRY_MS: Final = 10
+"""The initial delay before a command is resent to a group that rejected it.  Each retry waits longer."""
 REDIRECT_RETRY_MS_MAX: Final = 100
-GROUPS_PER_TURN: Final = 1024  # summed up for CLUSTER SLOTS and the like in one go: a few milliseconds
-CLUSTER_REPLY_BYTES_PER_TURN: Final = 8 * MIB  # of such replies sent in one go; one reply may be larger
-ENDED_MIGRATIONS_MAX: Final = 64  # that CLUSTER MIGRATION STATUS still shows
-VALUE_BYTES_MAX: Final = 512 * MIB  # Redis's own limit of one string
+GROUPS_PER_TURN: Final = 1024
+"""The number of groups processed per turn for replies such as CLUSTER SLOTS, taking a few milliseconds."""
+CLUSTER_REPLY_BYTES_PER_TURN: Final = 8 * MIB
+"""The bytes of replies such as CLUSTER SLOTS sent per turn.  A single reply may be larger."""
+ENDED_MIGRATIONS_MAX: Final = 64
+"""The number of finished migrations that CLUSTER MIGRATION STATUS still shows."""
+VALUE_BYTES_MAX: Final = 512 * MIB
+"""The maximum size of a string value, as in Redis."""
 
-# Reads of large collections: made in slices, between which the node does everything else.
-LONG_READ_MEMBERS: Final = 10_000  # a read that may visit more is made in slices
-LONG_READ_BYTES: Final = 4 * MIB  # likewise
-LONG_READ_KEYS: Final = 1024  # likewise, if it would have to wait for a disk
-SLICE_KEYS: Final = 256  # read in one slice: up to 4 ms
-SLICE_MEMBERS: Final = 1024  # likewise
-SLICE_BYTES: Final = 4 * MIB  # likewise, about
-STATUS_SLICE_GROUPS: Final = 256  # of REDRAFT STATUS, after which the node may do its other work
-SLICES_MS: Final = 2.0  # in one turn, after which no further slice begins
-SLICES_PER_TURN: Final = 8  # at most
-UNCOPIED_BYTES: Final = 16 * KIB  # from this length on, values are sent from where they are
-LONG_READ_TRIES: Final = 3  # whose collection was replaced meanwhile; then it is made in one go
+# ---- long reads, which run in slices so that the node can do other work in between ----
+LONG_READ_MEMBERS: Final = 10_000
+"""A read that may visit more collection members than this runs in slices."""
+LONG_READ_BYTES: Final = 4 * MIB
+"""A read that may cover more bytes than this runs in slices."""
+LONG_READ_KEYS: Final = 1024
+"""A read of more keys than this runs in slices if it would have to wait for the disk."""
+SLICE_KEYS: Final = 256
+"""The number of keys in one slice of a long read, which takes up to 4 ms."""
+SLICE_MEMBERS: Final = 1024
+"""The number of collection members in one slice of a long read."""
+SLICE_BYTES: Final = 4 * MIB
+"""The approximate number of bytes in one slice of a long read."""
+STATUS_SLICE_GROUPS: Final = 256
+"""The number of groups that REDRAFT STATUS processes before yielding to other work."""
+SLICES_MS: Final = 2.0
+"""The time that one turn may spend on slices of long reads before it stops starting new ones."""
+SLICES_PER_TURN: Final = 8
+"""The maximum number of slices of long reads in one turn of the event loop."""
+UNCOPIED_BYTES: Final = 16 * KIB
+"""Values of at least this size are sent directly, without being copied into the reply."""
+LONG_READ_TRIES: Final = 3
+"""After this many restarts because its collection was replaced, a sliced read runs without yielding."""
 
 CHANGES_BYTES_MAX = 16 * MIB
-"""The changed keys and events that a replica keeps for listeners."""
+"""The bytes of changed keys and keyspace events that a replica retains for its listeners."""
 TRACKED_BYTES_MAX = 256 * MIB
-"""A node's tracking table, whatever `tracking_table_max_keys` says."""
+"""The size limit of a node's client tracking table, regardless of `tracking_table_max_keys`."""
 TRACKED_PREFIXES_BYTES_MAX = 64 * KIB
-"""Those of one client together, with 32 more for each."""
+"""The maximum total size of one client's tracking prefixes, counting 32 bytes of overhead for each."""
 REWRITTEN_BYTES_MAX = GIB
-"""The keys that a SWAPDB, or a FLUSHDB in slots with other databases, writes one by one in a group."""
+"""The most data per group that SWAPDB, or FLUSHDB in slots shared by databases, may rewrite key by key."""
 
-# The budget of a request (`redraft.storage.keyspace.budget`).  All are part of the semantics.
-REQUEST_STEPS_MAX: Final = 100_000_000  # five to ten seconds
-BATCH_STEPS: Final = 2_000_000  # after these, the other requests of a batch are postponed
-REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB  # a request may use this much even on a full node
-FREE_GROWTH_BYTES: Final = 4 * KIB  # a command may store this much more than it carries without being counted
-SHORT_TRANSACTION_COMMANDS: Final = 32  # this many are admitted without an estimate, if all are light
+# ---- the budget of a request (`redraft.storage.keyspace.budget`); replicas must agree on all of these ----
+REQUEST_STEPS_MAX: Final = 100_000_000
+"""The most steps of work that one request may take, which amounts to five to ten seconds."""
+BATCH_STEPS: Final = 2_000_000
+"""Once a batch has taken this many steps of work, its remaining requests are postponed."""
+REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB
+"""The memory that a request may use even on a node that is full."""
+FREE_GROWTH_BYTES: Final = 4 * KIB
+"""A command may store this many bytes more than its arguments contain without charging its budget."""
+SHORT_TRANSACTION_COMMANDS: Final = 32
+"""A transaction of up to this many commands, all of them light, is admitted without a cost estimate."""
 
-TRANSACTION_BYTES_MAX: Final = 64 * MIB  # queued by MULTI, or watched by WATCH: it becomes one entry
-TRANSACTION_COMMANDS_MAX: Final = 128 * KIB  # applied at once, while the node does nothing else
+TRANSACTION_BYTES_MAX: Final = 64 * MIB
+"""The limit on the bytes that MULTI queues or WATCH watches, since a transaction becomes one log entry."""
+TRANSACTION_COMMANDS_MAX: Final = 128 * KIB
+"""The maximum number of commands in a transaction, all of which are applied without yielding."""
 
-# Replies: a client gets the next ones when it has read these.  A single one may be larger than these limits.
-SMALL_REPLY_BYTES: Final = 256  # up to this size, a reply does not count
-LARGE_REPLY_BYTES: Final = 64 * KIB  # above this size, a reply is not copied to be sent with others
-REPLIES_BYTES_MAX: Final = 4 * MIB  # made for one connection before it must read
-BATCH_REPLIES_BYTES_MAX: Final = 8 * MIB  # made for the connections of one batch of reads together
-REPLIES_BYTES_PER_TURN: Final = 2 * MIB  # made by a node's large reads before other work gets its turn
-PEER_REPLIES_BYTES_MAX: Final = 64 * MIB  # queued for a node: beyond it, reads that it forwards are postponed
-ENTRY_REPLIES_BYTES_MAX: Final = 16 * MIB  # to a request batch in an entry; part of the semantics
-REPEATED_BYTES_MAX: Final = 512 * MIB  # in one reply that can have a value more than once; as above
-TRANSACTION_REPLIES_BYTES_MAX: Final = 256 * MIB  # beyond it, reads in it get an error; part of the semantics
+# ---- replies ----
+# A client must read its replies before more are produced.  A single reply may exceed these limits.
+SMALL_REPLY_BYTES: Final = 256
+"""Replies up to this size don't count towards the limits on reply bytes."""
+LARGE_REPLY_BYTES: Final = 64 * KIB
+"""A reply above this size is sent on its own instead of being copied together with others."""
+REPLIES_BYTES_MAX: Final = 4 * MIB
+"""The reply bytes produced for one connection before the client must read them."""
+BATCH_REPLIES_BYTES_MAX: Final = 8 * MIB
+"""The most reply bytes produced for all the connections in one batch of reads."""
+REPLIES_BYTES_PER_TURN: Final = 2 * MIB
+"""The reply bytes that a node's large reads may produce in one turn of the event loop."""
+PEER_REPLIES_BYTES_MAX: Final = 64 * MIB
+"""Once this many reply bytes are queued for a peer, the reads that it forwards are postponed."""
+ENTRY_REPLIES_BYTES_MAX: Final = 16 * MIB
+"""The limit on the reply bytes of one request batch in a log entry.  Replicas must agree on it."""
+REPEATED_BYTES_MAX: Final = 512 * MIB
+"""The size limit of a reply that can repeat a value, such as MGET's.  Replicas must agree on it."""
+TRANSACTION_REPLIES_BYTES_MAX: Final = 256 * MIB
+"""Once a transaction's replies exceed this size, its further reads fail.  Replicas must agree on it."""
 
-REQUEST_BYTES_MAX: Final = GIB  # maximum of the setting `client_query_buffer_limit`: one whole request
-ENTRY_BYTES_MAX: Final = 16 * MIB  # maximum of the setting `entry_bytes_max`: batched beside a large request
+REQUEST_BYTES_MAX: Final = GIB
+"""The size of the largest request, and the upper bound of the `client_query_buffer_limit` setting."""
+ENTRY_BYTES_MAX: Final = 16 * MIB
+"""The upper bound of `entry_bytes_max`.  An entry may hold this much in addition to one large request."""
 
-# Users and logins.
+# ---- users and logins ----
 STANDBY_NAME_BYTES_MAX: Final = 256
 """The longest name of a standby's owner or source."""
-ACL_BYTES_MAX: Final = 512 * KIB  # all users, encoded; they are a part of the topology
-ACL_RULES_MAX: Final = 2048  # in one command, or one line of an ACL file
-ACL_LEASE_MS: Final = 3000  # how long a node relies on users that it has confirmed; alike in all releases
-ACL_CHANGE_WAIT_MS: Final = 3500  # how long a change waits for silent nodes: a lease, by a slower clock
+ACL_BYTES_MAX: Final = 512 * KIB
+"""The maximum encoded size of all ACL users, which are replicated as part of the topology."""
+ACL_RULES_MAX: Final = 2048
+"""The maximum number of ACL rules in one command or in one line of an ACL file."""
+ACL_LEASE_MS: Final = 3000
+"""How long a node trusts its ACL users after confirming them.  All releases must use the same value."""
+ACL_CHANGE_WAIT_MS: Final = 3500
+"""How long an ACL change waits for unresponsive nodes: one ACL lease, plus a margin for slow clocks."""
 AUDIT_QUEUE_LINES_MAX: Final = 4096
 """This many lines of the audit log can wait for the disk.  Refused commands may fill only half of them."""
 AUDIT_ENTRY_BYTES: Final = 8 * KIB
 """Each audited command of a script counts this much towards the size of its transaction."""
 AUDIT_CLOSE_S: Final = 2.0
-"""A node that exits waits this long for those lines."""
+"""How long an exiting node waits for queued audit log lines to be written."""
 AUDIT_BACKUPS_MAX: Final = 256
 """The audit log remembers this many backups, so that it logs only the start of each."""
 ACL_LOG_WORD_BYTES_MAX: Final = KIB
-LOGIN_WAIT_MS: Final = 2000  # for the topology group to confirm the users
-LOGIN_RETRY_MS: Final = 500  # after waiting in vain, logins are refused at once for so long
-LOGIN_FAILURES_FREE: Final = 5  # later ones delay the next login, twice as long each time
+LOGIN_WAIT_MS: Final = 2000
+"""How long a login waits for the topology group to confirm that the ACL users are current."""
+LOGIN_RETRY_MS: Final = 500
+"""After confirming the ACL users has timed out, logins are refused immediately for this long."""
+LOGIN_FAILURES_FREE: Final = 5
+"""The number of failed logins allowed without delay.  Each further failure doubles the next login's delay."""
 LOGIN_DELAY_FIRST_MS: Final = 20
 LOGIN_DELAY_LAST_MS: Final = 1000
 LOGIN_FAILURES_FORGOTTEN_MS: Final = 60_000
-LOGIN_NAMES_MAX: Final = 8  # user names whose failures are counted separately, for each address
+LOGIN_NAMES_MAX: Final = 8
+"""The number of user names per client address whose login failures are counted separately."""
 LOGIN_ADDRESSES_MAX: Final = 10_000
-UNAUTHENTICATED_WORDS_MAX: Final = 10  # these three as in Redis
+UNAUTHENTICATED_WORDS_MAX: Final = 10
+"""The most words in a request before login.  All three UNAUTHENTICATED limits match Redis."""
 UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16 * KIB
 UNAUTHENTICATED_INPUT_BYTES_MAX: Final = MIB
 
-# Peers.
-FRAME_BYTES_MAX: Final = GIB + 64 * MIB  # a whole message, reassembled from its chunks
-FORWARDED_REPLY_BYTES_MAX: Final = 768 * MIB  # replies to one batch of writes or reads from another node
-CHUNK_BYTES: Final = 256 * KIB  # larger messages are split, so that liveness frames can go in between
-DEFERRED_BYTES_MAX: Final = 256 * KIB  # of messages that may wait for a tick; more are sent without delay
-HANDSHAKE_BYTES_MAX: Final = 128 * KIB  # a descriptor has some 65 bytes for each member
+# ---- peers ----
+FRAME_BYTES_MAX: Final = GIB + 64 * MIB
+"""The maximum size of a peer message after reassembly from its chunks."""
+FORWARDED_REPLY_BYTES_MAX: Final = 768 * MIB
+"""The maximum size of the replies to one batch of reads or writes forwarded by another node."""
+CHUNK_BYTES: Final = 256 * KIB
+"""Peer messages above this size are split into chunks, so that heartbeats can be sent in between."""
+DEFERRED_BYTES_MAX: Final = 256 * KIB
+"""The bytes of peer messages that may be held until the next tick.  Beyond that, they are sent at once."""
+HANDSHAKE_BYTES_MAX: Final = 128 * KIB
+"""The size limit of a peer handshake, whose cluster descriptor takes about 65 bytes per member."""
 HANDSHAKE_TIMEOUT_MS: Final = 2000
-ADMISSION_BYTES_MAX: Final = 16 * MIB  # the description of the cluster that a new member gets
-ADMISSION_TIMEOUT_MS: Final = 10_000  # longer than a cluster needs to elect a leader and commit
-PUBLISHED_BYTES_MAX: Final = 32 * MIB  # PUBLISH messages queued for a node; beyond it they are dropped
-WITHHELD_BYTES_MAX: Final = MIB  # messages that wait behind a subscription until the other nodes know of it
+ADMISSION_BYTES_MAX: Final = 16 * MIB
+"""The maximum size of the cluster description that a joining node receives."""
+ADMISSION_TIMEOUT_MS: Final = 10_000
+"""How long a joining node waits for admission.  This must cover an election and a commit."""
+PUBLISHED_BYTES_MAX: Final = 32 * MIB
+"""The bytes of PUBLISH messages that may be queued for one peer.  Further messages are dropped."""
+WITHHELD_BYTES_MAX: Final = MIB
+"""The most bytes of messages held back from a subscriber until the other nodes know of its subscription."""
 DIAL_BACKOFF_FIRST_MS: Final = 20
 DIAL_BACKOFF_LAST_MS: Final = 500
 
-# Scripts and functions.
-SCRIPT_BYTES_MAX: Final = 2 * MIB  # the source of one script or library
-LOADED_SCRIPTS_BYTES_MAX: Final = 64 * MIB  # beyond it SCRIPT LOAD fails; part of the semantics
-EVALUATED_SCRIPTS_BYTES_MAX: Final = 16 * MIB  # beyond it those of EVAL are dropped; part of the semantics
+# ---- scripts and functions ----
+SCRIPT_BYTES_MAX: Final = 2 * MIB
+"""The maximum size of the source of one script or function library."""
+LOADED_SCRIPTS_BYTES_MAX: Final = 64 * MIB
+"""The total size of loaded scripts above which SCRIPT LOAD fails.  Replicas must agree on it."""
+EVALUATED_SCRIPTS_BYTES_MAX: Final = 16 * MIB
+"""The total size of scripts cached by EVAL above which they are flushed.  Replicas must agree on it."""
 LIBRARIES_BYTES_MAX: Final = 16 * MIB
 LIBRARY_LOAD_MS_MAX: Final = 500
-SCRIPT_SLICE_MS: Final = 20  # scripts run so long before the node does its other work
-SCRIPT_BATCH_MS: Final = 100  # after this time a batch commits what it has, and goes on with the rest
-SCRIPT_BATCH_BYTES: Final = 1 * MIB  # likewise: of what it has read, written and replied
-SCRIPT_CLOCK_LAG_MS_MAX: Final = 500  # of the time that a script takes at the leader, behind its group's
-SCRIPT_TRIES_MIN: Final = 4  # however long they take
-INTERPRETERS_MAX: Final = 8  # scripts under way on a node, each with `script_memory_limit`
+SCRIPT_SLICE_MS: Final = 20
+"""How long scripts run before yielding to the node's other work."""
+SCRIPT_BATCH_MS: Final = 100
+"""After this time, a batch of scripts commits its results so far and continues with the remainder."""
+SCRIPT_BATCH_BYTES: Final = 1 * MIB
+"""A batch of scripts commits its results so far once it has read, written and replied this many bytes."""
+SCRIPT_CLOCK_LAG_MS_MAX: Final = 500
+"""How far the clock that a script reads at the leader may lag behind its group's clock."""
+SCRIPT_TRIES_MIN: Final = 4
+"""The number of tries that a conflicting script gets before it can be abandoned for running too long."""
+INTERPRETERS_MAX: Final = 8
+"""The maximum number of scripts in progress on a node, each of which may use `script_memory_limit`."""
 IDLE_INTERPRETER_BYTES_MAX: Final = 16 * MIB
 
-# JSON text and paths.  All but the last two are part of the semantics.
-JSON_DEPTH_MAX: Final = 127  # containers inside each other, as in RedisJSON
-JSON_VALUES_MAX: Final = 2_000_000  # in a text or a document; each needs up to 200 bytes while it is parsed
-JSON_DESCRIBED_BYTES_MAX: Final = 64 * KIB  # of an invalid text, searched for the place of its error
-JSON_INDENTED_BYTES_MAX: Final = 128 * MIB  # that INDENT, NEWLINE and SPACE add to a reply
-JSON_STEPS_MAX: Final = 2_000_000  # of one command: about half a second
-JSON_BYTES_MAX: Final = 32 * MIB  # of one document as it is stored, and of one text
-JSON_PIECES_MAX: Final = 400_000  # of one document: the entries of its large objects, and its pages
+# ---- JSON text and paths; replicas must agree on all but the two cache limits ----
+JSON_DEPTH_MAX: Final = 127
+"""The maximum nesting depth of JSON objects and arrays, as in RedisJSON."""
+JSON_VALUES_MAX: Final = 2_000_000
+"""The maximum number of values in a JSON text or document.  Each needs up to 200 bytes during parsing."""
+JSON_DESCRIBED_BYTES_MAX: Final = 64 * KIB
+"""How much of an invalid JSON text is searched to report the position of the error."""
+JSON_INDENTED_BYTES_MAX: Final = 128 * MIB
+"""The most bytes that the INDENT, NEWLINE and SPACE options may add to a JSON reply."""
+JSON_STEPS_MAX: Final = 2_000_000
+"""The most steps of work that one JSON command may take, which amounts to about half a second."""
+JSON_BYTES_MAX: Final = 32 * MIB
+"""The maximum size of a stored JSON document, and of a JSON text."""
+JSON_PIECES_MAX: Final = 400_000
+"""The limit on the separately stored parts of a JSON document: pages, and entries of large objects."""
 JSON_PATH_BYTES_MAX: Final = 64 * KIB
-JSON_PATH_NESTING_MAX: Final = 32  # of filters, parentheses and negations; of groups in a regular expression
-JSON_CACHED_PATHS_MAX: Final = 1024  # parsed paths that a node keeps
-JSON_CACHED_PATH_BYTES_MAX: Final = 256  # longer ones are parsed each time
+JSON_PATH_NESTING_MAX: Final = 32
+"""The maximum nesting of filters, parentheses and negations in a JSONPath, and of groups in its regexes."""
+JSON_CACHED_PATHS_MAX: Final = 1024
+"""The number of parsed JSON paths that a node caches."""
+JSON_CACHED_PATH_BYTES_MAX: Final = 256
+"""JSON paths longer than this are parsed on every use instead of being cached."""
 
-# Memory.
+# ---- memory ----
 MEMORY_BUDGET_BYTES_MIN: Final = 16 * MIB
 ENGINE_MEMORY_BYTES_MIN: Final = 64 * KIB
 
-# Snapshots on their way between nodes.
-SNAPSHOT_SENDS_MAX: Final = 4  # that a node sends at once; more wait, except that of the topology group
-SNAPSHOT_RECEIVES_MAX: Final = 4  # likewise
-SNAPSHOT_STALLED_MS: Final = 10_000  # one that has got no further for so long does not count
+# ---- snapshot transfers ----
+SNAPSHOT_SENDS_MAX: Final = 4
+"""The number of snapshots that a node sends at once.  Further ones wait, except the topology group's."""
+SNAPSHOT_RECEIVES_MAX: Final = 4
+"""The number of snapshots that a node receives at once.  Further ones wait, except the topology group's."""
+SNAPSHOT_STALLED_MS: Final = 10_000
+"""A snapshot transfer that makes no progress for this long stops counting towards the concurrency limits."""
 
-# The node's main loop.
-TICK_MS: Final = 20  # the resolution of all timers of the node
-APPLY_SLICE_BYTES: Final = 256 * KIB  # whole entries applied before the node looks at its sockets again
-EXPIRE_FIELDS_PER_COMMAND: Final = 16  # of a large hash, removed by the command that finds them expired
-EXPIRE_KEYS_MAX: Final = 1000  # keys and hash fields removed by one expiry entry
-EXPIRE_KEYS_ON_DISK: Final = 100  # likewise, if the leader has an engine on disk: about 8 ms
+# ---- the node's main loop ----
+TICK_MS: Final = 20
+"""The resolution of all of a node's timers."""
+APPLY_SLICE_BYTES: Final = 256 * KIB
+"""The bytes of whole log entries that a node applies before it polls its sockets again."""
+EXPIRE_FIELDS_PER_COMMAND: Final = 16
+"""The number of expired fields that a command removes from a large hash when it comes across them."""
+EXPIRE_KEYS_MAX: Final = 1000
+"""The most keys and hash fields that one expiry log entry removes."""
+EXPIRE_KEYS_ON_DISK: Final = 100
+"""The most keys and hash fields per expiry entry if the leader uses a disk engine, taking about 8 ms."""
 
 assert PRIMARY_PORT_OFFSET < REPLICA_PORT_OFFSET < PEER_PORT_OFFSET < PORT_MAX
 assert BUNDLE_BYTES + 8 * CLIENT_READ_BYTES < LONG_REQUEST_BYTES, "a bundle is never sent in parts"

@@ -3,8 +3,8 @@
 from typing import Final
 
 LOCAL_USER: Final = b"redraft-local"
-"""Each node's own administrator, who is not among the cluster's users."""
+"""The name of each node's built-in administrator, which is not one of the cluster's ACL users."""
 LOCAL_LOGIN: Final = "password"
-"""The file in the data directory that has this user's password."""
+"""The file in the data directory that contains the local administrator's password."""
 FLAGS: Final = "flags"
-"""The file there that has the flags of a node in a container, as a JSON object."""
+"""The file in the data directory that contains a containerized node's flags, as a JSON object."""

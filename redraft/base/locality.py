@@ -1,4 +1,4 @@
-"""Localities as users write them: `region=eu,zone=a`, the widest tier first."""
+"""Parses node locality labels such as `region=eu,zone=a`, which list the widest tier first."""
 
 from __future__ import annotations
 
@@ -41,5 +41,5 @@ def zone_of(locality: str) -> str:
 
 
 def is_within(locality: str, wanted: str) -> bool:
-    """Whether a locality has all tiers of `wanted`."""
+    """Return whether a locality includes every `KEY=VALUE` pair of `wanted`."""
     return set(tiers_of(wanted)) <= set(tiers_of(locality))

@@ -1,4 +1,4 @@
-"""Long replies, which travel from the engine to a socket in pieces: to join 512 MB would block a node."""
+"""Long replies, which travel from the engine to the socket in chunks: joining 512 MB would stall a node."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ from redraft.base.limits import KIB, UNCOPIED_BYTES
 
 Piece = bytes | memoryview
 JOINED_BYTES = 256 * KIB
-"""Short parts are joined to pieces of this size, for which the allocator has memory at hand."""
+"""Short parts of a reply are joined into chunks of this size, which the allocator can supply cheaply."""
 HEAD_BYTES = 64
-"""How much is copied from a long piece that begins a reply."""
+"""The number of leading bytes copied into a LongReply's own value if its first chunk would be empty."""
 
 
 class LongReply(bytes):
-    """A long reply in pieces, which are sent one by one instead of being copied together.
+    """A reply whose chunks are sent one by one instead of being concatenated.
 
-    Its own bytes are the first piece, and `len` is the length of all.  So `bytes.join` and the like see only
-    its beginning: they need `whole` or `pieces_of`.
+    The bytes value is only the first chunk, although `len` reports the total length.  Functions such as
+    `bytes.join` therefore see only the beginning, so call `whole` or `pieces_of` first.
     """
 
     rest: Sequence[Piece]
-    """The other pieces."""
+    """The chunks of the reply after the first."""
     length: int
 
     @classmethod
     def of(cls, first: Piece, rest: Sequence[Piece]) -> Self:
-        """Return a reply with these pieces.  Its own bytes are not empty, since they tell its kind."""
+        """Build a reply from chunks.  The first is made non-empty, so that it shows the reply's RESP type."""
         while not first and rest:
             view = memoryview(rest[0])
             first, rest = view[:HEAD_BYTES], [*filter(None, [view[HEAD_BYTES:]]), *rest[1:]]
@@ -40,19 +40,19 @@ class LongReply(bytes):
         return self.length
 
     def whole(self) -> bytes:
-        """Return all bytes of the reply."""
+        """Concatenate the chunks into ordinary bytes."""
         return b"".join((self, *self.rest))
 
 
 def whole(reply: bytes) -> bytes:
-    """Return a reply in one piece."""
+    """Return a reply as contiguous bytes, joining the chunks of a LongReply."""
     return reply.whole() if type(reply) is LongReply else reply
 
 
 def pieces_of(parts: Iterable[bytes]) -> list[Piece]:
-    """Return the bytes of replies, or of parts of one: short ones joined, long ones as they are.
+    """Turn replies, or the parts of one, into chunks to send: join short parts and leave long ones uncopied.
 
-    The first piece is a short one, perhaps empty.
+    The first chunk is always short, and may be empty.
     """
     pieces: list[Piece] = []
     short: list[Piece] = []

@@ -1,4 +1,4 @@
-"""Numbers with their nouns, for everything that people read: "1 group", "2 groups", "nodes 1 and 3"."""
+"""Formats counts and lists with their nouns for messages: "1 group", "2 groups", "nodes 1 and 3"."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from itertools import islice
 from typing import Final
 
 LISTED_MAX: Final = 8
-"""How many items `listed` names."""
+"""The number of items that `listed` spells out before it summarizes the rest as "N more"."""
 
 
 def plural(count: float, noun: str) -> str:
-    """Return a regular noun in the form that goes with a number."""
+    """Return the singular of a regular noun if `count` is 1, and otherwise its plural."""
     if count == 1:
         return noun
     if noun.endswith("y") and noun[-2] not in "aeiou":
@@ -25,7 +25,7 @@ def counted(count: int, noun: str) -> str:
 
 
 def listed(noun: str, items: Collection[object]) -> str:
-    """Return at least one item with the noun: "node 1", "nodes 1, 2 and 3", "nodes 1, ... 8 and 5 more"."""
+    """Format a non-empty list with its noun: "node 1", "nodes 1, 2 and 3", "nodes 1, ... 8 and 5 more"."""
     words = [str(each) for each in islice(items, LISTED_MAX)]
     last = f"{len(items) - LISTED_MAX:,} more" if len(items) > LISTED_MAX else words.pop()
     return f"{plural(len(items), noun)} {', '.join(words)}{' and ' if words else ''}{last}"

@@ -1,4 +1,4 @@
-"""How far a long operation is, and how long it will take: one estimate for nodes and for commands."""
+"""Reports the progress and remaining time of long operations, for both nodes and command-line tools."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from msgspec import Struct
 from redraft.base.units import format_duration, format_size
 
 WINDOW_S: Final = 60.0
-"""The time left follows the rate of this last period."""
+"""The remaining time is estimated from the rate of progress over this many recent seconds."""
 SAMPLE_S: Final = 1.0
 SHARE_MIN: Final = 1e-4
-"""Less progress in that period gives no estimate."""
+"""No remaining time is estimated if less than this fraction of the work was done in the last WINDOW_S."""
 LOG_INTERVAL_S: Final = 10.0
 SHOWN_MAX: Final = 12
 BYTES: Final = "bytes"
@@ -26,34 +26,37 @@ log = logging.getLogger("redraft.node")
 
 
 class Operation(Struct):
-    """A long operation of a node.  The names of the fields are part of REDRAFT STATUS and OVERVIEW."""
+    """The progress of a node's long operation.  The field names appear in REDRAFT STATUS and OVERVIEW."""
 
     kind: str
     subject: str
     done: int
     total: int
-    """May be an estimate."""
+    """The total amount of work, which may be an estimate."""
     unit: str
-    """`BYTES`, or what else is counted, in the plural."""
+    """The unit of `done` and `total`: `BYTES` or another plural noun."""
     group: int | None = None
     node: int = 0
     left_s: float | None = None
 
     @property
     def share(self) -> float:
-        """What is done, from 0 to 1."""
+        """The completed fraction of the operation, from 0 to 1."""
         return min(1.0, self.done / self.total) if self.total else 0.0
 
 
 def most_telling(operations: Iterable[Operation]) -> tuple[list[Operation], int]:
-    """Return those to show, without migrations, which have their own table; and how many more there are."""
+    """Return the operations to display, and the number omitted.
+
+    Migrations are excluded, because they have their own table.
+    """
     others = [each for each in operations if each.kind != "migration"]
     others.sort(key=lambda each: (bool(each.subject), not each.done))
     return others[:SHOWN_MAX], max(0, len(others) - SHOWN_MAX)
 
 
 class TimeLeft:
-    """Estimates it from the recent rate."""
+    """Estimates an operation's remaining time from its recent rate of progress."""
 
     __slots__ = ("_samples",)
 
@@ -61,9 +64,9 @@ class TimeLeft:
         self._samples: deque[tuple[float, float]] = deque()
 
     def estimate(self, now_s: float, done: float, total: float | None) -> float | None:
-        """Take a sample; return seconds, or None without a total or recent progress."""
+        """Record progress and return the seconds left, or None if there is no total or no recent progress."""
         samples = self._samples
-        if samples and done < samples[0][1]:  # it has started over
+        if samples and done < samples[0][1]:  # The operation has started over.
             samples.clear()
         if not samples or now_s - samples[-1][0] >= SAMPLE_S:
             samples.append((now_s, done))
@@ -76,7 +79,7 @@ class TimeLeft:
 
 
 class Countdown:
-    """Makes (done, total) of work of which only the rest is known: the total is the largest rest so far."""
+    """Tracks progress when only the remaining work is known, using the largest remainder as the total."""
 
     __slots__ = ("_total",)
 
@@ -84,30 +87,30 @@ class Countdown:
         self._total = 0
 
     def count(self, rest: int) -> tuple[int, int]:
-        """Take the rest as it is now."""
+        """Return (done, total), given the amount of work that remains now."""
         self._total = max(self._total, rest)
         return self._total - rest, self._total
 
 
 def format_amount(done: int, total: int | None, unit: str) -> str:
-    """Return `12.3 MB of 45.6 MB`, or `1,200 keys` without a total."""
+    """Format progress as `12.3 MB of 45.6 MB`, or as `1,200 keys` if there is no total."""
     numbers = (done, max(done, total)) if total else (done,)
     if unit == BYTES:
         return " of ".join(map(format_size, numbers))
-    if numbers[-1] == 1:  # a unit is one or more plural nouns
+    if numbers[-1] == 1:  # Make each plural noun in the unit singular.
         unit = re.sub(r"s\b", "", unit).replace(" and ", " or ")
     return " of ".join(f"{number:,}" for number in numbers) + f" {unit}"
 
 
 def format_progress(done: int, total: int | None, unit: str, left_s: float | None) -> str:
-    """Return `1,200 of 4,800 keys (25%), 3m 20s left`, as far as that is known."""
+    """Format progress as `1,200 of 4,800 keys (25%), 3m 20s left`, omitting the unknown parts."""
     share = f" ({min(100, 100 * done // total)}%)" if total else ""
     left = "" if left_s is None else f", {format_duration(left_s)} left"
     return format_amount(done, total, unit) + share + left
 
 
 class ProgressLog:
-    """Logs the progress of what a node does before it takes requests."""
+    """Periodically logs the progress of a node's startup work."""
 
     def __init__(self, title: str, total: int, unit: str) -> None:
         self._title, self._total, self._unit = title, total, unit
@@ -115,7 +118,7 @@ class ProgressLog:
         self._line_at = time.monotonic() + LOG_INTERVAL_S
 
     def update(self, done: int) -> None:
-        """Write a line if one is due."""
+        """Record progress, and log it at most once per LOG_INTERVAL_S."""
         now_s = time.monotonic()
         left_s = self._time_left.estimate(now_s, done, self._total)
         if now_s >= self._line_at:

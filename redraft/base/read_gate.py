@@ -7,7 +7,10 @@ import threading
 
 
 class ReadGate:
-    """Keeps a store open while threads read it: a context manager, which raises OSError once it is closed."""
+    """A context manager that keeps a store open while threads read it.
+
+    Entering it after `close` raises OSError.
+    """
 
     __slots__ = ("_left", "_lock", "_readers", "is_open")
 
@@ -30,7 +33,7 @@ class ReadGate:
                 self._left.notify_all()
 
     def close(self) -> None:
-        """Let no further thread in, and wait for those that are."""
+        """Refuse new readers and wait for the current ones to finish."""
         with self._lock:
             self.is_open = False
             while self._readers:

@@ -1,8 +1,8 @@
-"""The last log messages of this process, without users' data, for `redraft debug`.
+"""Keeps this process's recent log messages, with user data redacted, for `redraft debug`.
 
-A message's template is a constant (ruff's rules G), and is kept.  Its arguments may be anything: a key in an
-error, what a script has logged.  So they are left out unless they are known to be harmless, and a new message
-is safe by default.
+A message's format string is a constant (ruff's G rules enforce that), so it is safe to keep.  Its arguments
+may contain anything, such as a key in an error or a script's log output.  They are redacted unless known to
+be harmless, which makes new log messages safe by default.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ _CLUSTER_TEMPLATES: Final = (
     "node %d of cluster", "this node has moved", "serving %s on port",
     '%s is "%s", the cluster-wide value',
 )  # fmt: skip
-"""Like the messages of `_PEERS`, those that begin so are about nodes, groups and public settings alone."""
+"""The prefixes of log messages that need no redaction.
+
+Like the messages of the `_PEERS` logger, they mention only nodes, groups and public settings.
+"""
 _SYSTEM_ERRORS: Final = frozenset(map(os.strerror, errno.errorcode))
 
 
@@ -38,10 +41,11 @@ class RecentLog(logging.Handler):
         self.lines: deque[str] = deque(maxlen=MESSAGES_KEPT)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep a message; of a traceback the places, and not the exception's text."""
+        """Store a redacted message.  For an exception, keep the stack locations but not its text."""
         text = str(record.msg)
         is_harmless = record.name == _PEERS or text.startswith(_CLUSTER_TEMPLATES)
-        with suppress(TypeError, ValueError):  # the other handler reports arguments that don't fit
+        # The main log handler already reports arguments that don't match the format.
+        with suppress(TypeError, ValueError):
             text %= record.args if is_harmless else tuple(map(_redacted, record.args or ()))
         if record.exc_info:
             text += f" {_redacted(record.exc_info[1])}"
@@ -54,7 +58,7 @@ class RecentLog(logging.Handler):
 
 
 def time_of(record: logging.LogRecord) -> str:
-    """Return `2026-01-31T12:00:00.123Z`."""
+    """Format a log record's time in UTC, as in `2026-01-31T12:00:00.123Z`."""
     return (
         datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     )

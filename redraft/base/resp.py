@@ -1,6 +1,6 @@
-"""Requests and errors in RESP, Redis's protocol, as every layer writes them, and the ends of replies.
+"""The RESP basics that every layer needs: encoding requests and errors, and splitting replies.
 
-Reading requests is `redraft.accel.scan`'s, writing other replies `redraft.commands.reply`'s.
+Requests are parsed in `redraft.accel.scan`, and other replies are encoded in `redraft.commands.reply`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def encode_request(words: Sequence[bytes]) -> bytes:
 
 
 def split_replies(data: bytes, start: int = 0) -> list[bytes]:
-    """Return the complete replies in some bytes."""
+    """Split `data[start:]` into complete RESP replies, ignoring an incomplete one at the end."""
     replies, at, missing = [], start, 1
     while (end := data.find(b"\r\n", at)) >= 0:
         kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
@@ -34,7 +34,7 @@ def split_replies(data: bytes, start: int = 0) -> list[bytes]:
 
 
 class CommandError(Exception):
-    """A request that can't be executed; `reply` is the client's reply."""
+    """A request can't be executed.  `reply` is the RESP error to send to the client."""
 
     def __init__(self, text: str | bytes) -> None:
         super().__init__(text)
@@ -42,11 +42,11 @@ class CommandError(Exception):
 
     @classmethod
     def of(cls, reply: bytes) -> Self:
-        """Return the exception for an error reply."""
+        """Build the exception from an encoded RESP error reply."""
         return cls(reply[1:-2])
 
 
 def error(text: str | bytes) -> bytes:
-    """Return a text as an error reply, which is one line: Redis replaces line ends in quoted words, too."""
+    """Encode a RESP error reply.  As in Redis, line breaks in the text are replaced with spaces."""
     data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
     return b"-%b\r\n" % data.rstrip(b"\r\n").translate(_ONE_LINE)

@@ -1,4 +1,4 @@
-"""How many cores the system allows this process."""
+"""Finds out how many CPU cores this process may use."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _QUOTA_FILES: Final = {"cgroup": ("cpu.cfs_quota_us", "cpu.cfs_period_us"), "cgr
 
 
 def usable_cores(process: Path = Path("/proc/self")) -> int:
-    """Return the whole cores that the affinity and the CPU limits of all cgroups allow, at least one."""
+    """Return the number of whole cores that the CPU affinity and cgroup quotas allow, but at least 1."""
     return max(1, min([len(os.sched_getaffinity(0)), *_quotas(process)]))
 
 

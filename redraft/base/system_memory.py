@@ -1,4 +1,4 @@
-"""How much memory the system allows this process, and the part of it that a node takes as its budget."""
+"""Finds out how much memory this process may use, and derives the node's memory budget from that."""
 
 from __future__ import annotations
 
@@ -13,24 +13,30 @@ from redraft.base.cgroups import cgroups_of, read_or_empty
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN
 
 MACHINE_PERCENT: Final = 25
-"""The default budget on a machine, which other nodes and programs may share."""
+"""The default memory budget as a percentage of the machine's memory, which other programs may share."""
 CONTAINER_PERCENT: Final = 40
-"""In a container.  The rest is for the interpreter, the allocator's free blocks and the page cache."""
+"""The default memory budget as a percentage of a container's limit.
+
+The rest is left for the interpreter, the allocator's free blocks and the page cache.
+"""
 REACHABLE_PERCENT: Final = 90
-"""A process can take this much of the free memory without the risk that the kernel kills it."""
+"""The percentage of free memory that a process can allocate without risking the OOM killer."""
 _LIMIT_FILES: Final = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}
 
 
 class SystemMemory(NamedTuple):
-    """The limits of a process, in bytes."""
+    """The memory limits of a process, in bytes."""
 
     machine: int
     """The physical memory, or `ulimit -v` or `ulimit -d` if that is less."""
     container: int
-    """The lowest limit of its cgroups, or the physical memory if that is less."""
+    """The lowest memory limit of the process's cgroups, or the physical memory if that is less."""
 
     def budget(self, setting: int, processes: int = 1) -> int:
-        """Return one process's bytes for a value of `memory_budget`: a size, a negative percentage, or 0."""
+        """Return one process's memory budget in bytes.
+
+        `setting` is the value of `memory_budget`: a size, a negated percentage, or 0 for the default.
+        """
         if setting > 0:
             hundredfold = setting * 100
         elif setting < 0:
@@ -41,7 +47,6 @@ class SystemMemory(NamedTuple):
 
 
 def system_memory() -> SystemMemory:
-    """Return the current limits of this process."""
     physical = os.sysconf("SC_PHYS_PAGES") * resource.getpagesize()
     limits = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
     return SystemMemory(
@@ -63,7 +68,7 @@ def reachable_data_bytes(process: Path) -> int | None:
 
 
 def _figure(path: Path, name: str) -> int:
-    """Return the number after a name in a file of the kernel, or 0."""
+    """Return the number that follows `name` in a /proc or cgroup file, or 0 if it is missing."""
     found = re.search(rf"^{name}\s+(\d+)", read_or_empty(path), re.M)
     return int(found[1]) if found else 0
 
@@ -75,6 +80,6 @@ def cgroup_limits(process: Path) -> Iterator[int]:
             for name in _LIMIT_FILES[kind]:
                 if (text := read_or_empty(top / folder / name).strip()).isdecimal():
                     yield int(text)
-        # Version 1 also reports the limits of parents that a container can't see.
+        # cgroup v1 also reports the limits of ancestors that a container can't see.
         if limit := _figure(top / own / "memory.stat", "hierarchical_memory_limit"):
             yield limit

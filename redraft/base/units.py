@@ -1,4 +1,4 @@
-"""Figures as people read them; one that is not known is a dash."""
+"""Formats counts, sizes and durations for display.  An unknown value is shown as a dash."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ UNKNOWN: Final = "-"
 
 
 def format_count(count: float | None) -> str:
-    """Return `0.4`, `9,870`, `12.3k` or `4.56M`."""
+    """Format a count compactly, as in `0.4`, `9,870`, `12.3k` or `4.56M`."""
     if count is None:
         return UNKNOWN
     for unit, size, least in (("G", 1e9, 999.5e6), ("M", 1e6, 999.5e3), ("k", 1e3, 9999.5)):
@@ -18,7 +18,7 @@ def format_count(count: float | None) -> str:
 
 
 def format_ms(duration_ms: float | None) -> str:
-    """Return `0.25 ms`, `12.3 ms` or `1.50 s`."""
+    """Format a duration as in `0.25 ms`, `12.3 ms` or `1.50 s`."""
     if duration_ms is None:
         return UNKNOWN
     return (
@@ -29,7 +29,7 @@ def format_ms(duration_ms: float | None) -> str:
 
 
 def format_size(size: float | None) -> str:
-    """Return `512 B` or `12.3 MB`."""
+    """Format a byte count in decimal units, as in `512 B` or `12.3 MB`."""
     if size is None:
         return UNKNOWN
     for unit, each in (("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):

@@ -1,1 +1,4 @@
-"""The settings: their definitions, and how they are read from flags, variables and files."""
+"""Declares the settings and reads them from flags, environment variables and files.
+
+Start with `settings`, then read `config_loader` for the sources and `config` for validation.
+"""

@@ -1,8 +1,7 @@
-"""The configuration of a node: its settings with missing values filled in, checked for contradictions.
+"""A node's configuration: its settings, with derived values filled in and contradictions rejected.
 
-A `Config` that exists is valid: creating one with a bad combination of settings raises ConfigError with a
-sentence that says what to do.  Files and the environment are read by
-`redraft.base.configuration.config_loader`.
+Every `Config` is valid, because constructing one from a bad combination of settings raises a ConfigError that
+says what to do.  `redraft.base.configuration.config_loader` reads the files and the environment.
 """
 
 from __future__ import annotations
@@ -33,28 +32,31 @@ from redraft.base.limits import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config(Settings):
-    """One node's settings; ports, `advertise`, `announce` and `cluster` are never 0 or empty."""
+    """A node's validated settings.  The plain ports, `advertise`, `announce` and `cluster` are always set."""
 
     groups_given: bool = False
-    """Whether `groups` was given: somebody has chosen the number, even if it is the default."""
+    """Whether the operator set `groups` explicitly, even if to the default value."""
     listen_given: bool = False
-    """Whether `listen` was given.  In the images of 0.1 and 0.2, a node without it served only itself."""
+    """Whether `listen` was set explicitly.
+
+    Without it, the container images of releases 0.1 and 0.2 served only local clients.
+    """
     published: bool = False
-    """Whether the node is in a container, and has not been told under which address clients reach it."""
+    """Whether the node runs in a container without a configured address at which clients can reach it."""
     flags: tuple[tuple[str, str], ...] = dataclasses.field(default=(), compare=False, repr=False)
     """The flags that the node was started with, without secrets."""
     machine: str = ""
-    """The id of the machine of which this node is a process (`redraft.topology.machines`); "" for its own."""
+    """The id of the machine that this process joins (`redraft.topology.machines`), or "" to be its own."""
     process: int = 0
-    """Its number there."""
+    """This node's process number on its machine, counted from 0."""
     machine_dir: Path | None = None
-    """The directory of that machine; None for a node without a supervisor."""
+    """The data directory of the whole machine, or None if the node runs without a supervisor."""
     file: Path | None = dataclasses.field(default=None, compare=False)
     """The configuration file, if there is one."""
     user_lines: tuple[Directive, ...] = dataclasses.field(default=(), compare=False, repr=False)
     """The `user` lines of a redis.conf."""
     notes: tuple[str, ...] = dataclasses.field(default=(), compare=False)
-    """What of that file has no effect, or another one than in Redis."""
+    """Warnings about redis.conf directives that have no effect here, or behave differently than in Redis."""
     entry_settings: EntrySettings = dataclasses.field(init=False)
 
     def __post_init__(self) -> None:
@@ -132,7 +134,7 @@ class Config(Settings):
 
     @property
     def machine_tls_port(self) -> int:
-        """The same with TLS, 0 if there is none."""
+        """The TLS port that all processes of the machine accept on, or 0 if TLS is off."""
         return self.tls_port and self.tls_port - self.process
 
     @property
@@ -145,11 +147,11 @@ class Config(Settings):
 
     @property
     def is_surplus(self) -> bool:
-        """Whether this process runs only to hand its replicas over: the machine now has fewer processes."""
+        """Whether this process runs only to hand over its replicas, because `processes` was reduced."""
         return 0 < self.processes <= self.process
 
     def share(self, limit: int) -> int:
-        """Return this process's part of a limit of the whole machine, rounded up."""
+        """Return this process's share of a machine-wide limit, rounded up."""
         return -(-limit // self.processes) if self.processes > 1 else limit
 
     @property
@@ -166,7 +168,7 @@ class Config(Settings):
 
     @property
     def tls_ports(self) -> TlsPorts | None:
-        """The TLS ports, if there are any."""
+        """The node's TLS ports as reported to peers, or None if TLS is off for clients."""
         if not self.tls_port:
             return None
         given = self.tls_announce or AnnouncedAddress(self.announced.host)
@@ -176,7 +178,7 @@ class Config(Settings):
 
     @property
     def open_ports(self) -> dict[str, int]:
-        """The ports that the node listens on, by their settings."""
+        """The ports that the node listens on, keyed by setting name."""
         plain = {"listen": self.port, "primary_port": self.primary_port, "replica_port": self.replica_port}
         tls = {name: getattr(self, name) for name in ("tls_port", "tls_primary_port", "tls_replica_port")}
         replica = {"sentinel_replica_port": self.sentinel_replica_port}
@@ -194,7 +196,7 @@ class Config(Settings):
 
     @property
     def default_sentinel_replica_port(self) -> int:
-        """0 if it is out of range, or needed by this node or a listed one on the same host."""
+        """The default Sentinel replica port, or 0 if it is out of range or a node on this host needs it."""
         port, needed = self.port + SENTINEL_REPLICA_PORT_OFFSET, set(self.open_ports.values())
         for each in self.cluster:
             if each.host == self.own_address.host:
@@ -204,7 +206,10 @@ class Config(Settings):
 
     @property
     def clients_bytes_max(self) -> int:
-        """`maxmemory_clients` in bytes, for this process; its default for a share of no `maxmemory`."""
+        """This process's share of `maxmemory_clients`, in bytes.
+
+        A percentage falls back to the default size if `maxmemory` is not set.
+        """
         if self.maxmemory_clients >= 0:
             return self.share(self.maxmemory_clients)
         default: int = SETTING_BY_NAME["maxmemory_clients"].default
@@ -217,11 +222,11 @@ class Config(Settings):
 
     @property
     def lease_ms(self) -> float:
-        """How long a leader can rely on a quorum's answers to one round, counted from when it was sent."""
+        """The length of a leader's lease, measured from sending a heartbeat round that a quorum answers."""
         return self.election_timeout_ms * (1 - self.clock_drift_percent_max / 100)
 
     def changed(self, **values: object) -> Self:
-        """Return a Config with these settings changed (CONFIG SET); raises ConfigError as loading does."""
+        """Return a copy with the given settings changed, for CONFIG SET.  Raise ConfigError if invalid."""
         read = {name: SETTING_BY_NAME[name].read(value) for name, value in values.items()}
         return dataclasses.replace(self, **read)
 

@@ -1,8 +1,8 @@
-"""Loads the configuration: defaults, then the file, then REDRAFT_* variables, then flags; the last wins.
+"""Loads the configuration from defaults, a file, REDRAFT_* variables and flags, in rising priority.
 
-An unknown key in a TOML file is an error, as a typo must not silently mean "default".  Unknown variables are
-only listed for a warning (`unknown_variables`), as the environment is shared with other programs.
-The variables that Kubernetes sets for Services are ignored.
+An unknown key in a TOML file is an error, so that a typo can't silently select a default.  Unknown variables
+only cause a warning (`unknown_variables`), because other programs share the environment.  The variables that
+Kubernetes sets for Services are ignored.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def load_config(
     file: Path | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> Config:
-    """Return the configuration from all sources; a flag that is None was not given.  Raises ConfigError."""
+    """Build the configuration from all sources, or raise ConfigError.  Flags set to None are ignored."""
     return Config(**read_settings(flags, file=file, environ=environ))
 
 
@@ -49,9 +49,9 @@ def read_settings(
     environ: Mapping[str, str] | None = None,
     port: int | None = None,
 ) -> dict[str, Any]:
-    """Return the arguments of the `Config` that `load_config` makes; their combination is not checked yet.
+    """Return the keyword arguments for a `Config`, without yet checking how the settings combine.
 
-    `port` replaces the port of `listen`.
+    `port` overrides the port of `listen`.
     """
     environ = environ or {}
     if file is None and environ.get("REDRAFT_CONFIG"):
@@ -85,16 +85,16 @@ def read_settings(
 
 
 def in_container(environ: Mapping[str, str]) -> bool:
-    """Whether the environment is that of the image; raises ConfigError."""
+    """Return whether REDRAFT_CONTAINER is on, as in the container image.  May raise ConfigError."""
     setting = SETTING_BY_NAME["container"]
     return bool(setting.read(environ.get(setting.variable, False)))
 
 
 def _container_addresses(read: Mapping[str, Any]) -> dict[str, object]:
-    """Return what a node in a container advertises, if its settings leave that open.
+    """Return the default `advertise` and `published` settings for a node in a container.
 
-    A container gets another name and IP address each time it is created, so a node that has no peers outside
-    it is known by the loopback address.
+    A container gets a new name and IP address each time it is created, so a node with no peers outside its
+    container identifies itself by the loopback address.
     """
     listen: Address = read["listen"]
     others = [each for each in (*read.get("cluster", ()), read.get("join")) if each is not None]
@@ -105,9 +105,9 @@ def _container_addresses(read: Mapping[str, Any]) -> dict[str, object]:
 
 
 def _read_file(path: Path, host: str) -> tuple[dict[str, object], tuple[str, ...], tuple[Directive, ...]]:
-    """Return the settings in a file of either format, notes for the log, and the `user` lines.
+    """Read a TOML file or a redis.conf into (settings, warnings to log, `user` lines).
 
-    `host` is where a redis.conf without `bind` listens.
+    `host` is the address to listen on if a redis.conf has no `bind`.
     """
     read = partial(read_text, what="The configuration file")
     text = read(path)
@@ -118,7 +118,7 @@ def _read_file(path: Path, host: str) -> tuple[dict[str, object], tuple[str, ...
 
 
 def user_lines_in(path: Path) -> tuple[Directive, ...]:
-    """Return the `user` lines that a configuration file has now; raises ConfigError."""
+    """Reread a configuration file and return its `user` lines.  May raise ConfigError."""
     read = partial(read_text, what="The configuration file")
     text = read(path)
     lines = directives_in(path, text, read) if is_redis_conf(path, text) else ()
@@ -126,10 +126,10 @@ def user_lines_in(path: Path) -> tuple[Directive, ...]:
 
 
 def read_secret(path: Path) -> str:
-    """Return the cluster secret in a file, without surrounding white space; raises ConfigError.
+    """Read the cluster secret from a file, stripping white space.  May raise ConfigError.
 
-    A byte-order mark stays, as release 3bb590a takes it for a part of the secret; the handshake accepts the
-    secret with and without it (`redraft.node.transport.handshake`).
+    A byte-order mark is kept, because release 3bb590a treats it as part of the secret.  The handshake accepts
+    the secret with or without the mark (`redraft.node.transport.handshake`).
     """
     secret = read_text(path, "The cluster secret file", keep_mark=True).strip()
     if not secret.removeprefix(codecs.BOM_UTF8.decode()):
@@ -148,9 +148,9 @@ def read_password(path: Path) -> str:
 
 
 def read_text(path: Path, what: str, *, keep_mark: bool = False) -> str:
-    """Return a file's text without byte-order mark, which also tells UTF-16 from UTF-8; raises ConfigError.
+    """Read a UTF-8 file, or a UTF-16 file with a byte-order mark, and strip the mark.
 
-    `what` begins the message of an error.  `keep_mark` keeps the mark of UTF-8.
+    `keep_mark` preserves a UTF-8 mark.  On failure, raise a ConfigError whose message starts with `what`.
     """
     try:
         data = path.read_bytes()
@@ -174,7 +174,7 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 
 def settings_in_file(path: Path) -> dict[str, object]:
-    """Return the values in a TOML file by the names of their settings; raises ConfigError."""
+    """Return a TOML file's values, keyed by setting name.  May raise ConfigError."""
     return _toml_settings(path, read_text(path, "The configuration file"))
 
 

@@ -1,4 +1,4 @@
-"""Writes settings into the configuration file (CONFIG REWRITE); comments and all other lines stay."""
+"""Writes settings to the configuration file for CONFIG REWRITE, preserving comments and other lines."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from redraft.base.files import replace_file
 
 
 def rewrite_config(path: Path, config: Config, names: Iterable[str]) -> None:
-    """Replace the file by one with the current values of these settings, as UTF-8; raises ConfigError."""
+    """Atomically rewrite the file as UTF-8 with the named settings updated.  May raise ConfigError."""
     path = path.resolve()
     try:
         text = read_text(path, "The configuration file")
@@ -48,7 +48,7 @@ def _as_redis_conf(text: str, config: Config, names: list[str]) -> str:
     text = re.sub(r"\r(?!\n)", newline, text)
     text += "" if text.endswith("\n") else newline
     for head, words in dict(_directive(config, name) for name in names).items():
-        # A line with several classes of clients stays, for the other ones.
+        # Keep a buffer limit line that covers several client classes, since the others still need it.
         rest = r"(?:[ \t]+\S+){3}[ \t]*" if len(words) > 1 else r"[ \t][^\r\n]*"
         text = re.sub(rf"(?im)^[ \t]*{head}{rest}\r?\n", "", text)
         text += " ".join((head, *map(quoted, words))) + newline
@@ -56,7 +56,7 @@ def _as_redis_conf(text: str, config: Config, names: list[str]) -> str:
 
 
 def _directive(config: Config, name: str) -> tuple[str, list[str]]:
-    """Return the beginning of a setting's line, as Redis spells it, and its values."""
+    """Return a setting's directive as Redis spells it, and the directive's arguments."""
     for kind, fields in BUFFER_LIMITS.items():
         if name in fields:
             return f"client-output-buffer-limit {kind}", [_shown(config, field) for field in fields]

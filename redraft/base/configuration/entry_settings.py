@@ -1,7 +1,7 @@
-"""The settings on which the result of an entry depends.
+"""The settings that affect the result of applying a log entry.
 
-The leader writes its own into each entry, unless they are the defaults, so replicas agree whatever their
-nodes were told.  The fields and their defaults are part of the log's format.
+Unless they are the defaults, the leader records its own values in each entry, so replicas agree however their
+nodes are configured.  The fields and their defaults are part of the log format.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _ALL_CLASSES: Final = "g$lshzxetd"
 
 
 class EntrySettings(NamedTuple):
-    """By the names of `redraft.base.configuration.keyspace_settings`."""
+    """The setting values that a log entry carries, named as in `keyspace_settings`."""
 
     hash_max_listpack_entries: int = 512
     hash_max_listpack_value: int = 64
@@ -26,7 +26,7 @@ class EntrySettings(NamedTuple):
     stream_node_max_entries: int = 100
     hll_sparse_max_bytes: int = 3000
     event_classes: str = ""
-    """The letters of the classes that are published."""
+    """The letters of the keyspace notification classes that are published."""
     list_max_listpack_size: int = -2
     stream_node_max_bytes: int = 4096
     stream_idmp_duration: int = 100
@@ -35,13 +35,13 @@ class EntrySettings(NamedTuple):
 
 DEFAULT_SETTINGS: Final = EntrySettings()
 FIELDS_OF_RELEASE_0_2: Final = 12
-"""Its nodes can't read an entry with more."""
+"""The number of EntrySettings fields that release 0.2 knows.  Its nodes can't read an entry with more."""
 IDMP_DURATION_S_MAX: Final = 86_400
 IDMP_IIDS_MAX: Final = 10_000
 
 
 def parse_event_classes(text: str) -> str:
-    """Return a value of `notify_keyspace_events` as Redis shows it; raises ValueError."""
+    """Normalize a `notify_keyspace_events` value as Redis does.  Raise ValueError for an unknown letter."""
     letters = set(text.strip().replace("A", _ALL_CLASSES))
     if not letters <= set(EVENT_CLASSES):
         raise ValueError(text)
@@ -49,6 +49,6 @@ def parse_event_classes(text: str) -> str:
 
 
 def published_classes(setting: str) -> str:
-    """Return the letters of the classes that `notify_keyspace_events` publishes on any channel."""
+    """Return the event classes that a `notify_keyspace_events` value enables: none without K or E."""
     classes = setting.replace("K", "").replace("E", "")
     return classes.replace("A", _ALL_CLASSES) if classes != setting else ""

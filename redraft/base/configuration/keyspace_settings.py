@@ -1,4 +1,4 @@
-"""The settings for eviction, notifications, encodings and diagnostics: a part of `settings`."""
+"""The settings for eviction, notifications, encodings and diagnostics, which `Settings` inherits."""
 
 from __future__ import annotations
 
@@ -35,9 +35,10 @@ _NUMBER: dict[str, Any] = {"low": 0, "high": 2**63 - 1, **_CLUSTER}
 _BYTES: dict[str, Any] = {"low": -1, "high": 2**63 - 1, "live": True}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)  # `Config` has these
+# Only `Config` needs the generated methods.
+@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)
 class KeyspaceSettings:
-    """All but `active_expire` have the names and defaults of Redis."""
+    """The keyspace settings.  All except `active_expire` use the names and defaults of Redis or Valkey."""
 
     maxmemory_policy: str = setting(
         "noeviction",

@@ -1,10 +1,10 @@
-"""The configuration of one process of a machine (`redraft server --processes`), from that of the machine.
+"""Derives each process's configuration from the machine's, for `redraft server --processes`.
 
-Process 0 has the machine's directory and addresses, as a node without the setting does.  Process k has a
-directory below that, and each port of process 0 plus k.  The client port, the TLS port and the ports for
-Sentinel and HTTP are shared: all processes accept on them.
+Process 0 uses the machine's directory and addresses, just like a single node.  Process k uses a subdirectory,
+and the ports of process 0 plus k.  In addition, all processes accept connections on the shared client, TLS,
+Sentinel and HTTP ports.
 
-Limits such as `maxmemory` keep the machine's values; who applies one takes this process's part of it.
+Limits such as `maxmemory` keep their machine-wide values.  Code that enforces one calls `Config.share`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 
 PROCESSES: Final = "processes"
-"""The folder in a machine's directory that has those of its processes from 1 on."""
+"""The subdirectory of a machine's data directory that holds the directories of processes 1 and up."""
 _OWN_PORTS: Final = (
     "primary_port",
     "replica_port",
@@ -32,15 +32,14 @@ _OWN_PORTS: Final = (
 
 
 def process_directory(machine_dir: Path, number: int) -> Path:
-    """Return the data directory of a process."""
     return machine_dir / PROCESSES / str(number) if number else machine_dir
 
 
 def process_config(machine: Config, number: int, *, sponsor: int | None = None) -> Config:
-    """Return the configuration of a process; `machine.processes` is a number.  Raises ConfigError.
+    """Return the configuration of one process of a machine, or raise ConfigError.
 
-    `sponsor` is the process through which it joins the cluster.  Without one, process 0 founds or joins a
-    cluster as the settings say.
+    `machine.processes` must already be resolved from `auto` to a number.  `sponsor` is the process through
+    which this one joins the cluster.  Without a sponsor, process 0 bootstraps or joins as configured.
     """
     first = replace(machine, machine_dir=machine.dir, process=number)
     if not number and sponsor is None:

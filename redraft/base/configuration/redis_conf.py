@@ -1,7 +1,7 @@
-"""What the directives of a redis.conf mean here.
+"""Translates the directives of a redis.conf into redraft's settings.
 
-Invariant: each directive is used, named in a note, or refused.  It is refused if the node would let in more
-without it, or would look like a server that it is not.
+Invariant: every directive is applied, reported in a warning, or rejected.  A directive is rejected if
+ignoring it would weaken access control, or make the node appear to be a kind of server that it is not.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _PROTECTIVE: Final = (
     "requirepass", "aclfile", "protected-mode", "rename-command", "include", "user", "unixsocketperm",
     "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers", "audit-log",
 )  # fmt: skip
-"""An unknown name that resembles one of these is taken for a typo."""
+"""The security directives.  An unknown name that resembles one of them is rejected as a typo."""
 _INSTEAD: Final = {
     "daemonize": "the node stays in the foreground",
     "min-replicas-to-write": "a write needs a majority of its group, and a single node is its own majority",
@@ -55,18 +55,18 @@ _INSTEAD: Final = {
 }
 _WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}  # noqa: S104 - what the file asks for
 _BUNDLED_MODULE: Final = re.compile(r"(.*/)?(redisbloom|redisearch|rejson|redistimeseries)\.so")
-"""The packages of Redis 8 load these, whether anybody uses them or not."""
+"""The modules that Redis 8's packages load by default, whether or not they are used."""
 _BUFFER_LIMIT: Final = "client-output-buffer-limit"
 
 
 def redis_conf_settings(
     directives: Iterable[Directive], default_host: str
 ) -> tuple[dict[str, object], tuple[str, ...]]:
-    """Return the settings by name, and notes on what is not used; raises ConfigError."""
+    """Translate redis.conf directives into (settings by name, warnings).  May raise ConfigError."""
     lines: dict[str, Directive] = {}
     notes: list[str] = []
     for directive in directives:
-        if directive.name == "user":  # `redraft.node.control.acl_file` reads these
+        if directive.name == "user":  # `redraft.node.control.acl_file` reads the `user` lines.
             continue
         if directive.name == "loadmodule" and _BUNDLED_MODULE.fullmatch(_text(directive)):
             notes.append(f"{directive.place}: no module is loaded; JSON and Bloom filters are built in")
@@ -75,7 +75,7 @@ def redis_conf_settings(
             lines["save"] = directive._replace(words=lines["save"].words + directive.words)
             continue
         for each in _buffer_limits(directive) if directive.name == _BUFFER_LIMIT else [directive]:
-            lines[ALIASES.get(each.name, each.name)] = each  # the last one counts
+            lines[ALIASES.get(each.name, each.name)] = each  # The last occurrence wins.
     if "enable-debug-command" in lines and _text(lines["enable-debug-command"]).lower() == "local":
         notes.append(
             f"{lines.pop('enable-debug-command').place}: enable-debug-command local is treated as no"
@@ -113,7 +113,7 @@ def _value(line: Directive, setting: Setting) -> str:
 
 
 def _within_limits(line: Directive, setting: Setting, notes: list[str]) -> Directive:
-    """Return the line with our maximum in place of a size or count that only Redis allows."""
+    """Clamp a directive's size or count to redraft's maximum, adding a warning if it was higher."""
     if setting.high is None or setting.kind not in (COUNT, SIZE):
         return line
     with suppress(ValueError):
@@ -124,7 +124,7 @@ def _within_limits(line: Directive, setting: Setting, notes: list[str]) -> Direc
 
 
 def _buffer_limits(line: Directive) -> Iterable[Directive]:
-    """Yield a directive for each setting in the line."""
+    """Split a `client-output-buffer-limit` line into one directive per setting."""
     for at in range(0, len(line.words), 4):
         kind, *limits = (word.lower() for word in line.words[at : at + 4])
         if len(limits) != 3 or kind not in (*BUFFER_LIMITS, "replica", "slave"):
@@ -136,7 +136,7 @@ def _buffer_limits(line: Directive) -> Iterable[Directive]:
 
 
 def _set_address(values: dict[str, object], lines: dict[str, Directive], default_host: str) -> list[str]:
-    """Make `listen` of `bind` and `port`, unless it is given; return notes."""
+    """Derive `listen` from `bind` and `port`, unless it is set explicitly.  Return any warnings."""
     default = SETTING_BY_NAME["listen"].default
     port = int(_value(lines["port"], SETTING_BY_NAME["peer_port"])) if "port" in lines else default.port
     if not port:
@@ -160,7 +160,10 @@ def _set_address(values: dict[str, object], lines: dict[str, Directive], default
 
 
 def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[str]:
-    """Take `dir` for the working directory, as Redis does, whose files there stay untouched; return notes."""
+    """Resolve paths relative to `dir`, as Redis does, and return warnings about Redis's data files.
+
+    The node keeps its own data in a subdirectory, so those files are neither loaded nor changed.
+    """
     directory = Path(str(values.get("dir", "")))
     for name, value in values.items():
         if SETTING_BY_NAME[name].kind in (OPTIONAL_PATH, OPTIONAL_DIRECTORY) and value:
@@ -178,7 +181,7 @@ def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[s
 
 
 def _unused(lines: dict[str, Directive]) -> list[str]:
-    """Return notes that name these directives; raises ConfigError for one that must not be left out."""
+    """Return warnings for unused directives.  Raise ConfigError for any that is unsafe to ignore."""
     notes, others = [], []
     known = {*FIXED, *IGNORED, *IMMUTABLE, *_REFUSED, *_INSTEAD, "bind", "port", f"{_BUFFER_LIMIT} replica"}
     for name, line in lines.items():

@@ -3,7 +3,7 @@
     line = name word { word }  |  "include" pattern  |  "#" comment
     word = bare  |  '"' text with escapes as in C '"'  |  "'" text "'"
 
-Errors give the line by number and quote nothing of it, as it may have a password.
+Errors give the line number but never quote the line, because it may contain a password.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _TOML: Final = re.compile(r"""[\["']|[\w.-]+\s*=""")
 
 
 class Directive(NamedTuple):
-    """A line: its name in lower case with dashes, its arguments, and `FILE:LINE`."""
+    """A line of redis.conf: its name in lower case with dashes, its arguments, and its `FILE:LINE`."""
 
     name: str
     words: list[str]
@@ -34,7 +34,7 @@ class Directive(NamedTuple):
 
 
 def is_redis_conf(path: Path, text: str) -> bool:
-    """Whether a file is in Redis's format, by its first setting; a TOML file may have any name."""
+    """Tell a redis.conf from TOML by its first setting, since a TOML file need not end in `.toml`."""
     first = next((line for _number, line in _lines(text)), "")
     return path.suffix.lower() != ".toml" and bool(first) and not _TOML.match(first)
 
@@ -65,7 +65,7 @@ def directives_in(path: Path, text: str, read: Callable[[Path], str]) -> Iterato
 
 
 def quoted(word: str) -> str:
-    """Return a word as it is written in a file."""
+    """Quote and escape a word for redis.conf if necessary."""
     if re.fullmatch(r"[\w./:,=-]+", word):
         return word
     return '"' + re.sub(r'[\x00-\x1f"\\]', lambda found: f"\\x{ord(found[0]):02x}", word) + '"'
@@ -80,7 +80,7 @@ def _lines(text: str) -> Iterator[tuple[int, str]]:
 def _matches(pattern: Path, place: str) -> list[Path]:
     if not re.search(r"[*?\[]", str(pattern)):
         return [pattern]
-    try:  # glob takes a folder that it may not read for an empty one
+    try:  # glob silently treats an unreadable directory as empty.
         with suppress(FileNotFoundError):
             next(pattern.parent.iterdir(), None)
     except OSError as error:

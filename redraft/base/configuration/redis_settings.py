@@ -1,4 +1,4 @@
-"""The settings of Redis 8 and Valkey 9 that are none here, with the values that CONFIG GET shows."""
+"""The settings of Redis 8 and Valkey 9 that redraft lacks, with the values that CONFIG GET reports."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ ALIASES: Final = _table("""
     slave-serve-stale-data=replica-serve-stale-data slaveof=replicaof
     zset-max-ziplist-entries=zset-max-listpack-entries zset-max-ziplist-value=zset-max-listpack-value
 """)
-"""Other names of settings, and of those below."""
+"""Maps alternative setting names to their canonical names."""
 
 FIXED: Final = _table("""
     appendfsync=always appendonly=yes sanitize-dump-payload=yes replica-serve-stale-data=no
     replica-read-only=yes masterauth= hz=50 cluster-slot-stats-enabled=no slowlog-entry-max-argc=32
     slowlog-entry-max-string-len=128
 """)
-"""CONFIG SET accepts any value, and CONFIG GET goes on showing what is true."""
+"""The settings for which CONFIG SET accepts any value, while CONFIG GET still reports the real behavior."""
 
 IGNORED: Final = _table("""
     active-defrag-cycle-max=25 active-defrag-cycle-min=1 active-defrag-ignore-bytes=104857600
@@ -72,7 +72,7 @@ IGNORED: Final = _table("""
     slot-migration-max-failover-repl-bytes=0
     vset-force-single-threaded-execution=no
 """)
-"""They tune what does not exist here.  CONFIG GET shows what CONFIG SET has got, until a restart."""
+"""The settings for features that redraft lacks.  CONFIG GET echoes the last CONFIG SET until a restart."""
 
 IMMUTABLE: Final = _table("""
     acl-pubsub-default=resetchannels always-show-logo=no aof_rewrite_cpulist= appenddirname=appendonlydir
@@ -87,13 +87,16 @@ IMMUTABLE: Final = _table("""
     hide-user-data-from-log=no import-mode=no rdma-bind= rdma-completion-vector=-1 rdma-port=0
     rdma-rx-size=1048576 tls-auth-clients-user=off tls-auto-reload-interval=0 unixsocketgroup=
 """)
-"""CONFIG SET refuses another value: as Redis does, or because an operator would rely on its effect."""
+"""The settings that CONFIG SET refuses to change.
+
+Either Redis refuses too, or an operator would rely on an effect that the change would not have.
+"""
 
 HIDDEN: Final = frozenset((
     "cluster-ping-interval", "key-load-delay", "loading-process-events-interval-bytes",
     "rdb-key-save-delay", "use-exit-on-panic", "watchdog-period",
 ))  # fmt: skip
-"""CONFIG GET shows them by their names only, not by a pattern."""
+"""The settings that CONFIG GET returns only for their exact name, never for a pattern."""
 
 BUFFER_LIMITS: Final = {
     "normal": (
@@ -107,4 +110,4 @@ BUFFER_LIMITS: Final = {
         "pubsub_output_buffer_soft_seconds",
     ),
 }
-"""The settings behind `client-output-buffer-limit`, by class of clients."""
+"""Maps each client class of `client-output-buffer-limit` to its hard, soft and seconds settings."""

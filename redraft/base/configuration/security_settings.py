@@ -26,9 +26,13 @@ from redraft.base.limits import (
 USERS, TLS = "Users and passwords", "TLS"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)  # `Config` has these
+# Only `Config` needs the generated methods.
+@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)
 class SecuritySettings(KeyspaceSettings):
-    """Classes with slots allow only one such base, so the parts of the settings form a chain."""
+    """The security settings.
+
+    They inherit the keyspace settings only because a class can't have two bases with slots.
+    """
 
     requirepass_file: Path | None = setting(
         None,

@@ -18,9 +18,9 @@ from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
 
 NUMBER_MAX = 2**64 - 1
-"""Of a setting without a limit of its own, as of Redis's sizes."""
+"""The upper bound of a numeric setting that declares none.  Redis bounds its sizes by the same number."""
 AUTO = -1
-"""The value of a number that is given as `auto`."""
+"""The stored value of a numeric setting that is set to `auto`."""
 SIZE_UNITS = {
     "": 1,
     "b": 1,
@@ -43,10 +43,10 @@ class SettingType(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """The declaration of a setting; `name` is its field in `Settings`.
+    """The declaration of a setting, whose field in `Settings` is called `name`.
 
-    `live`: it can be changed by CONFIG SET.  `secret`: it has no flag and is never shown.
-    `cluster_wide`: CONFIG SET stores it in the topology, and that value overrides every node's own.
+    A `live` setting can be changed with CONFIG SET.  A `secret` one has no flag and is never shown.  For a
+    `cluster_wide` one, CONFIG SET stores the value in the topology, where it overrides each node's own.
     """
 
     name: str
@@ -65,12 +65,12 @@ class Setting(NamedTuple):
 
     @property
     def flag(self) -> str:
-        """Its name on the command line."""
+        """The setting's command-line flag."""
         return "--" + self.name.replace("_", "-")
 
     @property
     def variable(self) -> str:
-        """Its name in the environment."""
+        """The name of the setting's environment variable."""
         return "REDRAFT_" + self.name.upper()
 
     def read(self, value: object) -> Any:
@@ -122,7 +122,7 @@ def parse_size(text: str) -> int:
 
 
 def show_size(count: int) -> str:
-    """Return a size in the largest unit that divides it."""
+    """Format a size in the largest binary unit that divides it evenly."""
     for unit in ("gb", "mb", "kb"):
         if count and count % SIZE_UNITS[unit] == 0:
             return f"{count // SIZE_UNITS[unit]}{unit}"
@@ -130,7 +130,7 @@ def show_size(count: int) -> str:
 
 
 def _size_or_share(text: str) -> int:
-    """A share in percent is kept as a negative number."""
+    """Parse a size, or a percentage, which is returned as a negative number."""
     share = re.fullmatch(r"(100|\d?\d)%", text.strip())
     return -int(share[1]) if share else parse_size(text)
 
@@ -160,19 +160,20 @@ def _lower_case(value: str) -> str:
 
 def _log_level(value: str) -> str:
     word = _lower_case(value)
-    return {"verbose": "info", "notice": "info", "nothing": "error"}.get(word, word)  # Redis's names
+    # Accept Redis's level names too.
+    return {"verbose": "info", "notice": "info", "nothing": "error"}.get(word, word)
 
 
 def _log_format(value: str) -> str:
     word = _lower_case(value)
-    return "text" if word in ("legacy", "logfmt") else word  # Valkey's names
+    return "text" if word in ("legacy", "logfmt") else word  # Accept Valkey's format names too.
 
 
 _URL = re.compile(r"\s*([A-Za-z][A-Za-z0-9+.:-]*://)")
 
 
 def local_path(text: str) -> Path:
-    """Return a path, or raise ConfigError for a URL.  The error omits the URL, which may have a password."""
+    """Return a path, or raise ConfigError for a URL.  The error omits the URL, which may hold a password."""
     if url := _URL.match(text):
         raise ConfigError(
             f"A URL ({url[1]}...) can't be used here. Give a path on a local or mounted file system."
@@ -183,7 +184,7 @@ def local_path(text: str) -> Path:
 def _optional_path(text: str) -> Path | None:
     try:
         return local_path(text).expanduser() if text.strip() else None
-    except RuntimeError:  # ~name, and there is no such user
+    except RuntimeError:  # The path starts with ~name for an unknown user.
         raise ValueError(text) from None
 
 
@@ -284,7 +285,7 @@ OPTIONAL_DIRECTORY = OPTIONAL_PATH._replace(placeholder="DIR")
 
 
 def setting(default: Any, kind: SettingType, section: str, doc: str, **facts: Any) -> Any:
-    """Declare a field of `Settings`; `facts` are the further fields of its `Setting`."""
+    """Declare a field of `Settings`.  `facts` supplies the optional fields of its `Setting`."""
     metadata = {"kind": kind, "section": section, "doc": " ".join(doc.split()), "facts": facts}
     return dataclasses.field(default=default, metadata=metadata, repr=not facts.get("secret", False))
 

@@ -1,8 +1,8 @@
-"""All settings of a node: name, type, default, section, description, limits.
+"""Declares every setting of a node, with its type, default, section, description and limits.
 
-Command-line flags, TOML keys, environment variables, CONFIG GET and SET and docs/reference/configuration.md
-follow from these declarations.  `redraft.base.configuration.config` derives missing values and checks
-combinations.
+The command-line flags, TOML keys, environment variables, CONFIG GET and SET, and
+docs/reference/configuration.md are all generated from these declarations.
+`redraft.base.configuration.config` derives missing values and checks combinations.
 """
 
 from __future__ import annotations
@@ -76,9 +76,10 @@ CONTROLLER_KINDS = (
 """The kinds of decisions of the controller (`redraft.node.balancer.plan.DecisionKind`)."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)  # `Config` has these
+# Only `Config` needs the generated methods.
+@dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)
 class Settings(SecuritySettings):
-    """The settings as given; `base.configuration.config.Config` is this with missing values filled in."""
+    """The settings as the operator gave them.  The subclass `Config` fills in derived values."""
 
     listen: Address = setting(
         Address("127.0.0.1", 6379),
