@@ -41,9 +41,9 @@ from redraft.topology.slots import ranges_of
 
 BATCH_KEYS: Final = 64
 """The number of keys that are listed or fetched from disk in one batch."""
-INDEXED_KEYS: Final = 16
+KEYS_PER_UPDATE: Final = 16
 """The number of documents in one update of the index."""
-SCANNED_SLOTS: Final = 16
+SLOTS_PER_SCAN: Final = 16
 """The number of slots that are scanned together, so that their disk reads overlap."""
 PACED_KEY_BYTES: Final = 256
 """The number of bytes charged to the pacer's budget for each scanned document."""
@@ -211,8 +211,8 @@ class LiveIndex:
         for key in self.index.keys_in(slots, self._slices.pause):
             self.watch.keys[key] = None
             self._refresh_keys(BATCH_KEYS)
-        for at in range(0, len(filled), SCANNED_SLOTS):
-            self._scan([(slot, 0) for slot in filled[at : at + SCANNED_SLOTS]])
+        for at in range(0, len(filled), SLOTS_PER_SCAN):
+            self._scan([(slot, 0) for slot in filled[at : at + SLOTS_PER_SCAN]])
         self.unscanned_keys = 0
 
     def _scan(self, starts: list[tuple[int, int]]) -> None:
@@ -241,8 +241,8 @@ class LiveIndex:
         while len(stale) > left:
             keys = [stale.popitem()[0] for _ in range(min(len(stale), BATCH_KEYS))]
             self.read(self._keyspace.engine.expect_keys, keys)
-            for at in range(0, len(keys), INDEXED_KEYS):
-                self._index_keys(keys[at : at + INDEXED_KEYS])
+            for at in range(0, len(keys), KEYS_PER_UPDATE):
+                self._index_keys(keys[at : at + KEYS_PER_UPDATE])
             self._count_memory()
 
     def _index_keys(self, keys: list[bytes]) -> None:

@@ -30,7 +30,7 @@ SETTLED_MS = 2000
 """The grace period after a leader regains its quorum, during which another node may still be elected."""
 REPLACED_MS = 3000
 """How long a group with an available quorum may lack a leader.  It allows two elections, for split votes."""
-TOGETHER_MS = 250
+START_SKEW_MS_MAX = 250
 """The longest delay between the first and the last replica starting to execute a long entry."""
 PAUSE_MS = 150
 """The gap between two ticks above which a process is considered to have been busy."""
@@ -108,7 +108,7 @@ class Availability:
             or back.closed
             or not (link.is_up and back.is_up)
             or not network.can_connect(one, other)
-            or not (_lives(link.here) and _lives(link.there))
+            or not (_is_live(link.here) and _is_live(link.there))
         ):
             self._connected.pop(pair, None)
         elif self._connected.get(pair, (0, 0))[0] != link.link_id:
@@ -146,7 +146,7 @@ class Availability:
         if (
             leader is not None
             and replica is not None
-            and _lives(leader)
+            and _is_live(leader)
             and (
                 self._quorum_since_us(leader, group, or_busy=True) <= now_us
                 or (leader.main_thread.is_busy and self._cluster.network.half_blocked)
@@ -196,7 +196,7 @@ class Availability:
             return
         self._objections[campaign] = ""
         leader = self._leaders.get(group)
-        if leader is None or not _lives(leader):
+        if leader is None or not _is_live(leader):
             return
         reached_ms = self._reached_ms(leader, group)
         if reached_ms > SETTLED_MS and not self._is_given_to(number, leader, group):
@@ -312,10 +312,10 @@ class Availability:
             and node.started_us < first.began_us
             and process.main_thread.busy_until_us < first.began_us
             and now_us == self._cluster.events.now_us
-            and first.began_us - self._since_us(process.number, first.first) > TOGETHER_MS * MS
+            and first.began_us - self._since_us(process.number, first.first) > START_SKEW_MS_MAX * MS
         )
         Checker.AVAILABILITY.require(
-            not was_free or late_us <= TOGETHER_MS * MS,
+            not was_free or late_us <= START_SKEW_MS_MAX * MS,
             f"node {process.number} executes entry {index} of group {group} {late_us // MS} ms after node"
             f" {first.first}, and was free",
         )
@@ -336,7 +336,7 @@ def _held_back(replica: Replica | None, index: int) -> frozenset[int]:
     )
 
 
-def _lives(process: object) -> bool:
+def _is_live(process: object) -> bool:
     """Return whether a process is alive and isn't paused, hung, or busy beyond its keepalive limit."""
     assert isinstance(process, Process)
     thread = process.main_thread

@@ -45,11 +45,11 @@ DRIFT: Final = 100e-6
 
 With the 2% of other runs, leaders of idle groups would hardly ever quiesce.
 """
-LOOK_MS: Final = 100
+SAMPLE_MS: Final = 100
 """The interval at which the cluster's state is sampled."""
 WAIT_MS: Final = 1_800_000
 """The timeout for each condition that the run waits for."""
-REST_MS: Final = 2500
+STABLE_MS: Final = 2500
 """How long the topology must be stable for the cluster to count as settled: over two controller plans."""
 DOWN_MS: Final = 500
 """The downtime of each node in a rolling restart."""
@@ -107,7 +107,7 @@ class LargeRun:
         """Run all phases, calling `report` after each.  Raise ViolationError if a check fails."""
         phases = {
             "start": self._start,
-            "at rest": lambda: self._wait(REST_MS),
+            "at rest": lambda: self._wait(STABLE_MS),
             "loss of a zone": self._lose_zone,
             "growth by a third": self._grow,
             "rolling restart": self._restart_all,
@@ -215,20 +215,20 @@ class LargeRun:
         return topology
 
     def _wait(self, duration_ms: int) -> None:
-        for _ in range(duration_ms // LOOK_MS):
-            self.cluster.events.run(LOOK_MS * MS)
+        for _ in range(duration_ms // SAMPLE_MS):
+            self.cluster.events.run(SAMPLE_MS * MS)
             self._look()
 
     def _until(self, holds: Callable[[], bool], what: str) -> None:
         end_us = self.cluster.events.now_us + WAIT_MS * MS
         while not holds():
             Checker.CONVERGENCE.require(self.cluster.events.now_us < end_us, f"waited in vain for {what}")
-            self._wait(LOOK_MS)
+            self._wait(SAMPLE_MS)
 
     def _come_to_rest(self) -> None:
         events = self.cluster.events
         self._unrest_us = events.now_us
-        self._until(lambda: events.now_us - self._unrest_us >= REST_MS * MS, "the cluster to come to rest")
+        self._until(lambda: events.now_us - self._unrest_us >= STABLE_MS * MS, "the cluster to come to rest")
         self._phase.seconds = self._unrest_us / MS / 1000
 
     # ---- measuring ----

@@ -26,7 +26,7 @@ from redraft.simulation.world.event_queue import MS
 
 STEPS = 10_000
 """The default number of events that a run processes before its faults end."""
-RARE_REQUESTS = 20
+BASIC_CLIENT_SLOWDOWN = 20
 """The factor that slows the basic clients in runs about other workloads, so that a run covers more time."""
 RARER_MIGRATIONS = 5
 """The factor by which slot migrations are less frequent in runs with front ends."""
@@ -124,7 +124,7 @@ class RandomRun(Run):
         if (self.shape.front_ends or kind is Kind.CACHES) and not self.shape.old_nodes:
             events.run(START_MS * MS, self.cluster.is_upgraded, every_us=10 * MS)
             self._steps += events.processed
-        rarer = 1 if kind in {Kind.PLAIN, Kind.CACHES} else RARE_REQUESTS
+        rarer = 1 if kind in {Kind.PLAIN, Kind.CACHES} else BASIC_CLIENT_SLOWDOWN
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
             self.clients.only_read()

@@ -64,7 +64,7 @@ class Writers:
         """Start clients that edit documents through random nodes."""
         self._think_us = think_ms * MS + 1
         for _ in range(clients):
-            self._go_on(self.new_shelf(tags))
+            self._schedule_write(self.new_shelf(tags))
 
     def stop(self) -> None:
         self._think_us = 0
@@ -93,7 +93,7 @@ class Writers:
         self.pending.append(sent_us)
         session.send(commands, answered)
 
-    def _go_on(self, shelf: Shelf) -> None:
+    def _schedule_write(self, shelf: Shelf) -> None:
         edit = self._rng.choice(self.edits)
         self.later(self._rng.randint(0, 2 * self._think_us), partial(self.write, shelf, edit))
 
@@ -119,7 +119,7 @@ class Writers:
                 return self.later(0, partial(self._await_expiry, shelf, b"timer" + key))
             elif outcome is Outcome.OK:
                 write.done_us = self._cluster.events.now_us
-            return self._go_on(self.new_shelf() if outcome is Outcome.UNKNOWN else shelf)
+            return self._schedule_write(self.new_shelf() if outcome is Outcome.UNKNOWN else shelf)
 
         if len(groups := {group_of(process, tag) for tag in write.tags}) > 1:
             self.on_begin(process, sorted(groups))
@@ -137,7 +137,7 @@ class Writers:
             if reply == ZERO:
                 expiry.done_us = min(expiry.done_us, self._cluster.events.now_us)
             if expiry.done_us < min(self.pending, default=inf):
-                self._go_on(shelf)
+                self._schedule_write(shelf)
             else:
                 self.later(RETRY_MS * MS, partial(self._await_expiry, shelf, timer))
 

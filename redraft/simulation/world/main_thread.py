@@ -16,7 +16,7 @@ from redraft.accel import keepalive
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
 
-FOR_GOOD_US = 3_600_000 * MS
+HANG_US = 3_600_000 * MS
 """How long a hung thread stays hung unless its process is killed, which is effectively forever."""
 INTERVAL_US = int(keepalive.INTERVAL_S * 1000) * MS
 
@@ -30,9 +30,9 @@ class MainThread:
         "_ended",
         "_events",
         "_held",
+        "_keepalive_scheduled",
         "_rng",
         "_say_busy",
-        "_vouches",
         "busy_max_s",
         "busy_since_us",
         "busy_until_us",
@@ -57,7 +57,7 @@ class MainThread:
         self._claims_version = 0
         self.ticked_us = events.now_us
         """The time of the last tick."""
-        self._vouches = False
+        self._keepalive_scheduled = False
         self._ended = False
         self._held: list[Callable[[], None]] = []
         """The deferred actions that became due while the process was stopped."""
@@ -65,7 +65,7 @@ class MainThread:
         """Whether all threads of the process are stopped (SIGSTOP)."""
         self.busy_since_us = 0
         self.busy_until_us = 0
-        self.hangs_from_us = FOR_GOOD_US * 2
+        self.hangs_from_us = HANG_US * 2
         """The time from which the thread hangs in a system call, using no CPU."""
         self.busy_max_s = busy_max_s
 
@@ -93,7 +93,7 @@ class MainThread:
     def hang(self) -> None:
         """Block the thread in a system call that never returns."""
         self.hangs_from_us = self.now_us
-        self.work(FOR_GOOD_US)
+        self.work(HANG_US)
 
     def at_own_time(self, effect: Callable[[], None]) -> None:
         """Defer a visible action to the virtual time at which a long turn would really perform it."""
@@ -114,9 +114,9 @@ class MainThread:
         if ahead_us:
             now_us = self._events.now_us
             self.busy_since_us, self.busy_until_us = now_us, now_us + ahead_us
-            if not self._vouches:
-                self._vouches = True
-                self._events.after(self._rng.randrange(INTERVAL_US), self._vouch)
+            if not self._keepalive_scheduled:
+                self._keepalive_scheduled = True
+                self._events.after(self._rng.randrange(INTERVAL_US), self._keepalive_step)
         return ahead_us
 
     # ---- the process ----
@@ -142,12 +142,12 @@ class MainThread:
     def _ticked(self, claims_version: int) -> None:
         self.ticked_us, self._claims_version = self._events.now_us, claims_version
 
-    def _vouch(self) -> None:
+    def _keepalive_step(self) -> None:
         if self._ended or not self.is_busy:
-            self._vouches = False
+            self._keepalive_scheduled = False
             return
         silent_s = (self._events.now_us - self.ticked_us) / MS / 1000
         used_s = 0.0 if self.hangs else keepalive.INTERVAL_S
         if not self.stopped and keepalive.is_busy(silent_s, used_s, self.busy_max_s):
             self._say_busy(self._claims_version)
-        self._events.after(INTERVAL_US, self._vouch)
+        self._events.after(INTERVAL_US, self._keepalive_step)
