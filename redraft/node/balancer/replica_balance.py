@@ -23,7 +23,7 @@ from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.topology.records import GroupRecord
 from redraft.topology.state import Place
 
-LIGHTEST: Final = 0.125
+MOVED_WEIGHT_MIN: Final = 0.125
 """The smallest replica that is worth moving for balance, as a fraction of a typical replica's size."""
 
 # ---- draining ----
@@ -220,7 +220,7 @@ def _best_move(
     moves, load = [], cluster.load
     for record in cluster.hosted.get(source, ()):
         weight = cluster.weights[record.group_id]
-        if weight < LIGHTEST or not cluster.may_send(record, source):
+        if weight < MOVED_WEIGHT_MIN or not cluster.may_send(record, source):
             continue
         target = _first_suitable(cluster, record, source, targets)
         if not target or (evens_out and load[source] - load[target] < _gap(cluster, weight)):

@@ -49,7 +49,7 @@ def split_size(cluster: ClusterState) -> float:
     return min(limits.split_bytes, max(least, per_node / limits.replicas_per_node))
 
 
-def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
+def _why_not_split(cluster: ClusterState, record: GroupRecord, size: float) -> str:
     """Return the reason that an oversized group can't be split, or "" if it can."""
     facts, limits = cluster.facts.groups[record.group_id], cluster.thresholds
     if len(cluster.groups) >= limits.groups_max:
@@ -78,7 +78,7 @@ def split_large(cluster: ClusterState) -> RuleResult:
     dividing = {node for record in cluster.groups if record.group_id in parents for node in record.voters}
     soon = False
     for record in _groups_above(cluster, size):
-        if why := _why_whole(cluster, record, size):
+        if why := _why_not_split(cluster, record, size):
             whole.setdefault(why, []).append(record.group_id)
         elif not cluster.is_stable(record):
             continue

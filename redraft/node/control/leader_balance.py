@@ -32,7 +32,7 @@ RETRY_MS: Final = 5000.0
 """The initial backoff between offers of a group's leadership to the same voter."""
 RETRY_MAX_MS: Final = 40_000.0
 """The upper limit of the backoff between leadership offers to the same voter."""
-KEPT: Final = 4
+BACKOFF_RESET_FACTOR: Final = 4
 """The backoff between leadership offers resets once this multiple of it has passed without an offer."""
 GROUPS_PER_TRANSFER: Final = 32
 """A node may start one more leadership transfer at a time for every this many groups that it leads."""
@@ -169,7 +169,7 @@ class LeaderBalance:
     def _offer(self, group: Group, target: int) -> None:
         now_ms, last = self._context.now_ms(), self._offers.get((group.group_id, target))
         wait_ms = RETRY_MS
-        if last is not None and now_ms - last[0] < KEPT * last[1]:
+        if last is not None and now_ms - last[0] < BACKOFF_RESET_FACTOR * last[1]:
             wait_ms = min(2 * last[1], RETRY_MAX_MS)
         self._offers[group.group_id, target] = (now_ms, wait_ms)
         self.transfer(group, target)

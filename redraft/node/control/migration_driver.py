@@ -73,9 +73,9 @@ KEY_COST_BYTES: Final = 256
 """The bytes charged to the rate limit for each key or member, in addition to its size."""
 BACKLOG_MAX: Final = 10_000
 """The number of changed keys and members above which they are resent regardless of the rate limit."""
-LAST_OPERATIONS: Final = 500
+FREEZE_OPERATIONS_MAX: Final = 500
 """The number of unsent changes at which the slots may be frozen.  Sending them takes a few milliseconds."""
-LAST_BYTES: Final = 512 * 1024
+FREEZE_BYTES_MAX: Final = 512 * 1024
 """The unsent bytes at which the slots may be frozen, estimated from the mean size of the keys sent."""
 CATCH_UP_MS: Final = 1000.0
 """While client writes outpace the copy, the backlog allowed at the freeze doubles at this interval."""
@@ -224,7 +224,7 @@ class SlotMigration:
         sleep()
         while not (copy.has_passed or self.record.cancelled):
             # A list or stream that grows faster than it is copied would keep the first pass from ending.
-            if copy.changed > max(self._sent_items, LAST_OPERATIONS):
+            if copy.changed > max(self._sent_items, FREEZE_OPERATIONS_MAX):
                 outrun_ms = min(outrun_ms, now_ms())
             self._send_or_wait(copy, outrun_ms)
         self._phase, copied_ms = Phase.CATCH_UP, now_ms()
@@ -244,7 +244,7 @@ class SlotMigration:
     def _is_little_left(self, copy: SlotCopy, copied_ms: float) -> bool:
         left, mean_bytes = copy.changed, self._sent_bytes / max(1, self._sent_items)
         tolerance = 1 << min(int((self._context.now_ms() - copied_ms) / CATCH_UP_MS), 20)
-        return left <= LAST_OPERATIONS * tolerance and left * mean_bytes <= LAST_BYTES * tolerance
+        return left <= FREEZE_OPERATIONS_MAX * tolerance and left * mean_bytes <= FREEZE_BYTES_MAX * tolerance
 
     def _hand_over(self, copy: SlotCopy, clock_ms: int) -> bool:
         """Send the last changes and the ACCEPT, and return whether the target accepted the slots.

@@ -142,7 +142,7 @@ class Reconciler:
         if check_all:
             looked_at.update(self._context.awake.replicas)
         due = sorted(group for group in looked_at if group in replicas and group != TOPOLOGY_GROUP)
-        for group in sorted(due, key=lambda group: self._is_whole(replicas[group].raft)):
+        for group in sorted(due, key=lambda group: self._all_voters_answer(replicas[group].raft)):
             self._reconcile(records[group], replicas[group])
 
     def _changed_groups(self, topology: Topology) -> list[int]:
@@ -157,7 +157,7 @@ class Reconciler:
             return []
         return [each.group_id for each in edit_of(before.groups, topology.groups, GROUP_ID).written]
 
-    def _is_whole(self, raft: Raft) -> bool:
+    def _all_voters_answer(self, raft: Raft) -> bool:
         """Return whether all of a group's voters are responsive.  Degraded groups get new replicas first."""
         return all(
             each == raft.node_id or self._heartbeat.in_touch(each) for each in raft.configuration.voters

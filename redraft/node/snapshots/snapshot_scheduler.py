@@ -171,7 +171,7 @@ class SnapshotScheduler:
                     return True
                 for each in unsaved:
                     self.sources.ask_for_view(each)
-                if (replica := next(filter(self._has_news, unsaved), None)) is not None:
+                if (replica := next(filter(self._has_changes_to_save, unsaved), None)) is not None:
                     self.make(replica)
             sleep()
         return False
@@ -186,12 +186,12 @@ class SnapshotScheduler:
         now_ms = self._context.now_ms()
         due = old = None
         most = 1.0
-        for replica in filter(self._has_news, self._context.awake.replicas.values()):
+        for replica in filter(self._has_changes_to_save, self._context.awake.replicas.values()):
             if replica.borrows:
                 return replica
             if (grown := self._grown(replica)) >= most:
                 most, due = grown, replica
-            if now_ms >= self._old_ms(replica):
+            if now_ms >= self._interval_due_ms(replica):
                 old = replica
         return due or self._find_largest() or old
 
@@ -208,7 +208,7 @@ class SnapshotScheduler:
         grown = (replica.raft.log.bytes - self._compactor.tail_bytes) / limit
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
 
-    def _old_ms(self, replica: Replica) -> float:
+    def _interval_due_ms(self, replica: Replica) -> float:
         """Return the time at which `snapshot_interval` makes a replica's next snapshot due."""
         made_ms = self._last_made_ms.setdefault(replica.group.group_id, self._context.now_ms())
         return made_ms + self._context.config.snapshot_interval * 1000
@@ -216,7 +216,7 @@ class SnapshotScheduler:
     def _due_ms(self, replica: Replica) -> float:
         if replica.applier.applied_index <= self.durable_index(replica):
             return NEVER
-        return ALWAYS if replica.borrows or self._grown(replica) else self._old_ms(replica)
+        return ALWAYS if replica.borrows or self._grown(replica) else self._interval_due_ms(replica)
 
     def _find_largest(self) -> Replica | None:
         """If the logs exceed `log_bytes_max`, return the replica with the largest log that can shrink."""
@@ -224,7 +224,9 @@ class SnapshotScheduler:
         if self._log_bytes() <= bytes_max:
             return None
         least = max(self._compactor.tail_bytes, bytes_max // (4 * len(replicas)))
-        useful = [each for each in replicas if self._has_news(each) and self._would_free(each, least)]
+        useful = [
+            each for each in replicas if self._has_changes_to_save(each) and self._would_free(each, least)
+        ]
         return max(useful, key=lambda replica: replica.raft.log.bytes, default=None)
 
     def _would_free(self, replica: Replica, bytes_min: int) -> bool:
@@ -232,7 +234,7 @@ class SnapshotScheduler:
         raft_log, index = replica.raft.log, self.durable_index(replica)
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
-    def _has_news(self, replica: Replica) -> bool:
+    def _has_changes_to_save(self, replica: Replica) -> bool:
         """Return whether a replica has unsaved changes and is free to write a snapshot or checkpoint."""
         applier, group = replica.applier, replica.group.group_id
         has_news = applier.applied_index > self.durable_index(replica)

@@ -70,11 +70,11 @@ class TopologyCache:
         )
 
     def _can_group_wait(self, old: GroupRecord, new: GroupRecord) -> bool:
-        return _life(old) == _life(new) and (
-            _placement(old) == _placement(new) or not self._stands_here(old, new)
+        return _lifecycle(old) == _lifecycle(new) and (
+            _placement(old) == _placement(new) or not self._involves_this_node(old, new)
         )
 
-    def _stands_here(self, old: GroupRecord, new: GroupRecord) -> bool:
+    def _involves_this_node(self, old: GroupRecord, new: GroupRecord) -> bool:
         """Return whether this node hosts a group, or is among its old, new or initial voters."""
         return new.group_id in self._hosted or self._node_id in (
             *old.voters,
@@ -83,7 +83,7 @@ class TopologyCache:
         )
 
 
-def _life(group: GroupRecord) -> tuple[object, ...]:
+def _lifecycle(group: GroupRecord) -> tuple[object, ...]:
     """Return the fields that record how a group was created and whether it is being dropped."""
     return group.initial_slots, group.initial_voters, group.birth, group.dropping
 
