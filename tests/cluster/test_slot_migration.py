@@ -84,7 +84,7 @@ def test_clients_see_no_error_while_slots_move(directory: Path, engines: tuple[s
 
 
 @checks(cluster_rules.NEW_LEADER_RESUMES_MIGRATION)
-@pytest.mark.campaign
+@pytest.mark.slow
 def test_moves_go_on_through_kills(directory: Path) -> None:
     """kill -9 of nodes while slots move: every move ends, nothing is lost, doubled or stale."""
     print("seed", SEED)
