@@ -93,10 +93,9 @@ def parse_ranges(text: str) -> SlotRanges:
     for part in text.split(","):
         low, dash, high = part.strip().partition("-")
         ranges.append((int(low), int(high if dash else low)))
-    slots = slots_in(ranges)
-    if any(low > high for low, high in ranges) or not slots or min(slots) < 0 or max(slots) >= SLOTS:
+    if not all(0 <= low <= high < SLOTS for low, high in ranges):
         raise ValueError(f"slots are 0 to {SLOTS - 1}, written as in 0-99,200: {text}")
-    return tuple(ranges_of(slots))
+    return tuple(ranges_of(slots_in(ranges)))
 
 
 def encode_ranges(ranges: Iterable[tuple[int, int]]) -> bytes:

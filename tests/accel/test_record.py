@@ -90,7 +90,7 @@ def test_crc32c_implementations_agree(data: bytes, shift: int, split: int) -> No
 
 
 def test_batch_has_golden_bytes() -> None:
-    """The format on disk may not change without a new version; docs/internals/log.md describes it."""
+    """The format on disk may not change without a new version."""
     batch = unsealed(7, [(3, 1, 2, 5, 9, b"hello"), (4, 2, 0, 6, 1, b"")])
     assert crecord.batch_seal(batch, SEED, 0xCAFE, 6) == int.from_bytes(batch[85:89], "little")
     assert batch.hex(" ", 4) == (

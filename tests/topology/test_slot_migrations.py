@@ -165,6 +165,6 @@ def test_ranges_are_formatted_and_parsed() -> None:
     assert parse_ranges("0-99, 200") == ((0, 99), (200, 200))
     assert parse_ranges("5,3-4") == ((3, 5),)
     assert format_ranges(((0, 99), (200, 200))) == "0-99,200"
-    for text in ("", "a", "9-3", "16384", "0--1", "-1"):
+    for text in ("", "a", "9-3", "16384", "0--1", "-1", "0-99999999999"):
         with pytest.raises(ValueError, match=r".*"):
             parse_ranges(text)
