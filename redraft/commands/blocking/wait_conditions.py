@@ -32,7 +32,7 @@ from redraft.commands.streams.stream import Stream
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 
-_DESTINATION: Final = b"to "
+_DESTINATION_PREFIX: Final = b"to "
 """The prefix that marks a destination key stored in place of a timeout.
 
 A BLMOVE to another group waits in the form of such a BLPOP, which is never executed.
@@ -107,8 +107,8 @@ class BlockingCommand:
             ]
             if blocks.moves:
                 self.destination = words[2]
-            elif words[blocks.timeout_at].startswith(_DESTINATION):
-                self.destination = words[-1].removeprefix(_DESTINATION)
+            elif words[blocks.timeout_at].startswith(_DESTINATION_PREFIX):
+                self.destination = words[-1].removeprefix(_DESTINATION_PREFIX)
         self.keys = keys
         """The request's keys, in order."""
         self.slots = list(map(key_slot, keys))
@@ -123,7 +123,7 @@ class BlockingCommand:
         """Return a copy of the request that waits only on the keys with the given zero-based indexes."""
         words, count, keys = self.words, len(self.keys), [self.keys[at] for at in numbers]
         if self.blocks.moves:  # Hide the destination key, which the source's group does not own.
-            return BlockingCommand([b"BLPOP", words[1], _DESTINATION + words[2]])
+            return BlockingCommand([b"BLPOP", words[1], _DESTINATION_PREFIX + words[2]])
         if self.reads_streams:
             return BlockingCommand([*words[: -2 * count], *keys, *(words[at - count] for at in numbers)])
         if self.blocks.timeout_at == 1:

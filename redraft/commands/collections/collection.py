@@ -228,17 +228,17 @@ class Collection:
 
     def has_many_packed(self, members: list[bytes]) -> list[bool]:
         """Return, for each of the members, whether the packed collection contains it."""
-        if not self.decodes_for(len(members)):
+        if not self.is_cheaper_to_decode(len(members)):
             return list(map(self.has_packed, members))
         return list(map(frozenset(self.packed_columns(0, self.size)[0]).__contains__, members))
 
-    def decodes_for(self, searches: int) -> bool:
+    def is_cheaper_to_decode(self, searches: int) -> bool:
         """Return whether decoding the whole packed collection is cheaper than `searches` searches."""
         return searches >= TOGETHER_MIN and searches * DECODED_PER_SEARCH > self.size
 
     def candidates(self, members: list[bytes]) -> list[bytes]:
         """Return the members to search the packed body for, dropping absent and repeated ones if many."""
-        if not self.decodes_for(len(members)):
+        if not self.is_cheaper_to_decode(len(members)):
             return members
         return list(dict.fromkeys(compress(members, self.has_many_packed(members))))
 

@@ -234,7 +234,7 @@ class ExpiringFields(Fields):
     def reader(self, ctx: Context, *, with_values: bool = True) -> MemberReader:
         if not self._horizon_ms:
             return super().reader(ctx, with_values=with_values)
-        return _ShownFields(ctx, self._key, self, self._stamp(self._horizon_ms), with_values=with_values)
+        return _LiveFieldReader(ctx, self._key, self, self._stamp(self._horizon_ms), with_values=with_values)
 
     def update(self, field: bytes, value: bytes) -> bool:
         self._prepare([field])
@@ -402,7 +402,7 @@ Fields.variants = dict.fromkeys(EXPIRING_HASHES, ExpiringFields)
 Keyspace.open_expiring_hash = ExpiringFields
 
 
-class _ShownFields(MemberReader):
+class _LiveFieldReader(MemberReader):
     """A sliced reader of a hash that omits the fields that had expired when the read began."""
 
     __slots__ = ("_horizon", "_unchecked")

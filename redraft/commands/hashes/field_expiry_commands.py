@@ -27,7 +27,7 @@ _DELETED: Final = integer(2)
 
 _UNITS_MS: Final = {b"ex": 1000, b"px": 1, b"exat": 1000, b"pxat": 1}
 _CONDITIONS: Final = frozenset((b"nx", b"xx", b"gt", b"lt"))
-_RIVALS: Final = {
+_CONFLICT_ERRORS: Final = {
     **dict.fromkeys((b"fnx", b"fxx"), b"ERR Only one of FXX or FNX arguments can be specified"),
     **dict.fromkeys((b"nx", b"xx"), b"ERR Only one of NX or XX arguments can be specified"),
 }
@@ -124,9 +124,9 @@ def _options(ctx: Context, args: list[bytes], instead_of_time: bytes, *, sets: b
             is_relative = not word.endswith(b"at")
             deadline_ms = _deadline_ms(ctx, args[0], args[at], _UNITS_MS[word], is_relative=is_relative)
             at += 1
-        elif word == instead_of_time or (sets and word in _RIVALS):
-            if word in _RIVALS and _RIVALS[word] in map(_RIVALS.get, flags):
-                raise CommandError(_RIVALS[word])
+        elif word == instead_of_time or (sets and word in _CONFLICT_ERRORS):
+            if word in _CONFLICT_ERRORS and _CONFLICT_ERRORS[word] in map(_CONFLICT_ERRORS.get, flags):
+                raise CommandError(_CONFLICT_ERRORS[word])
             flags.append(word)
         else:
             raise CommandError(_UNKNOWN % args[at - 1])

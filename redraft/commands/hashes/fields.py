@@ -80,7 +80,7 @@ class Fields(Collection):
         return self.members.get(hashed_name(field))
 
     def get_many(self, fields: list[bytes]) -> list[bytes | None]:
-        if self.packed and self.decodes_for(len(fields)):
+        if self.packed and self.is_cheaper_to_decode(len(fields)):
             return list(map(dict(zip(*self.packed_columns(0, self.size), strict=True)).get, fields))
         if self.packed:
             return list(map(self.get, fields))

@@ -59,7 +59,7 @@ def write(ctx: Context, key: bytes) -> bytes:
     if collection.next_deadline_ms is None:
         return _encode_plain(names, values, field_at)
     fields = [name[field_at:] for name in names]
-    times = [None if at is None else _bounded(ctx.to_unix(at)) for at in collection.deadlines(fields)]
+    times = [None if at is None else _clamp_expiry(ctx.to_unix(at)) for at in collection.deadlines(fields)]
     return encode(TIMED, list(zip(fields, values, times, strict=True)))
 
 
@@ -102,7 +102,7 @@ def read_timed_fields(type_: int, reader: PayloadReader) -> Iterable[TimedField]
     elements = read_listpack(reader.string(), reader)
     if len(elements) % 3 or not all(at.isdigit() and len(at) <= _TIME_DIGITS_MAX for at in elements[2::3]):
         raise FormatError
-    times = [_bounded(at) if at else None for at in map(int, elements[2::3])]
+    times = [_clamp_expiry(at) if at else None for at in map(int, elements[2::3])]
     return zip(distinct(elements[::3]), elements[1::3], times, strict=True)
 
 
@@ -110,17 +110,17 @@ def _read_field_of_redis(reader: PayloadReader, first: int) -> TimedField:
     offset = reader.length()
     if first < 0:
         raise FormatError
-    return reader.string(), reader.string(), _bounded(first + offset - 1) if offset else None
+    return reader.string(), reader.string(), _clamp_expiry(first + offset - 1) if offset else None
 
 
 def _read_field_of_valkey(reader: PayloadReader) -> TimedField:
     field, value, (at,) = reader.string(), reader.string(), reader.fields(_TIME)
     if at < -1:
         raise FormatError
-    return field, value, _bounded(at) if at >= 0 else None
+    return field, value, _clamp_expiry(at) if at >= 0 else None
 
 
-def _bounded(unix_ms: int) -> int:
+def _clamp_expiry(unix_ms: int) -> int:
     """Clamp a field's expiry time, because Valkey allows later times than Redis and redraft."""
     return max(1, min(unix_ms, FIELD_DEADLINE_MS_MAX))
 

@@ -114,32 +114,32 @@ _expiry = partial(_hash, keys=ONE_KEY, since="7.4.0", complexity=_BY_FIELDS, sem
 _FIELDS = "FIELDS numfields field [field ...]"
 _IF = f"[NX|XX|GT|LT] {_FIELDS}"
 _TIME = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
-_NOTED = b""
+_EMITTED = b""
 """The `event` of commands whose handlers emit their own keyspace events, which depend on the clock."""
 
 _EXPIRY_COMMANDS = (
     _expiry(
-        "hexpire", -6, "write fast", key_flags="RW update", usage=f"key seconds {_IF}", event=_NOTED,
+        "hexpire", -6, "write fast", key_flags="RW update", usage=f"key seconds {_IF}", event=_EMITTED,
         summary="Sets the time to live of hash fields in seconds",
         handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=True),
     ),
     _expiry(
-        "hpexpire", -6, "write fast", key_flags="RW update", usage=f"key milliseconds {_IF}", event=_NOTED,
+        "hpexpire", -6, "write fast", key_flags="RW update", usage=f"key milliseconds {_IF}", event=_EMITTED,
         summary="Sets the time to live of hash fields in milliseconds",
         handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=True),
     ),
     _expiry(
         "hexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-seconds {_IF}",
-        summary="Sets the expiry time of hash fields to a Unix time in seconds", event=_NOTED,
+        summary="Sets the expiry time of hash fields to a Unix time in seconds", event=_EMITTED,
         handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=False),
     ),
     _expiry(
         "hpexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-milliseconds {_IF}",
-        summary="Sets the expiry time of hash fields to a Unix time in milliseconds", event=_NOTED,
+        summary="Sets the expiry time of hash fields to a Unix time in milliseconds", event=_EMITTED,
         handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=False), idempotent=True,
     ),
     _expiry(
-        "hpersist", -5, "write fast", key_flags="RW update", usage=f"key {_FIELDS}", event=_NOTED,
+        "hpersist", -5, "write fast", key_flags="RW update", usage=f"key {_FIELDS}", event=_EMITTED,
         summary="Removes the expiry time of hash fields", handler=field_expiry_commands.hpersist,
         idempotent=True,
     ),
@@ -164,13 +164,13 @@ _EXPIRY_COMMANDS = (
         handler=partial(field_expiry_commands.httl, unit_ms=1, is_relative=False),
     ),
     _expiry(
-        "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_NOTED,
+        "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_EMITTED,
         summary="Returns hash fields and optionally changes their expiry time",
         usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex, cost=costs.REPEATS,
         returns_values=True,
     ),
     _expiry(
-        "hsetex", -6, "write denyoom fast", key_flags="RW update", since="8.0.0", event=_NOTED,
+        "hsetex", -6, "write denyoom fast", key_flags="RW update", since="8.0.0", event=_EMITTED,
         summary="Sets hash fields and their expiry time", handler=field_expiry_commands.hsetex,
         usage=f"key [NX|XX] [FNX|FXX] [{_TIME}|KEEPTTL] FIELDS numfields <field value> [field value ...]",
         idempotent=True,

@@ -51,7 +51,7 @@ def read_elements(type_: int, reader: PayloadReader) -> Iterable[bytes]:
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a serialized list and return a function that stores it.  Raises FormatError."""
-    values = list(read_elements(type_, reader) if type_ == _PLAIN else _limited(type_, reader))
+    values = list(read_elements(type_, reader) if type_ == _PLAIN else _unpack_within_limit(type_, reader))
     if not values:
         raise FormatError
 
@@ -63,7 +63,7 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
     return store
 
 
-def _limited(type_: int, reader: PayloadReader) -> Iterator[bytes]:
+def _unpack_within_limit(type_: int, reader: PayloadReader) -> Iterator[bytes]:
     """Check the total element count of a quicklist's nodes, and only then unpack them."""
     parts = list(_parts(type_, reader))
     counts = (declared_elements(data, is_ziplist=type_ != _NODES) for kind, data in parts if kind == _PACKED)

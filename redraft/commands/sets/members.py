@@ -208,7 +208,7 @@ def store_set(ctx: Context, key: bytes, names: Sequence[bytes]) -> None:
     members.save()
 
 
-def as_added(names: list[bytes]) -> list[bytes]:
+def in_small_set_order(names: list[bytes]) -> list[bytes]:
     """Order members as Redis would after adding them to a new small set, which sorts leading integers."""
     if len(names) > DEFAULT_SETTINGS.set_max_intset_entries:
         return names

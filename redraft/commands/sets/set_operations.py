@@ -20,7 +20,7 @@ from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.errors import NEGATIVE_LIMIT
 from redraft.commands.reply import bulk_members, integer, set_head
-from redraft.commands.sets.members import as_added, find_set, store_set
+from redraft.commands.sets.members import find_set, in_small_set_order, store_set
 
 LOOKUP_BATCH_SIZE: Final = 1000
 """The number of members that an intersection looks up in the other sets at a time."""
@@ -245,7 +245,9 @@ def _combine(ctx: Context, sets: list[Collection | None], combine: Combine) -> l
     names = combine(sets)
     if combine is intersection or ctx.semantics < semantics.RELEASE_0_2:
         return names
-    return as_added(names)  # Redis builds a union or difference in a new set, which affects the order.
+    return in_small_set_order(
+        names
+    )  # Redis builds a union or difference in a new set, which affects the order.
 
 
 def _store(ctx: Context, args: list[bytes], combine: Combine) -> bytes:

@@ -101,7 +101,7 @@ class SortedSet(Collection):
 
     def scores_of(self, names: list[bytes]) -> list[float | None]:
         """Return the score for each member index key, or None if it is not in the set."""
-        if self.packed and self.decodes_for(len(names)):
+        if self.packed and self.is_cheaper_to_decode(len(names)):
             return list(map(dict(zip(*self.all_scores(), strict=True)).get, names))
         if self.packed:
             return [self.score(name[self.name_at :]) for name in names]

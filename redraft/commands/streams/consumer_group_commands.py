@@ -50,7 +50,7 @@ def xgroup_create(ctx: Context, args: list[bytes]) -> bytes:
     last = stream.last_id if args[4] == b"$" else stream_id.parse(args[4])
     if find_group(stream, args[3]) is not None:
         raise CommandError(b"BUSYGROUP Consumer Group name already exists")
-    create_group(stream, args[3], last, _possible(stream, entries_read)).save()
+    create_group(stream, args[3], last, _capped_entries_read(stream, entries_read)).save()
     stream.save()
     return OK
 
@@ -61,7 +61,7 @@ def xgroup_setid(ctx: Context, args: list[bytes]) -> bytes:
     stream, group = _existing_group(ctx, args)
     _check_length(args, 7)
     group.last_id = stream.last_id if args[4] == b"$" else stream_id.parse_or_end(args[4])
-    group.entries_read = _possible(stream, entries_read)
+    group.entries_read = _capped_entries_read(stream, entries_read)
     group.save()
     stream.save()
     return OK
@@ -83,7 +83,7 @@ def _group_options(args: list[bytes]) -> tuple[bool, int]:
     return create_stream, entries_read
 
 
-def _possible(stream: Stream, entries_read: int) -> int:
+def _capped_entries_read(stream: Stream, entries_read: int) -> int:
     """Cap ENTRIESREAD at the number of entries ever added to the stream."""
     return min(entries_read, stream.entries_added) if stream.follows_redis_8 else entries_read
 
