@@ -68,7 +68,7 @@ def test_a_peer_learns_of_many_changes_at_a_message_for_each_tick(served, monkey
     client, other = served.client(1), served.client(2)
     client.post("SUBSCRIBE", *NAMES)
     served.run(200)
-    monkeypatch.setattr(peer_subscriptions, "TOLD_BYTES_MAX", 100)
+    monkeypatch.setattr(peer_subscriptions, "UPDATE_BYTES_MAX", 100)
     if cause == "reset":
         client.post("RESET")
     else:

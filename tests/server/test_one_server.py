@@ -12,7 +12,7 @@ from redraft.commands import semantics
 from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, SILENT_MS_MAX
 from redraft.server.node_commands.keyspace import SCAN_REQUESTS_MAX
-from redraft.server.pubsub.peer_subscriptions import TOLD_BYTES_MAX
+from redraft.server.pubsub.peer_subscriptions import UPDATE_BYTES_MAX
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, request_rules
 from tests.server.harness import Site, request
@@ -105,7 +105,7 @@ def test_messages_do_not_pile_up_behind_a_withheld_confirmation(served, monkeypa
 
 def test_subscribers_are_forgotten_with_a_link_and_told_again_on_the_next(served):
     """They need several messages."""
-    names = [f"{number:01000}" for number in range(2 * TOLD_BYTES_MAX // 1000)]
+    names = [f"{number:01000}" for number in range(2 * UPDATE_BYTES_MAX // 1000)]
     subscriber, client = served.client(2), served.client(1)
     subscriber.call("SUBSCRIBE", *names)
     served.cluster.partition(1, 2)
@@ -117,7 +117,7 @@ def test_subscribers_are_forgotten_with_a_link_and_told_again_on_the_next(served
 
 
 def test_a_subscription_of_many_messages_is_confirmed_after_the_last(served):
-    names = [f"{number:01000}" for number in range(8 * TOLD_BYTES_MAX // 1000)]
+    names = [f"{number:01000}" for number in range(8 * UPDATE_BYTES_MAX // 1000)]
     client = served.client(1)
     served.client(2).call("SUBSCRIBE", *names)
     assert len(client.call("PUBSUB", "CHANNELS")) == len(names)

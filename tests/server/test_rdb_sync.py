@@ -64,6 +64,6 @@ def test_the_process_writes_a_traceback_in_one_piece(tmp_path):
     line = [sys.executable, "-m", "redraft.cli.sync_child", tmp_path, "127.0.0.1:1", "psync", "1", "unknown"]
     with ours, theirs:
         assert subprocess.run(line, stderr=theirs.fileno(), timeout=60, check=False).returncode == 1
-        first = ours.recv(rdb_sync.COMPLAINT_BYTES_MAX)
+        first = ours.recv(rdb_sync.STDERR_BYTES_MAX)
     assert first.startswith(b"Traceback")
     assert b"ValueError" in first

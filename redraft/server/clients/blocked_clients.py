@@ -48,7 +48,7 @@ from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
 from redraft.transactions.plan import ClientCommand
 
-AT_WORK_MS: Final = 1000.0
+RECENT_POP_MS: Final = 1000.0
 """How long after a blocking pop the node expects its client to send commands about the popped job."""
 LAST_REPORTS_MS: Final = 200.0
 """How long a stopping node keeps serving clients, so that workers can record the jobs they just popped."""
@@ -541,7 +541,7 @@ class BlockedClients:
         popping = [blocked for blocked in self._by_number.values() if blocked.command.written]
         for blocked in popping:
             blocked.suspend()
-        return now_ms - self._popped_ms < AT_WORK_MS or any(each.is_trying for each in popping)
+        return now_ms - self._popped_ms < RECENT_POP_MS or any(each.is_trying for each in popping)
 
     def map_changed(self) -> None:
         """Register blocked clients with the new owners of slots that have moved."""

@@ -56,7 +56,7 @@ from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
 from redraft.server.clients.request_reader import RequestReader
-from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
+from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.diagnostics.command_stats import Calls
@@ -374,7 +374,7 @@ class Connection:
             elif clients.paused:
                 break
             elif begun is not None and len(begun) > CLIENT_READ_BYTES and self.memory.is_over:
-                self.block(BlockedOn.MEMORY, Wait(hang_up=go_on_waiting))
+                self.block(BlockedOn.MEMORY, Wait(hang_up=keep_waiting))
                 clients.use_reserve()
                 return None
             elif not (data := self._receive(wanted)):

@@ -31,7 +31,7 @@ IN_MEMORY_BYTES_MAX: Final = 256 * MIB
 """The data size above which the SYNC child process unpacks the keys on disk instead of in memory."""
 UNREAD_MS_MAX: Final = 60_000
 """How long a SYNC client may leave its output unread before it is disconnected, like `repl-timeout`."""
-COMPLAINT_BYTES_MAX: Final = 16 * KIB
+STDERR_BYTES_MAX: Final = 16 * KIB
 """The number of bytes of a child process's standard error that the node logs."""
 REPLICAS_MAX: Final = 3
 """The most Redis replicas that a node serves.  Each needs a process with a copy of all keys on disk."""
@@ -226,7 +226,7 @@ class _Relay:
 
     def _take_complaints(self) -> str:
         with suppress(BlockingIOError):
-            return self._complaints.recv(COMPLAINT_BYTES_MAX).decode(errors="replace").strip()
+            return self._complaints.recv(STDERR_BYTES_MAX).decode(errors="replace").strip()
         return ""
 
     def _report_restart(self, why: str) -> None:

@@ -51,14 +51,14 @@ class BlockedOn(Enum):
     """The client has been given its last reply, or the node is stopping."""
 
 
-def go_on_waiting() -> None:
+def keep_waiting() -> None:
     """Do nothing.  Use this as the `Wait` callback for an event that should leave the client blocked."""
 
 
 class Wait(NamedTuple):
     """The timeout, condition and cleanup of a blocked connection whose reply might otherwise never come."""
 
-    then: Callable[[], None] = go_on_waiting
+    then: Callable[[], None] = keep_waiting
     """The callback for when the deadline passes or `until` holds.  It must reply or unblock, now or later."""
     deadline_ms: float = math.inf
     until: Callable[[], bool] | None = None

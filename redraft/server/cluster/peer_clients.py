@@ -23,13 +23,13 @@ from redraft.server.pubsub.tracking import Invalidation
 ID_STEP: Final = 100_000
 """The difference between a node's consecutive client ids.  A client id modulo this is the node's id."""
 _IDS_PER_START: Final = 10**8
-_STARTS: Final = 900
+_INCARNATIONS_MAX: Final = 900
 """The number of restarts after which client ids repeat.  It keeps ids below 2^53, for JavaScript."""
 
 
 def id_before_first(node_id: int, incarnation: int) -> int:
     """Return the base for a node's client ids.  The first client's id is ID_STEP higher."""
-    return (incarnation - 1) % _STARTS * _IDS_PER_START * ID_STEP + node_id % ID_STEP
+    return (incarnation - 1) % _INCARNATIONS_MAX * _IDS_PER_START * ID_STEP + node_id % ID_STEP
 
 
 def cursor_ids(node_id: int, incarnation: int) -> Iterator[int]:

@@ -448,7 +448,7 @@ class Planner:
         if command.is_refused or command.is_queued:
             self._uncounted.add(len(self._answered) - 1)
             if command.is_refused and connection.tracking is not None:
-                connection.tracking.is_excepted = False
+                connection.tracking.caching_override = False
         elif command.number == EXEC and queued_commands.applies_to(connection, command):
             self._take_transaction(command)
         else:

@@ -127,7 +127,7 @@ class Checks:
         }
         if check is Check.CLUSTER:
             return Verdict(self.why_cluster_is_not_ready())
-        if check is Check.NODE and (verdict := self._readiness_at_a_glance()) is not None:
+        if check is Check.NODE and (verdict := self._readiness_without_survey()) is not None:
             return verdict
         if check in self._surveys:
             return self._surveys[check].result()
@@ -161,7 +161,7 @@ class Checks:
 
     # ---- this node's readiness ----
 
-    def _readiness_at_a_glance(self) -> Verdict | None:
+    def _readiness_without_survey(self) -> Verdict | None:
         """Return the readiness verdict, or None if the node must first check that it has caught up."""
         node = self._node
         is_full = not node.health.has_room(0)
@@ -268,7 +268,7 @@ class Checks:
         if survey.open_groups:
             return Verdict(f"the node has not caught up in {_name(survey.open_groups)}")
         self._has_caught_up, self._excused = True, survey.excused
-        return self._readiness_at_a_glance() or Verdict()
+        return self._readiness_without_survey() or Verdict()
 
     # ---- safe to stop ----
 

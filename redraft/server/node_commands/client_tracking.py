@@ -103,7 +103,7 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
             options.redirect,
             b"noloop" in options.modes,
         )
-        tracking.is_broken = tracking.is_excepted = False
+        tracking.is_broken = tracking.caching_override = False
         tracking.is_remote = bool(peers)
         if b"bcast" in options.modes:
             client.prefixes = tuple(sorted({*client.prefixes, *(options.prefixes or [b""])}))
@@ -137,7 +137,7 @@ def _caching(connection: Session, args: list[bytes]) -> Value:
             b"ERR CLIENT CACHING %b is only valid when tracking is enabled in %b mode."
             % (args[2].upper(), mode.upper())
         )
-    tracking.is_excepted = connection.may_wait
+    tracking.caching_override = connection.may_wait
     return OK
 
 
@@ -151,7 +151,7 @@ def _info(connection: Session, _args: list[bytes]) -> Value:
     if tracking is None:
         return {"flags": Members([b"off"]), "redirect": -1, "prefixes": []}
     flags = Members([b"on", *(mode for mode in _MODES if mode in tracking.modes)])
-    if tracking.is_excepted:
+    if tracking.caching_override:
         flags.insert(2, b"caching-yes" if b"optin" in tracking.modes else b"caching-no")
     if tracking.is_broken:
         flags.append(b"broken_redirect")

@@ -30,7 +30,7 @@ from redraft.server.clients.connection import Connection
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.pubsub.channels import ChannelKind, Channels, Counts
 
-TOLD_BYTES_MAX: Final = 256 << 10
+UPDATE_BYTES_MAX: Final = 256 << 10
 """The size limit of one message of subscriber counts.  The last name in the message may exceed it."""
 _COUNT_BYTES: Final = 16
 MATCHED_PATTERNS_MAX: Final = 16
@@ -259,7 +259,7 @@ def _take(unsent: Counts) -> list[tuple[int, bytes, int]]:
     counts, size = [], 0
     for kind, names in list(unsent.items()):
         number = kind.value
-        while names and size < TOLD_BYTES_MAX:
+        while names and size < UPDATE_BYTES_MAX:
             name, count = names.popitem()
             counts.append((number, name, count))
             size += len(name) + _COUNT_BYTES

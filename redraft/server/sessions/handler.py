@@ -25,7 +25,7 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
-from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
+from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.ports.client_ports import Port
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
 from redraft.server.sessions.session import Services, Session
@@ -169,7 +169,7 @@ def reply_when(
         connection.reply(encode(reply(), connection.proto))
 
     deadline_ms = connection.front.now_ms + (timeout_ms or math.inf)
-    connection.block(reason, Wait(send, deadline_ms, holds, go_on_waiting if timeout_ms else None))
+    connection.block(reason, Wait(send, deadline_ms, holds, keep_waiting if timeout_ms else None))
     return Reply.LATER
 
 

@@ -26,7 +26,7 @@ class Tracking:
         self.is_remote = False
         """Whether invalidations are redirected to a client of another node."""
         self.is_broken = False
-        self.is_excepted = False
+        self.caching_override = False
         """Whether CLIENT CACHING has inverted the OPTIN or OPTOUT default for the next command."""
         self._tracks_scripts = False
 
@@ -35,9 +35,9 @@ class Tracking:
         self.client.begin()
         row = find_row(words)
         if row is None or not row.accepts(len(words)):
-            self.is_excepted = False
+            self.caching_override = False
             return
-        is_tracked = self.is_excepted == (b"optin" in self.modes)
+        is_tracked = self.caching_override == (b"optin" in self.modes)
         keys = [words[at] for at in row.key_positions(words)]
         if row.group == "scripting":
             self._tracks_scripts |= is_tracked
@@ -47,9 +47,9 @@ class Tracking:
             self.client.read(keys, may_be_written=in_script)
         if row.name == b"client|caching" and in_multi:
             # In a transaction, CLIENT CACHING runs only after the reads that it applies to.
-            self.is_excepted |= b"optin" in self.modes
+            self.caching_override |= b"optin" in self.modes
         elif row.name == b"exec" or not (row.name.startswith(b"client|") or in_multi):
-            self.is_excepted = False
+            self.caching_override = False
 
     def answered(self, *, is_complete: bool) -> bytes:
         """Return the encoded invalidations to append to the replies that are about to be sent."""
