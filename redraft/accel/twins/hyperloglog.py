@@ -45,7 +45,7 @@ _ZEROS_MAX: Final = 64
 _VALUES_MAX: Final = 4
 _MERGE_STEPS: Final = 5
 
-_CUT_OFF: Final = REGISTERS
+_MISSING_BYTE: Final = REGISTERS
 """A substitute for the missing second byte of a truncated run, which makes the run invalidly long."""
 
 
@@ -180,7 +180,7 @@ def _read_run(runs: bytes | bytearray, at: int) -> tuple[int, int, int]:
         return (byte >> 2 & 31) + 1, (byte & 3) + 1, at + 1
     if byte < _LONG:
         return 0, byte + 1, at + 1
-    low = runs[at + 1] if at + 1 < len(runs) else _CUT_OFF
+    low = runs[at + 1] if at + 1 < len(runs) else _MISSING_BYTE
     return 0, ((byte & 0x3F) << 8 | low) + 1, at + 2
 
 

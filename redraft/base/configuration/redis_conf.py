@@ -38,12 +38,12 @@ _REFUSED: Final = {
     "sentinel": "set `sentinel-port` to serve Sentinel clients from every node",
     "tls-ciphersuites": "TLS 1.3 uses the cipher suites in OpenSSL's configuration",
 }
-_PROTECTIVE: Final = (
+_SECURITY_DIRECTIVES: Final = (
     "requirepass", "aclfile", "protected-mode", "rename-command", "include", "user", "unixsocketperm",
     "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers", "audit-log",
 )  # fmt: skip
 """The security directives.  An unknown name that resembles one of them is rejected as a typo."""
-_INSTEAD: Final = {
+_NO_EFFECT_HINTS: Final = {
     "daemonize": "the node stays in the foreground",
     "min-replicas-to-write": "a write needs a majority of its group, and a single node is its own majority",
     "masterauth": "nodes authenticate each other with cluster-secret-file",
@@ -183,18 +183,27 @@ def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[s
 def _unused(lines: dict[str, Directive]) -> list[str]:
     """Return warnings for unused directives.  Raise ConfigError for any that is unsafe to ignore."""
     notes, others = [], []
-    known = {*FIXED, *IGNORED, *IMMUTABLE, *_REFUSED, *_INSTEAD, "bind", "port", f"{_BUFFER_LIMIT} replica"}
+    known = {
+        *FIXED,
+        *IGNORED,
+        *IMMUTABLE,
+        *_REFUSED,
+        *_NO_EFFECT_HINTS,
+        "bind",
+        "port",
+        f"{_BUFFER_LIMIT} replica",
+    }
     for name, line in lines.items():
         is_off = _text(line).lower() in ("", "no", "0", "no one")
         if name in _REFUSED and not is_off:
             raise ConfigError(
                 f"{line.place}: {line.name} is not supported, and is not safe to ignore: {_REFUSED[name]}."
             )
-        if name in _INSTEAD and not is_off:
-            notes.append(f"{line.place}: {name} has no effect: {_INSTEAD[name]}")
+        if name in _NO_EFFECT_HINTS and not is_off:
+            notes.append(f"{line.place}: {name} has no effect: {_NO_EFFECT_HINTS[name]}")
         elif name in known or name.replace("-", "_") in known:
             others.append(line.name)
-        elif close := difflib.get_close_matches(name, _PROTECTIVE, n=1, cutoff=0.8):
+        elif close := difflib.get_close_matches(name, _SECURITY_DIRECTIVES, n=1, cutoff=0.8):
             raise ConfigError(f"{line.place}: {name} is not a setting: did you mean {close[0]}?")
         else:
             notes.append(f"{line.place}: {name} is unknown and has no effect")
