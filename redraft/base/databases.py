@@ -17,10 +17,10 @@ from typing import Final
 MARK: Final = b"\xffredraft"
 PREFIX_BYTES: Final = len(MARK) + 4
 DATABASES_MAX: Final = 1 << 12
-STANDBY_KEY: Final = b"redraft:standby-position"
-"""The key in database 0 that stores a standby's replication position.
+STANDBY_KEY: Final = b"redraft:standby-position:5d1c8e47a90b63f2"
+"""The key in database 0 that stores how far a standby has followed its source.
 
-Search indexes and copies of the data skip this key.
+Indexes and copies of the data omit this key.  Its random suffix keeps it apart from keys that users stored.
 """
 
 
