@@ -1,4 +1,4 @@
-"""`python -m redraft`: the same as the `redraft` command."""
+"""Runs the `redraft` command as `python -m redraft`."""
 
 from redraft.cli.main import main
 

@@ -1,11 +1,14 @@
-"""Apply: committed entries become state and replies; a pure function of (state, entry).
+"""The state machine of a group, which turns committed entries into state changes and replies.
 
-It follows commit in slices of whole entries, limited by bytes, and never waits.  Always true: entries are
-applied once each, in order; `applied_index` moves only after all of an entry's effects.  Time is the entry's
-clock and randomness its seed.  That time is never earlier than what imported slots saw in their former group
-(`SlotOwnership.clock_ms`).  Sessions decide which request batches execute (`sessions`).
+Applying an entry is a pure function of the state and the entry.  Time comes from the entry's clock and
+randomness from its seed.  The time is never earlier than the time that imported slots had reached in their
+previous group (`SlotOwnership.clock_ms`).  Duplicate request batches are detected by `sessions`.
 
-The node's witness is told which entry is being applied, so that a crash loop can be ended (`witness`).
+Entries are applied exactly once and in order, and `applied_index` advances only after an entry has taken full
+effect.  Each call applies a limited number of bytes, in whole entries, and never waits.
+
+The index of the current entry is written to a file that survives a crash, so that the next start can detect a
+crash loop (`witness`).
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ _BATCHES = EntryKind.BATCHES
 
 
 class BatchResult(msgspec.Struct, frozen=True, gc=False):
-    """The replies to one request batch; some may be a `LongReply`."""
+    """The replies to one request batch.  A large reply may be a `LongReply` instead of bytes."""
 
     origin: int
     incarnation: int
@@ -98,7 +101,7 @@ class Applier:
         self._log = log
         self.keyspace = keyspace
         self.disk = keyspace.engine if isinstance(keyspace.engine, DiskEngine) else None
-        """The engine, if it keeps the state on disk."""
+        """The storage engine if it keeps the state on disk, or None for an in-memory engine."""
         self.sessions = Sessions()
         keyspace.transactions.has_ended = self.sessions.has_ended
         self.applied_index = 0
@@ -108,36 +111,42 @@ class Applier:
         self.semantics = semantics.OLDEST
         """The newest semantics version of the entries applied so far (`redraft.commands.semantics`)."""
         self.cluster_semantics = semantics.OLDEST
-        """For reads: the version that the cluster uses.  A group without writes has no entry of it."""
+        """The cluster's semantics version.  Reads need it because an idle group's version lags behind."""
         self.may_end_split: Callable[[int], bool] = lambda _child: True
-        """Whether the slots of a new group may be deleted: this state is not needed to make that group's."""
+        """Given a split's new group, returns whether this parent state may delete that group's slots.
+
+        The slots must stay until the new group no longer needs them to build its first state.
+        """
         self.is_waiting = False
-        """Whether the next entry waits for that, or is set aside.  Whoever ends the wait resets this."""
+        """Whether apply is paused, because a split can't end yet or the next entry keeps crashing.
+
+        The code that removes the cause resets this flag.
+        """
         self.wants_digest = False
-        """Whether the last applied entry requests a digest.  Whoever makes the digest resets this."""
+        """Whether the last applied entry requested a state digest.  Starting the digest resets the flag."""
         self.guard = UNGUARDED
         self.evicted_keys = 0
         self.usage: Usage | None = None
-        """What this node knows of the use of keys, for reads."""
+        """This node's key access statistics (LRU or LFU), which read commands can report."""
         self.read_memory = UNLIMITED
-        """The memory in the budget of a read, which is this node's own."""
+        """The bytes of memory that one read may use.  This limit is local and not replicated."""
         self.reads = self.writes = 0
-        """Commands executed on this state: reads of this node's clients, and all writes."""
+        """The numbers of read commands that this replica served and of logged commands that it applied."""
         self._context = Context(keyspace)
         self._reader = Context(keyspace)
         self._reserved_until_ms = 0.0
-        """When reads stop waiting for the last entry's reservations, should no other entry follow."""
+        """The group time at which key reservations stop blocking reads, unless a new entry replaces them."""
 
     def apply_slice(
         self, commit_index: int, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None
     ) -> list[BatchResult]:
-        """Apply entries after `applied_index` up to `commit_index`, about `bytes_max` bytes of them.
+        """Apply about `bytes_max` bytes of the entries after `applied_index`, up to `commit_index`.
 
-        `may_apply` is asked just before each entry, and may end the slice.
+        `may_apply` is called just before each entry, and ends the slice by returning False.
         """
         assert self._log is not None
         first = self.applied_index + 1
-        for index in self.guard.indexes:  # an entry with an incident is a slice of its own
+        for index in self.guard.indexes:  # An entry that has crashed this node is applied on its own.
             if index == first:
                 return self._apply_observed(self._log.slice(first, first + 1, 0)[0])
             if first < index <= commit_index:
@@ -146,7 +155,7 @@ class Applier:
         return self.apply_entries(entries if may_apply is None else takewhile(may_apply, entries))
 
     def _apply_observed(self, entry: Entry) -> list[BatchResult]:
-        """Apply an entry during which this node has died before, unless that has happened too often."""
+        """Retry an entry that has crashed this node, or pause the replica if it has crashed too often."""
         guard = self.guard
         incident = guard.incident(entry.index)
         if incident.sets_aside:
@@ -158,7 +167,7 @@ class Applier:
         return results
 
     def apply_entries(self, entries: Iterable[Entry]) -> list[BatchResult]:
-        """Apply the entries that follow `applied_index`; one that requests a digest is the last."""
+        """Apply the entries that follow `applied_index`, stopping after any that requests a digest."""
         results: list[BatchResult] = []
         guard = self.guard
         notes = guard.witness.words
@@ -186,14 +195,14 @@ class Applier:
         return results
 
     def replay(self, entries: Iterable[Entry]) -> SlotOwnership | None:
-        """Apply entries outside of a node, and return the group's slots and migrations after them."""
+        """Apply entries without a running node, and return the group's resulting slots and migrations."""
         for entry in entries:
             self.apply_entries([entry])
             self.keyspace.lazy_free()
         return self.keyspace.ownership
 
     def take_over(self, old: Applier) -> None:
-        """Catch up with the state that this one was reloaded for, and continue its statistics."""
+        """Catch up with the applier that this reloaded applier replaces, and inherit its statistics."""
         self.guard = old.guard
         while self.applied_index < old.applied_index:
             self.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
@@ -228,7 +237,7 @@ class Applier:
         witness.note_request(Suspect())
 
     def begin_reads(self, clock_ms: int) -> int:
-        """Return the time of reads, given the leader's clock; reservations that are over by then end."""
+        """Return the time at which reads execute, given the leader's clock, and drop expired reservations."""
         ownership = self.keyspace.ownership
         if ownership is not None and ownership.clock_ms > clock_ms:
             clock_ms = ownership.clock_ms
@@ -245,10 +254,11 @@ class Applier:
         reply_bytes_max: int = REPLIES_BYTES_MAX,
         in_pieces: bool = False,
     ) -> list[bytes]:
-        """Execute reads on the applied state; ExpiredKeyError when one meets a key past its deadline.
+        """Execute read commands on the applied state, and return their replies.
 
-        The last ones are POSTPONED when the replies pass `reply_bytes_max`.  With `in_pieces`, replies may be
-        a `LongReply`: `has_long_replies` tells whether one is.
+        Raises ExpiredKeyError if a command finds an expired key.  Once the replies exceed `reply_bytes_max`,
+        the remaining commands get POSTPONED.  With `in_pieces`, a large reply may be a `LongReply`, which
+        `has_long_replies` then reports.
         """
         context = self._context
         context.begin(
@@ -269,7 +279,7 @@ class Applier:
             self.reads += len(replies)
             return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, marks)
         except (ExpiredKeyError, NotCachedError):
-            keyspace.hits, keyspace.misses = lookups  # the reads are repeated
+            keyspace.hits, keyspace.misses = lookups  # The retry will count these lookups again.
             raise
         finally:
             if context.bugs:
@@ -277,25 +287,26 @@ class Applier:
 
     @property
     def has_long_replies(self) -> bool:
-        """Whether one of the last replies is a `LongReply`."""
+        """Whether the most recent batch of commands produced a `LongReply`."""
         return self._context.long_replies > 0
 
     @property
     def reply_bytes_left(self) -> int:
-        """What the replies to the last reads left of their limit; negative when they have passed it."""
+        """The unused part of the last read batch's reply size limit, or a negative number if exceeded."""
         return self._context.reply_bytes_left
 
     def count_available(self, slot: int, condition: WaitCondition) -> int:
-        """Return how many requests with this wait condition would find something; `slot` is the key's."""
+        """Return how many blocked requests with this wait condition could be served by a key in `slot`."""
         return 0 if slot in self.keyspace.foreign else count_available(self._timeless(slot), condition)
 
     def idle_since_ms(self, slot: int, condition: WaitCondition) -> float:
-        """Return since when, by the group's clock, a consumer group has an idle entry; inf without one."""
+        """Return the group time since which a consumer group has had an idle pending entry, or infinity."""
         return inf if slot in self.keyspace.foreign else idle_since_ms(self._timeless(slot), condition)
 
     def _timeless(self, slot: int) -> Context:
         context, keyspace = self._context, self.keyspace
-        context.begin(now_ms=0, write=False)  # nothing has expired at time 0: the request itself finds out
+        # At time 0 no key has expired.  The woken request checks for expiry itself.
+        context.begin(now_ms=0, write=False)
         context.slot = slot
         keyspace.now_ms = 0
         keyspace.writing = False
@@ -335,7 +346,7 @@ class Applier:
             self._log_bugs(f"entry {self.applied_index + 1}")
 
     def _execute(self, batch: RequestBatch) -> list[bytes]:
-        """Execute a batch's commands as part of the entry that is being applied; one reply for each."""
+        """Execute a request batch of the current entry, and return one reply per command."""
         context = self._context
         if context.semantics < semantics.RELEASE_0_2:
             return execute_batch(context, batch.commands, batch.marks)
@@ -348,7 +359,7 @@ class Applier:
         return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
 
     def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[bytes]:
-        """Execute the commands of one connection after the other, and record their changes apart."""
+        """Execute a batch one connection at a time, to record which connection changed which keys."""
         (commands, spans), index = scan_args(batch.commands), self.keyspace.index
         ends = [0, *(spans[2 * words - 1] + 2 for words in accumulate(commands[2::3]))]
         replies: list[bytes] = []
@@ -378,7 +389,7 @@ class Applier:
         apply_step(self.keyspace, decode_split(entry.data), point)
 
     def _advance(self, header: PayloadHeader) -> None:
-        """Take over an entry's clock and semantics version; neither ever goes back."""
+        """Adopt an entry's clock and semantics version.  Neither ever decreases."""
         self.semantics = max(self.semantics, header.version)
         clock_ms, ownership = header.clock_ms, self.keyspace.ownership
         if ownership is not None and ownership.clock_ms > clock_ms:
@@ -392,7 +403,7 @@ class Applier:
             self.keyspace.transactions.end_origin(origin, ENDED)
 
     def _log_bugs(self, where: str) -> None:
-        """Log failures that are bugs: the commands were undone, and got an error on every replica."""
+        """Log unexpected exceptions from commands.  Every replica undid those commands and failed them."""
         bugs = self._context.bugs
         log.error(
             "%s of %s had an internal error, the first of which was:",

@@ -1,4 +1,7 @@
-"""The recent changes of a replica's keys, which a new leader repeats (`redraft.node.keys.change_feed`)."""
+"""A backlog of a replica's recent key changes, which a new leader resends to the change feed.
+
+The feed itself is in `redraft.node.keys.change_feed`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from redraft.replica.state.change_recorder import change_bytes, recorder_of
 
 
 class ChangeBacklog:
-    """Records what a replica applies, and has all its changes after the index `since`."""
+    """A record of all key changes that a replica has applied after the log index `since`."""
 
     __slots__ = ("_bytes", "_kept", "recorder", "sent", "since", "term")
 
@@ -20,23 +23,25 @@ class ChangeBacklog:
         self.recorder.has_listeners = True
         self.since = applier.applied_index
         self._kept: deque[tuple[float, int, KeyChange]] = deque()
-        """Each change, after its time and its size."""
+        """The retained changes, oldest first, as (time in ms, size in bytes, change)."""
         self._bytes = self.term = 0
         self.sent: dict[int, int] = {}
-        """By node, the index through which it was told, while this node has led the group in `term`."""
+        """Maps each node to the index through which this leader has sent it changes during `term`."""
 
     def records(self, applier: Applier) -> bool:
-        """Whether it belongs to the present state, which a snapshot may have replaced."""
+        """Return whether this backlog still follows the replica's state, which a snapshot can replace."""
         return applier.keyspace.changes is self.recorder
 
     def close(self) -> None:
-        """Stop recording."""
         recorder = self.recorder
         recorder.has_listeners, recorder.recorded, recorder.missed, recorder.writes = False, [], None, None
         recorder.stop_if_unused()
 
     def collect(self, now_ms: float, kept_ms: float) -> tuple[int, list[KeyChange]]:
-        """Keep the new changes, and drop old ones.  Return the index before the new ones, and these."""
+        """Add the newly recorded changes to the backlog, and trim it by age and size.
+
+        Return the log index that precedes the new changes, and the new changes.
+        """
         kept = self._kept
         previous = kept[-1][2].index if kept else self.since
         changes, self.recorder.recorded = self.recorder.recorded, []
@@ -50,7 +55,7 @@ class ChangeBacklog:
         return previous, changes
 
     def after(self, time_ms: float) -> tuple[int, list[KeyChange]]:
-        """Return the changes that were made after a time, and the index after which they are all."""
+        """Return (index, changes) for the changes after `time_ms`.  No change after that index is missing."""
         found: list[KeyChange] = []
         for made_ms, _, change in reversed(self._kept):
             if made_ms <= time_ms or change.index <= self.since:

@@ -1,9 +1,10 @@
-"""Applies an entry under observation, or without some of its requests (docs/internals/crash-loops.md).
+"""Finds the request in an entry that crashes the node, and skips it if an operator says so.
 
-Both use the keyspace's interceptor, so the entry takes its usual way through sessions, slots and locks.
-Observation does not change the result.  A skipped request fails like one that its handler has refused.
+Both tracing and skipping use the keyspace's interceptor, so sessions, slots and locks are checked as usual.
+Tracing does not change the result.  A skipped request fails as if its handler had rejected it.  See
+docs/internals/crash-loops.md.
 
-The log always keeps the original entry.  Backups and the archive get an *amended* one instead:
+The log always keeps the original entry.  Backups and the archive get an *amended* entry instead:
 
     amended = the header of a payload, msgpack of [positions of the skipped requests, original payload]
 """
@@ -28,7 +29,7 @@ SKIPPED: Final = b"ERR An operator skipped this request because it crashed the s
 
 
 class CrashGuard:
-    """The part of a node's witness that concerns one replica's state."""
+    """A replica's view of the node's crash records (`witness`), limited to its own group."""
 
     __slots__ = ("applied_word", "group", "indexes", "set_aside", "witness")
 
@@ -37,22 +38,25 @@ class CrashGuard:
         self.group = group
         self.applied_word = APPLIED + group % APPLIED_WORDS
         self.indexes = sorted(index for of, index in witness.incidents if of == group)
-        """The entries that have an incident.  New ones appear only when the node starts."""
+        """The indexes of the entries that have a crash record.  New records appear only at startup."""
         self.set_aside: Incident | None = None
-        """The incident of the next entry, while the replica refuses to apply that."""
+        """The crash record of the next entry if the replica refuses to apply that entry, or None."""
 
     def incident(self, index: int) -> Incident:
-        """Return the incident of one of `indexes`."""
+        """Return the crash record of an entry, which must be listed in `indexes`."""
         return self.witness.incidents[self.group, index]
 
     def survived(self, incident: Incident) -> None:
-        """Record that an incident's entry was applied.  This must happen before any client is answered."""
+        """Record that an entry that once crashed the node was applied.
+
+        Call this before answering clients.
+        """
         applied = replace(incident, kills=0, deaths=0, doubt_until_ms=ALWAYS_MS)
         if applied != incident:
             self.witness.save(applied)
 
     def as_applied(self, entry: Entry) -> Entry:
-        """Return an entry of the log in a form that gives the same result without this node's incidents."""
+        """Return a log entry with its skipped requests noted inside, so that it replays alike elsewhere."""
         if entry.index not in self.indexes or not (skipped := self.incident(entry.index).skipped):
             return entry
         header = encode_payload(decode_header(entry.data).clock_ms, 0, False, [], RELEASE_0_4)
@@ -62,25 +66,26 @@ class CrashGuard:
 
 
 UNGUARDED: Final = CrashGuard(Witness(), 0)
-"""The guard of states that no node runs, such as those of a backup.  Nobody reads its notes."""
+"""A dummy crash guard for states outside a running node, such as a backup's.  Its notes are never read."""
 
 
 def decode_amended(data: bytes) -> tuple[list[int], bytes]:
-    """Return the skipped positions and the original payload of an amended entry."""
+    """Return the positions of the skipped requests and the original payload of an AMENDED entry."""
     return msgspec.msgpack.decode(data[PAYLOAD_HEADER.size :], type=tuple[list[int], bytes])
 
 
 class RequestFilter:
-    """An interceptor that numbers the requests of one entry, tells the witness, and fails the skipped ones.
+    """An interceptor that numbers an entry's requests, records the running one, and fails skipped ones.
 
-    The commands of a MULTI belong to one request.  In the COMMIT of a transaction over several groups, each
-    request has its own number: they come from several clients, and the step has to release its locks.
+    A whole MULTI block counts as one request.  Inside the COMMIT of a cross-group transaction, each request
+    has its own number, because the requests come from different clients and COMMIT must still release its
+    locks.
     """
 
     def __init__(
         self, witness: Witness, skipped: Collection[int], inner: Callable[..., bytes] | None
     ) -> None:
-        """`inner` is the interceptor that the keyspace had before."""
+        """Wrap `inner`, the keyspace's previous interceptor, if there was one."""
         self._witness = witness
         self._skipped = skipped
         self._inner = inner
@@ -88,7 +93,7 @@ class RequestFilter:
         self._running: Suspect | None = None
 
     def __call__(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
-        """Execute a request, or a command inside one."""
+        """Execute a top-level request, or a command nested in the running request."""
         outer, name = self._running, command.name.decode().upper().replace("|", " ")
         if outer is None:
             self._count += 1

@@ -1,8 +1,8 @@
-"""A digest of a replica's whole state as of one entry: the same on all replicas, whatever their engines.
+"""Computes a checksum of a replica's whole state at one entry, for comparison between replicas.
 
-It is the sum of the hashes of all keys, of the members of collections, and of the rest of the state.  So it
-does not depend on the order in which they are read, and is made from a read view, a slice at a time, while
-apply goes on.
+The digest is the sum of the hashes of all keys, all collection members and the remaining state, so it depends
+neither on the engine nor on the order of reading.  It is computed incrementally from a read view while the
+replica continues to apply entries.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from redraft.storage.engine.interface import Chunk, Engine, ReadView
 
 DIGEST_BYTES: Final = 16
 STEP_BYTES: Final = 1 << 20
-"""Hashed in one step, unless a single record is longer: a millisecond or two."""
+"""The bytes to hash per step, which takes a millisecond or two.  A larger record is hashed whole."""
 _MODULUS: Final = 1 << (8 * DIGEST_BYTES)
 
 
 class DigestBuilder:
-    """One digest that is being made."""
+    """An incremental computation of a replica's state digest."""
 
     __slots__ = ("_engine", "_hashes", "_sum", "_view", "finished", "index", "keys_read", "keys_total")
 
     def __init__(self, applier: Applier) -> None:
-        """Begin one of the state as of now, without the keys: `open` it when the engine can be read."""
+        """Hash the current state except for the keys, which are read after `open`."""
         keyspace = applier.keyspace
         self.index = applier.applied_index
-        """The entry whose state it shows."""
+        """The index of the log entry as of which the digest is computed."""
         self.finished = False
         self.keys_read, self.keys_total = 0, keyspace.key_count
         self._engine: Engine = keyspace.engine
         self._view: ReadView | None = None
         self._hashes: Iterator[tuple[int, int]] = iter(())
-        """Length and hash of the keys that were read and not added yet."""
+        """Yields (length, hash) for the records that were read but not yet added to the sum."""
         modified = list(keyspace.modified_slots().items())
         rest = (
             applier.clock_ms,
@@ -66,16 +66,18 @@ class DigestBuilder:
             self._sum += _hash(b"clock offset", b"%d" % applier.clock_offset_ms)
 
     def open(self) -> None:
-        """Begin to read the keys: at once, or when an engine on disk has written the same state."""
+        """Open a read view of the keys.
+
+        Call this immediately, or once a disk engine has stored this state.
+        """
         self._view = self._engine.open_read_view()
 
     @property
     def is_open(self) -> bool:
-        """Whether keys can be read."""
         return self._view is not None
 
     def step(self, keys_max: int) -> int:
-        """Add the next keys, once it is open; return the bytes of their records."""
+        """Hash the next records of the open read view, and return their total size in bytes."""
         assert self._view is not None
         size = total = 0
         for length, number in self._hashes:
@@ -94,18 +96,17 @@ class DigestBuilder:
         return size
 
     def close(self) -> None:
-        """Close the read view."""
         if self._view is not None:
             self._engine.close_read_view()
 
     @property
     def hexdigest(self) -> str:
-        """The digest, once it is finished."""
+        """The digest in hexadecimal, which is valid only once `finished` is true."""
         return f"{self._sum % _MODULUS:0{2 * DIGEST_BYTES}x}"
 
 
 def _hashes_of(chunks: list[Chunk]) -> Iterator[tuple[int, int]]:
-    """Yield the length of each record with `_hash(where, key, record)`, which would take twice as long."""
+    """Yield each record's length and hash.  `_hash` is inlined here, which halves the time."""
     for chunk in chunks:
         where = b"%d %d" % (chunk.slot, chunk.id)
         begin = blake2b(b"%d:%b" % (len(where), where), digest_size=DIGEST_BYTES).copy

@@ -1,10 +1,9 @@
-"""The first state of a group that a split makes, from the state of its parent (docs/internals/splits.md).
+"""Derives the initial state of a split's new group (the child) from the state of its parent.
 
-It is a pure function of the parent's state anywhere between the split's BEGIN and END.  The child has the
-keys of its slots with their counts, and the parent's index, clock, semantics version and last collection id
-as of BEGIN.  It has no sessions, no votes in transactions and no changes for WATCH: those name the parent.
-
-The parent is not changed.
+The result is the same for any state of the parent between the split's BEGIN and END entries, and the parent
+is not modified.  The child gets the keys of its slots and their counts, and the parent's index, clock,
+semantics version and last collection id as of BEGIN.  It gets no sessions, transaction votes or WATCH
+history, because those refer to the parent.  See docs/internals/splits.md.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ from redraft.storage.keyspace.slot_ownership import ImportDecision, SlotOwnershi
 
 COPY_NAMES: Final = 1000
 COPY_BYTES: Final = 4 << 20
-"""Keys or members, and their bytes, that `divide` holds at once where it has to copy them."""
+"""The size limit of one batch of collection members that a split copies between engines."""
 
 
 def split_point(parent: Applier, migration: int) -> SplitPoint | None:
-    """Return where a split has begun, if the parent's state is between its BEGIN and its END."""
+    """Return the point at which a split began, or None unless the parent is between BEGIN and END."""
     outgoing = outgoing_of(parent.keyspace, migration)
     return outgoing.split if outgoing is not None else None
 
 
 def divide(parent: Applier, migration: int, child: Applier) -> None:
-    """Fill an empty state.  Two engines in memory share their slots; between others the keys are copied."""
+    """Fill the empty state of a split's child.  In-memory engines share the slots, and others copy them."""
     source, target = parent.keyspace.engine, child.keyspace.engine
     slots = _inherit(parent, migration, child)
     if isinstance(source, HashEngine) and isinstance(target, HashEngine):
@@ -46,7 +45,10 @@ def divide(parent: Applier, migration: int, child: Applier) -> None:
 
 
 def divide_copy(engine: DiskEngine, migration: int, group: int, configuration: bytes) -> None:
-    """Turn a copy of the parent's store into the child's, durably.  Runs in a worker; raises OSError."""
+    """Durably turn a copy of the parent group's store into the store of the split's child.
+
+    This runs in a worker, and may raise OSError.
+    """
     parent, _header = open_checkpoint(engine, [], None)
     child = Applier(Keyspace(engine, (), (0, 0, 0)), None)
     slots = frozenset(_inherit(parent, migration, child))
@@ -58,13 +60,14 @@ def divide_copy(engine: DiskEngine, migration: int, group: int, configuration: b
     engine.delete_slots(importing, even_if_empty=True)
     point = split_point(parent, migration)
     assert point is not None
-    # The child gives out the later ids again, and the engine takes only higher ones for new collections.
+    # The child reuses the collection ids that the parent allocated after BEGIN, and the engine only
+    # recognizes a collection as new if its id is above `last_collection`.
     engine.state.last_collection = min(engine.state.last_collection, point.collections_made)
     engine.checkpoint_now(encode_checkpoint(child, group, point.term, configuration))
 
 
 def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
-    """Give the child all but keys and their counts; return its slots."""
+    """Copy the parent's state, except keys and key counts, to the child.  Return the child's slots."""
     outgoing, keyspace = outgoing_of(parent.keyspace, migration), child.keyspace
     assert outgoing is not None
     point = outgoing.split

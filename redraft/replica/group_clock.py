@@ -1,14 +1,14 @@
-"""A group's clock: what its leader stamps on entries, in ms since the Unix epoch plus an offset.
+"""The clock that a group's leader stamps on entries, in ms since the Unix epoch plus an offset.
 
-It starts at an election with the median of the nodes' wall clocks, or with the last entry's clock where that
-is later.  From then on it follows monotonic time, slewed slowly towards the median.  Always true: it never
-runs back, not over a change of leader either, and one wall clock that steps can't make it jump.  Taking the
-maximum of a wall clock instead would freeze time after a step forward.  When slots come from a group whose
-clock is ahead, it goes on from that group's time.
+After an election, the clock starts at the median of the nodes' wall clocks, or at the last entry's time if
+that is later.  It then follows monotonic time, slewed slowly towards the median.  It never runs backwards,
+even across leaders, and a step of one node's wall clock can't make it jump.  Using the highest wall time seen
+instead would freeze time after a mistaken step forward.  When slots arrive from a group whose clock is ahead,
+the clock advances to that group's time.
 
-When the median steps, because the clocks of most nodes were wrong or are, the group's time goes on steadily
-and the offset changes, by an entry of its own.  So deadlines relative to now are kept, and Unix times in
-commands mean the wall clock again.
+When the median itself steps, because most wall clocks were corrected or went wrong, the group's time
+continues steadily and a log entry changes the offset.  Remaining TTLs are thus preserved, and Unix times in
+commands match the wall clock again.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from __future__ import annotations
 from typing import Final
 
 SLEW: Final = 0.1
-"""How much faster or slower than monotonic time a clock may run while it is off the median."""
+"""The fraction by which a group's clock may run fast or slow to approach the median wall clock."""
 SLEW_MS_MAX: Final = 100.0
-"""For one reading: the clock of an idle group is not read for hours, and must not jump then either."""
+"""The largest correction per clock reading, so that an idle group's clock doesn't jump after hours."""
 AGREES_MS: Final = SLEW_MS_MAX / 2
-"""A clock that is off by less need not be read regularly."""
+"""A group clock that is this close to the median wall clock needs no periodic correction."""
 STEP_MS: Final = 5000
-"""A clock that is off by more changes its offset: slewing would take more than 50 s."""
+"""A clock error above this is corrected by changing the offset, since slewing would take over 50 s."""
 STEP_LASTS_MS: Final = 10_000
-"""How long it has to be off for that."""
+"""How long a group clock's error must stay above STEP_MS before its offset is changed."""
 
 
 class GroupClock:
@@ -36,7 +36,7 @@ class GroupClock:
         self._value = max(float(last_entry_ms), median_wall_ms + offset_ms)
         self._read_ms = now_ms
         self._stepped_ms: float | None = None
-        """Since when the median is off by more than STEP_MS."""
+        """The time since which the clock has been more than STEP_MS off the median wall clock, or None."""
         self.offset_ms = offset_ms
         """The group's time minus Unix time, as of the last entry."""
 
@@ -53,12 +53,15 @@ class GroupClock:
         return int(self._value)
 
     def agrees(self, median_wall_ms: float, now_ms: float) -> bool:
-        """Whether there is nothing to slew or to propose while the median advances steadily."""
+        """Return whether the clock is close enough to the median wall clock to need no correction."""
         off_ms = self.read(median_wall_ms, now_ms) - median_wall_ms - self.offset_ms
         return abs(off_ms) <= AGREES_MS and self._stepped_ms is None
 
     def new_offset(self, median_wall_ms: float, now_ms: float) -> int | None:
-        """Return the offset to propose, if the median has stepped and stayed there; call it regularly."""
+        """Return a new clock offset to propose if the median wall clock has made a lasting step, or None.
+
+        Call this regularly, because it measures how long the step has lasted.
+        """
         offset_ms = self.read(median_wall_ms, now_ms) - int(median_wall_ms)
         if abs(offset_ms - self.offset_ms) <= STEP_MS:
             self._stepped_ms = None
@@ -71,15 +74,15 @@ class GroupClock:
         return offset_ms if abs(offset_ms) > STEP_MS else 0
 
     def jump_to(self, unix_ms: float, now_ms: float) -> int:
-        """Go forward to a Unix time, however much time has passed, and return the group's time.
+        """Advance the clock to a Unix time, regardless of elapsed time, and return the group's time.
 
-        A standby uses this in place of `read`, so its clocks stand still in between.
+        A standby cluster calls this instead of `read`, so its clocks stand still between calls.
         """
         self.advance_to(int(unix_ms) + self.offset_ms)
         self._read_ms, self._stepped_ms = now_ms, None
         return int(self._value)
 
     def advance_to(self, entry_ms: int) -> None:
-        """An entry was later than this clock: slots came with the time of another group."""
+        """Move the clock forward to `entry_ms`, as when imported slots bring another group's later time."""
         if entry_ms > self._value:
             self._value = float(entry_ms)

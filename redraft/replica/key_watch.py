@@ -1,7 +1,8 @@
-"""Tells a cache of a replica's keys, such as a search index, what it has to read again.
+"""Tracks which keys a derived structure, such as a search index, must reread from a replica.
 
-After each entry, every key of database 0 that has one of the prefixes and may have changed is in `keys`, or
-its slot is in `slots`.  The cache takes them out as it reads them.  None of this is replicated state.
+After each entry, every key of database 0 that matches a watched prefix and may have changed is in `keys`, or
+its slot is in `slots`.  The consumer removes keys and slots as it rereads them.  None of this state is
+replicated.
 """
 
 from __future__ import annotations
@@ -18,16 +19,19 @@ from redraft.replica.state.change_recorder import recorder_of
 from redraft.storage.keyspace.group_votes import Phase, Vote
 
 STALE_KEYS_MAX: Final = 200_000
-"""Beyond this number, only the slots of changed keys are kept."""
+"""The number of changed keys to track individually.  For further keys, only the slot is recorded."""
 
 
 class KeyWatch:
-    """Watches the keys with some prefixes in one state of a replica, until it is closed."""
+    """Collects the changed keys of a replica that match given prefixes, until it is closed."""
 
     def __init__(
         self, applier: Applier, prefixes: tuple[bytes, ...], on_stale: Callable[[], None] = lambda: None
     ) -> None:
-        """`on_stale` is called while an entry is being applied, so it must not read any key."""
+        """Start watching.
+
+        `on_stale` is called in the middle of applying an entry, so it must not read keys.
+        """
         self.keyspace = applier.keyspace
         self._prefixes = prefixes
         self._on_stale = on_stale
@@ -38,11 +42,10 @@ class KeyWatch:
         self._recorder.watch(self, prefixes)
 
     def close(self) -> None:
-        """Stop watching."""
         self._recorder.unwatch(self, self._prefixes)
 
     def matching(self, keys: Iterable[bytes]) -> dict[bytes, None]:
-        """Return those of some stored keys that are watched."""
+        """Filter stored key names, returning those in database 0 that match a watched prefix."""
         return dict.fromkeys(
             keys_in(0, [key for key in keys if key.startswith(self._prefixes) and key != STANDBY_KEY])
         )
@@ -61,7 +64,8 @@ class KeyWatch:
         """Note that slots were emptied, or that the group has started or stopped serving them."""
         if slots:
             self.slots.update(slots)
-            self._mark = max(self._mark, self.keyspace.index)  # They may have had transactions elsewhere.
+            # The slots may contain writes of transactions that their previous group executed.
+            self._mark = max(self._mark, self.keyspace.index)
             self._on_stale()
 
     def on_transaction(self, vote: Vote) -> None:
@@ -70,11 +74,14 @@ class KeyWatch:
             self._mark = self.keyspace.index
 
     def is_marked_after(self, index: int) -> bool:
-        """Whether an entry after `index` may have brought the writes of such a transaction."""
+        """Return whether a cross-group transaction may have written watched keys after entry `index`."""
         return self._mark > index
 
     def is_locked(self) -> bool:
-        """Whether such a transaction may be acknowledged, although the group has not executed it yet."""
+        """Return whether a prepared cross-group transaction has locked a watched key.
+
+        The transaction's client may already have its reply, although this group hasn't executed the writes.
+        """
         transactions = self.keyspace.transactions
         return bool(transactions.locked) and any(
             vote.phase is Phase.PREPARED and self._concerns(vote) for vote in transactions.votes.values()

@@ -1,10 +1,11 @@
-"""What a node's transactions and scripts read from its own replicas, to save a request to the group.
+"""Lets transactions and scripts read this node's replicas directly, which saves a request to the group.
 
-A reader sees a group as of one `index` of its log.  Reading a key raises ConflictError if it has changed
-since or is withheld, unless it `is_own`, which means that the reader has locked it.
+A reader sees a group as of one log `index`.  Reading a key raises ConflictError if the key has changed since
+then, or is locked, reserved or migrating.  `is_own` skips that check for keys that the reader has locked.
 
-Data that is only on disk is left to a request, which waits for the disk in a thread.  The exception is a
-reader that `has_priority`: it may read keys that are reserved for blocked clients, which requests can't.
+Data that is only on disk must be fetched with a request, which waits for the disk in a thread.  A reader with
+`has_priority` reads the disk directly, because it may use keys that are reserved for blocked clients and a
+request may not.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ from redraft.storage.keyspace.group_votes import TransactionId, Vote
 
 
 def index_of(replica: Replica) -> int:
-    """Return the entry as of which the keys are read now."""
+    """Return the log index that a read of the replica's keys currently reflects."""
     return replica.applier.keyspace.index
 
 
 def can_read(
     replica: Replica | None, index: int, keys: Sequence[bytes] = (), has_priority: bool = False
 ) -> TypeGuard[Replica]:
-    """Whether there is a replica that has reached an index, and can read the records of some keys now."""
+    """Return whether the replica exists, has applied `index`, and can read `keys` right away."""
     if replica is None or replica.applier.keyspace.index < index:
         return False
     if keys and not has_priority and (engine := replica.applier.disk) is not None:
@@ -46,7 +47,7 @@ def can_read(
 def record(
     replica: Replica, index: int, slot: int, key: bytes, is_own: bool, has_priority: bool
 ) -> bytes | None:
-    """Return the record of a key, even an expired one."""
+    """Return the stored record of a key, even if it has expired, or None if there is no record."""
     keyspace = replica.applier.keyspace
     if not is_own and (keyspace.index > index or slot in (keyspace.guarded or ())):
         (check_reserved_key if has_priority else check_key)(keyspace, slot, key, index)
@@ -54,7 +55,7 @@ def record(
 
 
 def latest_record(replica: Replica, key: bytes) -> bytes | None:
-    """Return the record of a key in the applied state, without any check."""
+    """Return a key's current record without checking for expiry, locks or conflicts."""
     return replica.applier.keyspace.engine.get(key_slot(key), key)
 
 
@@ -69,7 +70,7 @@ def members(replica: Replica, index: int, key: bytes, query: Query, is_own: bool
 
 
 def predicted_replies(replica: Replica, vote: Vote, left_out: Collection[int]) -> list[bytes] | None:
-    """Return the replies that COMMIT will give for one of the replica's votes, if they are certain."""
+    """Return the replies that COMMIT will produce for a prepared transaction, or None if uncertain."""
     run = partial(predict, replica.applier.keyspace, vote, left_out)
     try:
         return run() if (engine := replica.applier.disk) is None else engine.reader.read_now(run)
@@ -78,22 +79,22 @@ def predicted_replies(replica: Replica, vote: Vote, left_out: Collection[int]) -
 
 
 def table_of(replica: Replica) -> Table | None:
-    """Return the table in which C finds the replica's collections, if it has one."""
+    """Return the table through which C code reads the replica's collections, or None if there is none."""
     return replica.applier.keyspace.engine.native_table
 
 
 def has_changed(replica: Replica, key: bytes, since: int) -> bool:
-    """Whether a key has changed after an entry."""
+    """Return whether a key has changed after the log entry with index `since`."""
     return replica.applier.keyspace.has_changed(key_slot(key), key, since)
 
 
 def serves(replica: Replica, slots: Collection[int]) -> bool:
-    """Whether the group serves all these slots."""
+    """Return whether the replica's group currently serves all of `slots`."""
     return replica.applier.keyspace.foreign.isdisjoint(slots)
 
 
 def is_next_to_lock(replica: Replica, transaction_id: TransactionId) -> bool:
-    """Whether a transaction has a place in the queue for locked keys, and nobody before it wants them."""
+    """Return whether a transaction is queued for locks, and no earlier transaction stands in its way."""
     votes, clock_ms = replica.transactions, replica.applier.clock_ms
     claim = votes.claims.get(transaction_id)
     return (

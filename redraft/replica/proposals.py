@@ -1,12 +1,12 @@
-"""The writes of one node to one group, from the client's request to the group's answer.
+"""Tracks a node's writes to a group, from the client's request until the group's reply.
 
-There is one `Proposals` for each group on every node, whether it leads the group, follows it or has no
-replica of it.  Requests collect in `pending`; `next_batch` puts them into a request batch with the next
-sequence.  A batch stays in flight until the group's log answers it.  When the leader changes, or the link to
-it, the batch is sent again with the same bytes.  Always true: a sequence is used once; `acknowledged_below`
-covers only sequences whose requests were answered.
+Every node has one `Proposals` per group, whether it leads the group, follows it or has no replica.  Requests
+collect in `pending` until `next_batch` puts them into a request batch with the next sequence number.  A batch
+stays in flight until it is answered, and is resent unchanged when the leader or the link to the leader
+changes.  A sequence number is never reused, and `acknowledged_below` covers only batches whose requests have
+been answered.
 
-Knows nothing of sockets or Raft: its owner sends the batches and reports the answers.
+This module knows nothing of sockets or Raft.  The caller sends the batches and reports the replies.
 """
 
 from __future__ import annotations
@@ -28,13 +28,16 @@ MISCONF: Final = error(DISK_FULL)
 FENCED: Final = error(ROLE_CHANGED)
 
 KEPT_BYTES_MAX: Final = 64 * 1024
-"""Larger replies are acknowledged by an empty batch if no other follows: replicas keep them until then."""
+"""The reply size above which an idle node sends an empty batch just to acknowledge the replies.
+
+Replicas keep replies in memory until a later batch acknowledges them.
+"""
 
 
 class InflightBatch(msgspec.Struct):
-    """A batch that is not answered: its bytes, and the requests in it.
+    """An unanswered request batch, with its encoded bytes and its requests.
 
-    `since_ms` is when the oldest request came; `sends` counts how often the batch was sent.
+    `since_ms` is the submission time of the oldest request, and `sends` counts the transmissions.
     """
 
     sequence: int
@@ -69,18 +72,18 @@ class Proposals:
         self._refuse = refuse
         self._next_sequence = 1
         self._acknowledged_below = 1
-        """As the last batch said."""
+        """The sequence number below which the most recent batch acknowledged all replies."""
         self._is_registered = False
-        """Whether the group has answered: from then on it must know the session."""
+        """Whether the group has answered a batch, which proves that it has a session for this node."""
         self.owes_acknowledgement = False
-        """Whether the group keeps replies that nobody needs, and no other batch will acknowledge them."""
+        """Whether an empty batch should be sent so that the group can discard replies already delivered."""
         self.pending: deque[Request] = deque()
         self.pending_bytes = 0
         self.postponed: list[Request] = []
-        """Requests of which the group has executed nothing yet, as the replies before theirs are large."""
+        """Requests to resend, which the group skipped because earlier replies had reached the size limit."""
         self.inflight: dict[int, InflightBatch] = {}
         self.after_answer: Callable[[], None] | None = None
-        """Called once, when the next batch is answered."""
+        """A one-shot callback that runs when the group next answers a batch."""
 
     def submit(self, request: Request) -> None:
         """Queue a request for the next batch."""
@@ -88,7 +91,7 @@ class Proposals:
         self.pending_bytes += len(request.data)
 
     def withdraw(self, request: Request) -> bool:
-        """Forget a request that is in no batch yet; False when it is in one."""
+        """Remove a request from the pending queue, or return False if it is no longer pending."""
         if request not in self.pending:
             return False
         self.pending.remove(request)
@@ -96,9 +99,9 @@ class Proposals:
         return True
 
     def next_batch(self, now_ms: float) -> InflightBatch:
-        """Put pending requests into a batch, up to the limits.
+        """Move pending requests into a new batch, up to the size and command limits.
 
-        Without any it is an empty one, which lets the group forget the replies of those before it.
+        With no pending requests the batch is empty, and only lets the group discard earlier replies.
         """
         pending = self.pending
         requests, marks, pieces = [], [], []
@@ -135,9 +138,9 @@ class Proposals:
         return batch
 
     def complete(self, sequence: int, replies: list[bytes]) -> int:
-        """The group's log answered a batch: hand each request its replies; returns of how many connections.
+        """Deliver a batch's replies to its requests, and return the number of connections in the batch.
 
-        A second answer is ignored.
+        A duplicate answer is ignored, and returns 0.
         """
         batch = self.inflight.pop(sequence, None)
         if batch is None:
@@ -153,7 +156,7 @@ class Proposals:
         return count_connections(batch.requests)
 
     def retry_postponed(self, now_ms: float) -> None:
-        """Put the postponed requests into the next batch; they have not waited for a leader until now."""
+        """Move postponed requests to the front of the pending queue, and restart their timeouts."""
         postponed, self.postponed = self.postponed, []
         for request in reversed(postponed):
             request.submitted_ms = now_ms
@@ -161,9 +164,9 @@ class Proposals:
             self.pending_bytes += len(request.data)
 
     def refuse(self, sequence: int, error: bytes) -> bool:
-        """The leader kept a batch out of its log: fail it if it was never sent elsewhere; returns whether.
+        """Fail a batch that the leader refused to log, if it was sent only once.  Return whether it failed.
 
-        A batch that was sent before may be in another leader's log, so its outcome is still open.
+        A batch that was sent more than once may be in another leader's log, so its outcome is still unknown.
         """
         batch = self.inflight.get(sequence)
         if batch is None or batch.sends > 1:
@@ -180,13 +183,14 @@ class Proposals:
         return not all(request.uses_reserve for request in (*self.pending, *self.postponed, *sent))
 
     def fence(self) -> None:
-        """Fail the pending requests, apart from the steps that end transactions."""
+        """Fail pending requests as the cluster changes its role, except steps that end transactions."""
         while refused := [request for request in self.pending if not request.uses_reserve]:
-            for request in filter(self.withdraw, refused):  # An answer may add or withdraw other requests.
+            # Failing a request runs callbacks, which may submit or withdraw other requests.
+            for request in filter(self.withdraw, refused):
                 request.fail(FENCED)
 
     def time_out(self, now_ms: float, leader_wait_ms: float, answer_wait_ms: float) -> None:
-        """Fail what waited too long: pending requests were not executed, those in flight may have been."""
+        """Fail overdue requests, with CLUSTERDOWN if unsent and TIMEOUT if they may have executed."""
         pending = self.pending
         while pending and now_ms - pending[0].submitted_ms > leader_wait_ms:
             request = pending.popleft()
@@ -199,7 +203,7 @@ class Proposals:
                 request.fail(TIMEOUT if batch.sends else CLUSTERDOWN)
 
     def close(self) -> list[Request]:
-        """The group is gone: fail what may have been executed; returns the other requests, in order."""
+        """Fail the requests that were sent to a group that no longer exists, and return the rest in order."""
         inflight, self.inflight = self.inflight, {}
         unsent = [request for batch in inflight.values() if not batch.sends for request in batch.requests]
         unsent += self.postponed

@@ -1,16 +1,15 @@
-"""Linearizable reads of one group on one node (ReadIndex, thesis §6.4), in batches.
+"""Queues a node's linearizable reads of one group, in batches (ReadIndex, Raft thesis §6.4).
 
 A batch goes through three states:
 
-- *pending*: it collects reads while the batches before it are unconfirmed;
-- *unconfirmed*: at the leader a liveness round is under way, which confirms that it still leads, for the
-  commit index of when the round was opened; a follower has asked the leader for its read index;
-- *ready*: the read index is known, and the batch waits until it is applied here.
+- *Pending*: it collects reads while earlier batches are unconfirmed.
+- *Unconfirmed*: a leader has noted its commit index, and waits for a liveness round (a round of heartbeats)
+  to confirm its leadership.  A follower has asked the leader for the read index.
+- *Ready*: the read index is known, and the batch waits until this replica has applied it.
 
-Always true: every unconfirmed batch has an id of its own, and what was asked of a leadership that ended is
-asked again from the start.
+Every unconfirmed batch has a unique id.  When leadership changes, unconfirmed reads start over as pending.
 
-Knows nothing of Raft or links: its owner begins, confirms and resets.
+This module knows nothing of Raft or the network.  The caller drives the state changes.
 """
 
 from __future__ import annotations
@@ -24,42 +23,43 @@ from redraft.replica.request import Request
 
 
 class ReadBatch(msgspec.Struct):
-    """Reads that share one read index; `batch_id` is the liveness round, or the id of the request."""
+    """A batch of reads that share one read index.
+
+    `batch_id` is the number of the liveness round on a leader, and the id of the request on a follower.
+    """
 
     batch_id: int
     requests: list[Request]
     followers: list[tuple[int, int]] = msgspec.field(default_factory=list)
-    """(peer, request id) of followers that asked for the read index."""
+    """The (peer, request id) pairs of the followers that wait for this batch's read index."""
     read_index: int = 0
     clock_ms: int = 0
     since_ms: float = 0.0
     sibling: int = 0
-    """The process of this machine to which the reads were forwarded instead of the leader, or 0."""
+    """The node on the same machine to which the reads were forwarded instead of the leader, or 0."""
 
 
 class ReadIndexQueue:
-    """The reads of one group on this node."""
-
     def __init__(self, *, unconfirmed_max: int) -> None:
         self._unconfirmed_max = unconfirmed_max
         self.pending: list[Request] = []
         self.followers: list[tuple[int, int]] = []
-        """(peer, request id) of followers that ask for the read index."""
+        """The (peer, request id) pairs of followers' read index requests that are not yet in a batch."""
         self.unconfirmed: deque[ReadBatch] = deque()
         self.ready: deque[ReadBatch] = deque()
         self.forwarded: dict[int, ReadBatch] = {}
-        """The reads that another node executes, by request id."""
+        """Maps request ids to the read batches that were forwarded to another node for execution."""
         self.slow = 0
         """The number of requests whose read index is applied, but which could not be answered at once."""
         self.from_peers = 0
         """The number of unanswered requests that peers have forwarded."""
 
     def has_room(self) -> bool:
-        """Whether another batch may begin."""
+        """Return whether the number of unconfirmed read batches is below its limit."""
         return len(self.unconfirmed) < self._unconfirmed_max
 
     def begin(self, batch_id: int, read_index: int, clock_ms: int, now_ms: float) -> None:
-        """Put everything pending into one batch; a follower does not know the index and the clock yet."""
+        """Move all pending reads into an unconfirmed batch.  A follower learns the index and clock later."""
         self.unconfirmed.append(
             ReadBatch(batch_id, self.pending, self.followers, read_index, clock_ms, now_ms)
         )
@@ -77,7 +77,7 @@ class ReadIndexQueue:
         return with_followers
 
     def set_read_index(self, batch_id: int, read_index: int, clock_ms: int) -> None:
-        """The leader answered a follower's batch; an answer to an older request is ignored."""
+        """Mark a follower's read batch as ready, with the leader's read index.  Stale answers are ignored."""
         for batch in self.unconfirmed:
             if batch.batch_id == batch_id:
                 self.unconfirmed.remove(batch)
@@ -87,7 +87,10 @@ class ReadIndexQueue:
                 return
 
     def reset(self) -> None:
-        """The leadership that was asked is over: local reads are pending again, followers ask again."""
+        """Make unconfirmed and forwarded reads pending again after a leadership change.
+
+        Followers' requests are dropped, because the followers will ask the new leader.
+        """
         asked = (*self.forwarded.values(), *self.unconfirmed)
         self.pending[:0] = [request for batch in asked for request in batch.requests]
         self.forwarded.clear()
@@ -95,19 +98,19 @@ class ReadIndexQueue:
         self.followers = []
 
     def take_ready(self, applied_index: int) -> ReadBatch | None:
-        """Return the next batch whose read index is applied."""
+        """Remove and return the oldest ready batch if its read index has been applied, or return None."""
         if self.ready and self.ready[0].read_index <= applied_index:
             return self.ready.popleft()
         return None
 
     def take_pending(self) -> list[Request]:
-        """Return and forget the reads that have no read index."""
+        """Remove and return all reads that have no confirmed read index yet."""
         self.reset()
         pending, self.pending = self.pending, []
         return pending
 
     def time_out(self, now_ms: float, wait_ms: float) -> None:
-        """Fail reads that found no leader in time; a read that was not answered had no effect."""
+        """Fail the reads that have waited for longer than `wait_ms` with CLUSTERDOWN."""
 
         def is_late(request: Request) -> bool:
             return now_ms - request.submitted_ms > wait_ms

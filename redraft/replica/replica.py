@@ -1,8 +1,8 @@
-"""One group's replica on this node: its Raft core, its state, and the request batches for the next entry.
+"""A group's replica on this node: its Raft core, its state machine and the batches waiting to be proposed.
 
-Always true: a leader proposes request batches only after it has applied the first entry of its term, so that
-its clock begins after every earlier entry's.  Batches that wait when leadership ends are dropped, never
-logged: their origin nodes send them again.
+A leader proposes request batches only after it has applied the first entry of its term, so that its clock
+starts no earlier than that of any previous entry.  Batches that are still waiting when leadership ends are
+dropped without being logged, and their origin nodes resend them.
 """
 
 from __future__ import annotations
@@ -54,14 +54,17 @@ from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import slots_in
 
 SMALL_ENTRY_BYTES: Final = 16 * 1024
-"""Below this size, the fixed cost of an entry is more than that of its commands."""
+"""The size below which a log entry's fixed overhead exceeds the cost of its commands."""
 EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
-"""An engine on disk only says whether a key may expire by a given time; it is asked about these."""
+"""The time spans, longest first, with which a disk engine is probed for its next key expiry.
+
+A disk engine can only tell whether any key may expire by a given time.
+"""
 _BATCHES: Final = EntryKind.BATCHES
 
 
 class Replica:
-    """`raft` decides, `applier` has the state, `batches` wait for the next entry."""
+    """The interface through which a node drives one group's Raft core and state machine."""
 
     __slots__ = (
         "_known_time",
@@ -96,41 +99,50 @@ class Replica:
         random_seed: Callable[[], int],
         semantics: Callable[[], int],
     ) -> None:
-        """`semantics` gives the version for new entries (`redraft.commands.semantics`)."""
+        """Create a replica.  `semantics` returns the semantics version to stamp on new entries."""
         self.group = group
         self.raft = raft
         self.applier = applier
         self.clock: GroupClock | None = None
         """The group's clock, while this node leads it and has applied the first entry of its term."""
         self.quorum_checked: tuple[int, int] | None = None
-        """(liveness changes, configuration index) as of which a quorum was seen to support this leader."""
+        """The (liveness change count, configuration index) at this leader's last successful quorum check."""
         self.quiet_periods = 0
-        """How many periods have ended since its last input (`redraft.node.runtime.awake`)."""
+        """The number of periods since the replica's last input (`redraft.node.runtime.awake`)."""
         self.wake_ms = 0.0
-        """Until then the core has nothing to do by itself, unless it takes an input."""
+        """The time until which the Raft core needs no tick, unless it receives an input first."""
         self.synced = raft.last_index, raft.log.term(raft.last_index)
         """The index and term of the last entry on this node's disk."""
         self.opened_log = range(raft.log.first_index, raft.last_index + 1)
-        """The entries that it had when it was opened or took a snapshot: it never has earlier ones."""
+        """The range of log indexes that the replica held when it was opened or last installed a snapshot.
+
+        The log never contains entries before this range.
+        """
         self.borrows = False
-        """Whether a split has made it, and its first state is not on disk yet (`node.control.divisions`)."""
+        """Whether the replica was created by a split, and its initial state is not yet on disk.
+
+        See `redraft.node.control.divisions`.
+        """
         self.delays_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
         self.lagging_indexes = 0
-        """Apply skips its turns while any search index has to catch up (`search.cluster.live_index`)."""
+        """The number of search indexes that must catch up before the replica applies more entries.
+
+        See `redraft.search.cluster.live_index`.
+        """
         self.await_unlock: set[int] = set()
-        """At the leader, the peers whose commands may have met a lock: they hear at once that it is gone."""
+        """The peers whose commands may have hit a lock, and which the leader notifies as soon as it ends."""
         self.wait_queue: WaitQueue | None = None
-        """At the leader, while clients are blocked: it says what each entry reserves for them."""
+        """The leader's queue of blocked clients, which decides the keys that entries reserve, or None."""
         self.batches: deque[bytes] = deque()
         self.batches_bytes = 0
         self.proposed: deque[tuple[int, float]] = deque()
-        """The index and the time of this leader's uncommitted entries with request batches."""
+        """The (index, proposal time) of each uncommitted entry of request batches from this leader."""
         self._random_seed = random_seed
         self._semantics = semantics
         self.known_leadership = (0, 0)
         self._known_time: tuple[int, float] | None = None
-        """A time of the group, and this node's monotonic time then."""
+        """A recent (group time, local monotonic time) pair, from which a new leader can extrapolate."""
         self._started_index = 0
 
     @property
@@ -145,24 +157,24 @@ class Replica:
 
     @property
     def can_propose(self) -> bool:
-        """Whether request batches can become entries here and now."""
+        """Whether this node leads the group, has started its clock, and is not transferring leadership."""
         return self.clock is not None and not self.raft.transferring_to
 
     @property
     def inflight_entries(self) -> int:
-        """Entries proposed and not yet committed."""
+        """The number of log entries that are not yet committed."""
         return self.raft.log.last_index - self.raft.commit_index
 
     @property
     def synced_index(self) -> int:
-        """The entry through which this node has the log on its disk, or a snapshot."""
+        """The index of the last entry that is durable on this node, in the log or in a snapshot."""
         (index, term), log = self.synced, self.raft.log
         is_current = log.first_index <= index <= self.raft.last_index and log.term(index) == term
         return index if is_current else log.first_index - 1
 
     @property
     def done_index(self) -> int:
-        """The last entry that is synced and applied here, and that a leader's followers all have."""
+        """The last index that is synced and applied here and, on a leader, replicated to all followers."""
         matched = [progress.match_index for progress in self.raft.progress.values()]
         return min(self.synced_index, self.applier.applied_index, *matched)
 
@@ -170,22 +182,21 @@ class Replica:
 
     @property
     def disk(self) -> DiskEngine | None:
-        """The engine, if it keeps the state on disk.  It is replaced with the state."""
+        """The disk engine, or None for an in-memory state.  Replacing the state also replaces the engine."""
         return self.applier.disk
 
     @property
     def stored_bytes(self) -> int:
-        """The size of the keys and values, wherever they are kept."""
+        """The total size of the replica's keys and values, whether in memory or on disk."""
         return self.applier.keyspace.stored_bytes
 
     @property
     def key_count(self) -> int:
-        """The number of keys."""
         return self.applier.keyspace.key_count
 
     @property
     def is_weighed(self) -> bool:
-        """Whether the size of each slot is known.  Stores of older releases have to be read for that."""
+        """Whether the size of each slot is known.  A store from an older release must be scanned first."""
         return self.applier.keyspace.weights.known
 
     @property
@@ -195,7 +206,7 @@ class Replica:
 
     @property
     def has_timed_holds(self) -> bool:
-        """Whether keys are claimed or reserved until a time of the group's clock."""
+        """Whether there are lock queue entries or key reservations, which expire by the group's clock."""
         return bool(self.transactions.claims) or self.applier.keyspace.reserved is not None
 
     @property
@@ -204,18 +215,18 @@ class Replica:
         return self.applier.keyspace.ownership
 
     def stores(self, key: bytes) -> bool:
-        """Whether the applied state has a key, even an expired one."""
+        """Return whether the applied state contains a key, even if the key has expired."""
         return self.applier.keyspace.engine.get(key_slot(key), key) is not None
 
     def keep_history(self, migration: MigrationRecord | None) -> None:
-        """Remember the writes to the slots of a migration from now on, or those of none."""
+        """Start recording the writes to a migration's slots, or stop recording if `migration` is None."""
         if migration is None:
             self.applier.keyspace.tracker = None
         else:
             self._history_of(migration)
 
     def begin_copy(self, migration: MigrationRecord, progress: Progress | None) -> SlotCopy:
-        """Begin to read the slots of a migration, or go on where another leader has stopped."""
+        """Start copying a migration's slots, or resume from the `progress` that a previous leader made."""
         return SlotCopy(self.applier.keyspace, self._history_of(migration), progress)
 
     def _history_of(self, migration: MigrationRecord) -> WriteHistory:
@@ -223,46 +234,45 @@ class Replica:
         return observe(self.applier.keyspace, migration.migration_id, slots, self.applier.applied_index)
 
     def outgoing(self, migration: int) -> OutgoingMigration | None:
-        """Return what the group knows of a migration or split between its first entry and its last."""
+        """Return the state of an outgoing migration or split, or None if it is not in progress."""
         return outgoing_of(self.applier.keyspace, migration)
 
     def has_ended(self, migration: int) -> bool:
-        """Whether the group has applied the last entry of a migration or split."""
+        """Return whether the group has applied the final entry of a migration or split."""
         return is_over(self.applier.keyspace, migration)
 
     # ---- storing the state ----
 
     @property
     def data_bytes(self) -> int:
-        """The size of the keys and values, as they would be in memory."""
+        """The size that the replica's keys and values would have in memory."""
         return self.applier.keyspace.data_bytes
 
     @property
     def weights(self) -> SlotWeights:
-        """The size of each slot."""
+        """The data size and the number of expiring keys in each slot."""
         return self.applier.keyspace.weights
 
     @property
     def watch_bytes(self) -> int:
-        """The memory that remembers recent writes for WATCH."""
+        """The bytes of memory used to track recent writes for WATCH."""
         return self.applier.keyspace.recent_writes.memory_bytes
 
     @property
     def has_readers(self) -> bool:
-        """Whether a long read or a migration depends on this very state."""
+        """Whether a long read or a migration is using the current keyspace object."""
         return bool(self.applier.keyspace.readers) or self.applier.keyspace.tracker is not None
 
     @property
     def is_checkpointing(self) -> bool:
-        """Whether a checkpoint has begun and is not finished."""
         return self.disk is not None and self.disk.checkpointing
 
     def begin_snapshot(self) -> SnapshotBuilder:
-        """Open the read view for a snapshot as of now, or as of the newest checkpoint."""
+        """Start a snapshot of the applied state, or of the newest checkpoint if the state is on disk."""
         return SnapshotBuilder(self.applier, *self._position())
 
     def begin_checkpoint(self, disk: DiskEngine) -> None:
-        """Let the replica's engine begin a checkpoint as of the last applied entry."""
+        """Start a checkpoint of the disk engine as of the last applied entry."""
         disk.shrinkage.note(self.data_bytes)
         disk.begin_checkpoint(encode_checkpoint(self.applier, *self._position()))
 
@@ -271,18 +281,18 @@ class Replica:
         disk.finish_checkpoint()
 
     def _position(self) -> tuple[int, int, bytes]:
-        """Return the group, and the term and configuration as of the last applied entry."""
+        """Return the group id, and the term and encoded configuration as of the last applied entry."""
         index = self.applier.applied_index
         return self.group.group_id, self.raft.log.term(index), self.raft.configuration_at(index).encode()
 
     @property
     def is_stalled(self) -> bool:
-        """Whether apply has to wait until a checkpoint has made room."""
+        """Whether the engine has stalled writes, so that no entry can be applied until a checkpoint ends."""
         return self.applier.keyspace.engine.write_stalled
 
     @property
     def records_changes(self) -> bool:
-        """Whether the state notes which keys the entries change, for the change feed."""
+        """Whether the replica records changed keys for the change feed."""
         return (changes := self.applier.keyspace.changes) is not None and changes.has_listeners
 
     def lazy_free(self) -> bool:
@@ -308,17 +318,17 @@ class Replica:
         return EXPIRE_KEYS_ON_DISK if is_small else EXPIRE_KEYS_MAX
 
     def is_expired(self, key: bytes, clock_ms: int) -> bool:
-        """Whether a key, or one of its fields, has expired but is still stored."""
+        """Return whether a key, or one of its fields, has expired but is still stored."""
         return is_expired(self.applier.keyspace, key_slot(key), key, clock_ms)
 
     def may_expire(self, clock_ms: int) -> bool:
-        """Whether a key may have expired by a time."""
+        """Return whether any of the replica's keys may have expired by `clock_ms`."""
         if self.disk is None:
             return self.until_expiry_ms(clock_ms) <= 0
         return self.applier.keyspace.expiring_count > 0 and self.disk.may_expire(clock_ms)
 
     def until_expiry_ms(self, clock_ms: int) -> float:
-        """Return for how long after a time no key expires, at least."""
+        """Return a lower bound on the time from `clock_ms` until the next key expires."""
         keyspace = self.applier.keyspace
         if self.disk is None:
             deadline_ms = keyspace.next_deadline_ms()
@@ -330,15 +340,19 @@ class Replica:
     # ---- loading from disk (`redraft.replica.state.preload`) ----
 
     def preload(self, requests: bytes, seed: int | None, keys_max: int) -> None:
-        """Load what requests will read, or raise NotCachedError."""
+        """Load the data that `requests` will read into the cache, or raise NotCachedError."""
         preload(self.applier.keyspace, requests, seed, keys_max)
 
     def preload_expiry(self, clock_ms: int) -> bool:
-        """Do the same for the next removal of expired keys.  Return False if it takes another call."""
+        """Load the keys that the next expiry entry will remove.  Return False if another call is needed."""
         return preload_expiry(self.applier.keyspace, clock_ms, self.expired_keys_per_entry)
 
     def preload_entry(self, entry: Entry) -> bool:
-        """Do the same for an entry.  This runs handlers, so it is left out if the node has died there."""
+        """Load the data that an entry will read.  Return False if another call is needed.
+
+        Raises NotCachedError if the disk must be read first.  Preloading runs command handlers, so it is
+        skipped for an entry that has crashed this node.
+        """
         keyspace, guard = self.applier.keyspace, self.applier.guard
         if entry.index in guard.indexes:
             return True
@@ -355,7 +369,8 @@ class Replica:
             elif entry.kind == EntryKind.EVICT and self.disk is not None:
                 keys = decode_evicted(entry.data)[1]
                 self.disk.load_keys(slots_of_keys(keys), keys)
-        except NotCachedError:  # Any other error ends the node, and the witness has to keep the entry.
+        # Any other error crashes the node, and the crash record must then name this entry.
+        except NotCachedError:
             guard.witness.words[ENTRY] = 0
             raise
         guard.witness.words[ENTRY] = 0
@@ -364,12 +379,12 @@ class Replica:
     # ---- leading ----
 
     def wake_ahead(self, requests: list[bytes]) -> None:
-        """Wake the blocked clients for which the waiting batches or these requests will bring something."""
+        """Wake the blocked clients that queued batches or `requests` will supply, before those commit."""
         assert self.wait_queue is not None
         self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace)
 
     def leadership_changed(self) -> bool:
-        """Whether (term, leader) is another than at the last call; then drop what belonged to the old one."""
+        """Return whether the term or leader has changed since the last call, and if so reset leader state."""
         leadership = (self.raft.term, self.raft.leader_id)
         if leadership == self.known_leadership:
             return False
@@ -382,9 +397,9 @@ class Replica:
         return True
 
     def start_clock(self, median_wall_ms: float, now_ms: float, steady_wall_ms: float | None = None) -> None:
-        """Start the group's clock once a new leader has applied its whole log up to its own first entry.
+        """Start the group's clock once a new leader has applied the first entry of its term.
 
-        `steady_wall_ms` is the time if wall clocks have not stepped
+        `steady_wall_ms` is what the wall clock would show had it not stepped
         (`redraft.node.startup.steady_wall_clock`).
         """
         if self.leads and self.clock is None and self.applier.applied_index >= self._started_index:
@@ -394,11 +409,11 @@ class Replica:
                 known_ms, since_ms = self._known_time
                 steady_wall_ms = known_ms + (now_ms - since_ms) - offset_ms
             if steady_wall_ms is not None and median_wall_ms - steady_wall_ms > STEP_MS:
-                median_wall_ms = steady_wall_ms  # wall clocks have stepped forward
+                median_wall_ms = steady_wall_ms  # The wall clocks have stepped forward.
             self.clock = GroupClock(applier.clock_ms, median_wall_ms, now_ms, offset_ms)
 
     def observe_time(self, median_wall_ms: float, now_ms: float) -> None:
-        """After apply: remember the group's time if the last entry is of just now.  This node may lead."""
+        """Remember the time of the last applied entry if it is recent, in case this node becomes leader."""
         applier = self.applier
         if abs(applier.clock_ms - applier.clock_offset_ms - median_wall_ms) <= STEP_MS:
             self._known_time = (applier.clock_ms, now_ms)
@@ -411,7 +426,7 @@ class Replica:
     def propose(
         self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings, request_memory: int
     ) -> None:
-        """Make one entry of the waiting batches, up to `bytes_max` but at least one."""
+        """Propose one entry with the queued batches that fit into `bytes_max`, and at least one batch."""
         batches = self.batches
         taken: list[bytes] = []
         size = 0
@@ -431,9 +446,9 @@ class Replica:
         self.raft.propose(_BATCHES, payload)
 
     def propose_expiry(self, clock_ms: int, version: int = 0) -> None:
-        """Propose the entry that removes keys whose deadline is at or before `clock_ms`.
+        """Propose an entry that removes keys that have expired by `clock_ms`.
 
-        `version` is a newer semantics version to begin with.
+        Pass `version` to switch the group to a newer semantics version with this entry.
         """
         version = max(version, self._semantics())
         is_small = self.disk is not None and version >= semantics.RELEASE_0_3
@@ -441,7 +456,7 @@ class Replica:
         self.raft.propose(EntryKind.EXPIRE, payload)
 
     def choose_evictions(self, sampler: Sampler, excess: int, config: Config, score: Score) -> list[bytes]:
-        """Return keys of about `excess` bytes that the policy would evict."""
+        """Return the keys that the eviction policy would remove to free about `excess` bytes."""
         return sampler.choose(
             self.applier.keyspace, excess, config.maxmemory_policy, config.maxmemory_samples, score
         )
@@ -452,7 +467,7 @@ class Replica:
         self.raft.propose(EntryKind.EVICT, payload)
 
     def propose_split(self, clock_ms: int, step: SplitStep) -> int:
-        """Propose a step of a split in place; returns the entry's index."""
+        """Propose one step of splitting the group, and return the entry's index."""
         keyspace = self.applier.keyspace
         if step.action is Action.END and keyspace.weights.known:
             slots = slots_in(step.slots)
@@ -477,20 +492,21 @@ class Replica:
 
     @property
     def is_current(self) -> bool:
-        """Whether its state is probably the group's: it leads, or has applied all that it has got."""
+        """Whether the replica is probably up to date: it leads, or has a leader and has applied its log."""
         raft = self.raft
         return self.leads or (bool(raft.leader_id) and self.applier.applied_index == raft.log.last_index)
 
     def applied_entries(self, first: int, end: int, bytes_max: int) -> list[Entry]:
-        """Return a slice of the log for replay elsewhere, which must leave out skipped requests too."""
+        """Return log entries for replay elsewhere, amended to omit the requests that an operator skipped."""
         return list(map(self.applier.guard.as_applied, self.raft.log.slice(first, end, bytes_max)))
 
     def apply(self, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None) -> list[BatchResult]:
-        """Apply one slice of what is committed."""
+        """Apply about `bytes_max` bytes of committed entries, and return the replies to their batches."""
         keyspace = self.applier.keyspace
         lookups = keyspace.hits, keyspace.misses
         results = self.applier.apply_slice(self.raft.commit_index, bytes_max, may_apply)
-        if self.raft.role is not LEADER:  # Reads in entries count only once.
+        # Only the leader counts the keyspace hits and misses of logged commands, so that they count once.
+        if self.raft.role is not LEADER:
             keyspace.hits, keyspace.misses = lookups
         if self.clock is not None:
             self.clock.advance_to(self.applier.clock_ms)

@@ -1,13 +1,13 @@
-"""Requests: the commands of one connection for one group, as the client sent them.
+"""Requests, which carry one connection's commands to one group, and the delivery of their replies.
 
-A request is answered once, by `complete` with exactly `count` replies in order.  If these are large, it gets
-the first ones by `complete_part`; it is submitted again, with the other commands, when its client has read
-those.  A connection has at most one unanswered request per group, so a retry can't reorder its commands
-(docs/internals/rules.md).
+A request is answered once, by a call of `complete` with exactly `count` replies in order.  If the replies are
+large, `complete_part` delivers the first of them, and the remaining commands are resubmitted after the client
+has read those.  A connection has at most one unanswered request per group, so a retry can't reorder its
+commands (docs/internals/rules.md).
 
-A *bundle* is a request with the commands of many connections (`redraft.server.execution.fast_path`).  To its
-group it is one connection.  Unless all its commands are simply answered, it is `split` into ordinary
-requests.
+A *bundle* is a request that combines the commands of many connections (`redraft.server.execution.fast_path`).
+The group treats it as one connection.  If any of its commands needs more than a plain reply, the bundle is
+`split` into ordinary requests.
 """
 
 from __future__ import annotations
@@ -25,39 +25,45 @@ from redraft.commands.table.all_commands import COMMANDS
 
 TRYAGAIN = error(SLOT_MIGRATING)
 SEARCH_HEAD = b"*3\r\n$7\r\nREDRAFT\r\n$6\r\nSEARCH\r\n"
-"""A search query for one group is this and a bulk string (`redraft.search.cluster.messages`)."""
+"""The RESP prefix of a search query to one group.  One bulk string with the query follows it.
+
+See `redraft.search.cluster.messages`.
+"""
 
 
 class Request:
-    """Whole RESP requests of one connection for one group; subclasses deliver the replies.
+    """The commands that one connection sends to one group.  Subclasses deliver the replies.
 
-    `data` holds `count` well-formed commands; long ones may be submitted as a `bytearray`.  `proto` is 2 or
-    3; `write` is False only when every command is a read.  `submitted_ms` is set on submission, on the node's
-    monotonic clock.
+    `data` holds `count` well-formed RESP commands, and may be a `bytearray` if it is large.  `proto` is the
+    RESP version.  `write` is False only if every command is a read.  `submitted_ms` is the node's monotonic
+    time at submission.
     """
 
     __slots__ = ("count", "data", "group", "proto", "submitted_ms", "write")
 
     reroutes = True
-    """Whether refused commands go to another group; if not, `complete` gets REFUSED as their replies."""
+    """Whether commands that the group refuses are redirected.  Otherwise their reply is REFUSED."""
 
     takes_long_replies = False
     """Whether `complete` may get a `redraft.base.long_reply.LongReply`."""
 
     uses_reserve = False
-    """Whether the log takes it on a full disk and during a change of role.  It gets a batch of its own."""
+    """Whether the request is logged even on a full disk or while the cluster changes its role.
+
+    Such requests are batched separately from ordinary requests.
+    """
 
     is_search = False
-    """Whether it is a search query, which is forwarded alone and answered by a task."""
+    """Whether the request is a search query, which is forwarded on its own and answered by a task."""
     works_until_ms = 0.0
     """Until this time, a forwarded read does not time out while the node that executes it is alive."""
 
     author = 0
-    """The number of its connection, if that has to tell its own changes from others (CLIENT TRACKING)."""
+    """The id of the connection if CLIENT TRACKING must recognize that connection's own writes, or 0."""
     is_bundle = False
 
     connections = 1
-    """How many connections have sent the commands."""
+    """The number of client connections whose commands the request contains."""
 
     def __init__(self, group: int, data: bytes, count: int, proto: int, write: bool) -> None:
         self.group = group
@@ -72,20 +78,22 @@ class Request:
         raise NotImplementedError
 
     def complete_part(self, replies: list[bytes]) -> None:
-        """Deliver the replies to the first commands; the others were not executed.
+        """Deliver the replies to the request's first commands, when the rest were not executed.
 
-        Requests of clients are submitted again.  The node's own have one command, or few with short replies.
+        Subclasses for clients resubmit the rest.  This default fails them, which is enough for the node's
+        internal requests: they have one command, or a few with short replies.
         """
         self.complete(replies + [TRYAGAIN] * (self.count - len(replies)))
 
     def split(self) -> list[Request]:
-        """Return one request for each connection, in order; these are answered instead of this one."""
+        """Split a bundle into one request per connection, in order, to be answered in its place."""
         return [self]
 
     def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
-        """Return requests that are answered instead of this one: the others, and connections that are apart.
+        """Split the request in two lists: the connections that don't match `is_apart`, and those that do.
 
-        `is_apart` gets the commands of each connection.
+        `is_apart` receives each connection's commands.  The returned requests are answered in place of this
+        request.
         """
         others: list[Request] = []
         apart: list[Request] = []
@@ -94,7 +102,7 @@ class Request:
         return others, apart
 
     def leave_out(self, count: int) -> None:
-        """Forget the first commands, which have their replies; at least one must be left."""
+        """Drop the first `count` commands, which have been answered.  At least one command must remain."""
         assert 0 < count < self.count, "no replica could apply a request whose count does not fit its data"
         commands, spans = scan_buffer_args(self.data)
         words = sum(commands[2 : 3 * count : 3])
@@ -105,10 +113,10 @@ class Request:
         )
 
     def give_priority(self) -> None:
-        """Let the commands use keys that are reserved for blocked clients.
+        """Allow the request's commands to use keys that are reserved for blocked clients.
 
-        This puts another command in front, whose reply the caller drops.  If the next one has long
-        arguments, `complete_part` gets only that reply.
+        This prepends an internal command, whose reply the caller must drop.  If the following command has
+        long arguments, `complete_part` receives only that internal reply.
         """
         assert not self.reroutes
         self.data = encode_priority(self.count) + self.data
@@ -120,19 +128,19 @@ class Request:
 
 
 Refuse = Callable[[Request, list[bytes]], None]
-"""Takes a request with its replies, of which at least the last is REFUSED, and has it completed."""
+"""A callback that takes over a request whose replies end in REFUSED, and eventually completes it."""
 
 
 def postpone_rest(replies: list[bytes], marks: Iterable[tuple[int, int]]) -> list[bytes]:
-    """Return the replies, with POSTPONED for each command that was not executed; `marks` as in a batch."""
+    """Pad replies with POSTPONED for each unexecuted command.  `marks` gives the command counts."""
     return replies + [POSTPONED] * (sum(count for count, _proto in marks) - len(replies))
 
 
 def deliver(requests: Iterable[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
-    """Hand each request its replies; return the requests of which nothing was executed yet.
+    """Hand each request its replies, and return the requests that were postponed entirely.
 
-    A group that refuses or postpones a command does so with all later ones of its connection too, so the last
-    reply tells.
+    Once a group refuses or postpones a command, it does the same with the connection's later commands, so
+    checking a request's last reply is enough.
     """
     at = 0
     untouched: list[Request] = []
@@ -161,15 +169,16 @@ def deliver(requests: Iterable[Request], replies: list[bytes], refuse: Refuse) -
 
 
 def deliver_any(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
-    """Do what `deliver` does, with replies that may be in pieces."""
+    """Hand each request its replies like `deliver`, but also accept `LongReply` objects."""
     if LongReply in map(type, replies):
-        requests, replies = split_all(requests), replies.copy()  # a session may have the same list
+        # The list is copied because the session's reply cache may refer to it.
+        requests, replies = split_all(requests), replies.copy()
         join_long_replies(requests, replies)
     return deliver(requests, replies, refuse)
 
 
 def join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None:
-    """Join the replies that are in pieces, except the last one to a client."""
+    """Convert each `LongReply` to bytes in place, except the last reply of a request that can stream it."""
     begin = 0
     for request in requests:
         end = begin + request.count
@@ -184,10 +193,10 @@ def join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None
 
 
 def _deliver_split(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
-    """Deliver the replies to a bundle.
+    """Deliver a bundle's replies to the requests that it was split into.
 
-    After one refused command the group has refused those of all later connections without looking at them.
-    They need not wait for the slots of the first, so they count as postponed.
+    After refusing one command, the group refuses the rest of the bundle unseen.  The later connections need
+    not wait for that command's slots, so they are treated as postponed.
     """
     end = 0
     for request in requests:
@@ -198,24 +207,24 @@ def _deliver_split(requests: list[Request], replies: list[bytes], refuse: Refuse
 
 
 def split_all(requests: Iterable[Request]) -> list[Request]:
-    """Return the requests, with bundles split."""
+    """Return the requests, with each bundle replaced by one request per connection."""
     return [each for request in requests for each in request.split()]
 
 
 def count_connections(requests: Iterable[Request]) -> int:
     """Return how many connections wait for these requests."""
     count = 0
-    for request in requests:  # mostly one
+    for request in requests:  # There is usually only one request.
         count += request.connections
     return count
 
 
 def refuse_all(requests: Iterable[Request], refuse: Refuse) -> None:
-    """Refuse every command of these requests: their group is gone."""
+    """Refuse every command of the given requests, because their group no longer exists."""
     for request in split_all(requests):
         deliver((request,), [REFUSED] * request.count, refuse)
 
 
 def not_executed(request: Request, replies: list[bytes]) -> None:
-    """Complete a request whose refused commands nobody sends to another group."""
+    """Complete a request without redirecting it, answering its refused commands with TRYAGAIN."""
     request.complete([TRYAGAIN if reply == REFUSED else reply for reply in replies])

@@ -1,4 +1,4 @@
-"""Request batches and entry payloads: the bytes that travel from a connection through the log to apply.
+"""The binary formats of request batches and of the log entries that carry them.
 
     payload  = version u8, flags u8, batches u16, clock_ms u64, seed u64, { length u32, batch }
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
@@ -13,9 +13,10 @@
     mark     = commands of one connection << 1 | (1 when the connection speaks RESP3)
     commands = the RESP requests as the clients sent them, connection after connection
 
-Little-endian.  A request batch is what one node forwards to one group in one go.  Its bytes never change once
-it was sent, whoever leads, so that it can be recognized and executed once (`sessions`).  A leader makes a
-payload of the batches that it has; the payload's clock and seed are the only time and randomness in apply.
+Integers are little-endian.  A request batch contains the commands that one node sends to one group together.
+It is resent unchanged, even to a new leader, so that the group can recognize it and execute it only once
+(`sessions`).  A leader combines its waiting batches into a payload, whose clock and seed are the state
+machine's only sources of time and randomness.
 """
 
 from __future__ import annotations
@@ -45,17 +46,21 @@ from redraft.replica.state.splits import SplitStep
 from redraft.storage.keyspace.budget import UNLIMITED
 
 FLAG_DENY_OOM: Final = 1
-"""Payload: the leader was over `maxmemory`; commands that may grow memory answer -OOM, on every replica."""
+"""The payload flag that says the leader was over `maxmemory`, so commands that add data get -OOM."""
 
 FLAG_SETTINGS: Final = 2
-"""Payload: it ends with settings, as these are not the defaults."""
+"""The flag of a payload that ends with settings, which are included only if they aren't the defaults."""
 FLAG_RESERVED: Final = 4
-"""Payload: it reserves keys for blocked clients (`redraft.commands.blocking.reserved_keys`)."""
+"""The flag of a payload that reserves keys for blocked clients.
+
+See `redraft.commands.blocking.reserved_keys`.
+"""
 _MEMORY_SHIFT: Final = 3
 MEMORY_LEVELS: Final = tuple(REQUEST_MEMORY_BYTES_MIN * (2 + n % 2) << n // 2 >> 1 for n in range(31))
-"""The sizes that the budget of an entry's requests can have: 16, 24, 32, 48 MiB and so on.
+"""The per-request memory limits that an entry can specify: 16, 24, 32, 48 MiB and so on.
 
-From release 0.4 on, the upper five bits of a payload's flags number one of them from 1, or are 0 for none.
+Since release 0.4, the upper five bits of a payload's flags are a 1-based index into this table, or 0 for no
+limit.
 """
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
@@ -66,7 +71,7 @@ _decode_reserved: Final = msgspec.msgpack.Decoder(list[WaitCondition]).decode
 
 
 class RequestBatch(msgspec.Struct, frozen=True, gc=False):
-    """One decoded batch; `marks` are (commands, protocol) of each connection in turn."""
+    """A decoded request batch.  `marks` has the (command count, RESP version) of each connection."""
 
     origin: int
     incarnation: int
@@ -79,8 +84,6 @@ class RequestBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of an entry's payload."""
-
     version: int
     deny_oom: bool
     batch_count: int
@@ -103,7 +106,7 @@ def encode_batch(
     uses_reserve: bool = False,
     has_authors: bool = False,
 ) -> bytes:
-    """Return a batch's bytes; `marks` are encoded already (`mark`), one for each item of `commands`."""
+    """Encode a request batch.  `marks` has one result of `mark` for each item of `commands`."""
     flags = FLAG_REGISTERS * registers | FLAG_USES_RESERVE * uses_reserve | FLAG_HAS_AUTHORS * has_authors
     header = BATCH_HEADER.pack(origin, incarnation, sequence, acknowledged_below, flags, len(marks))
     return b"".join((header, _marks_format(len(marks)).pack(*marks), *commands))
@@ -115,24 +118,24 @@ def _marks_format(count: int) -> struct.Struct:
 
 
 def mark(count: int, proto: int) -> int:
-    """Return the mark of one connection's commands."""
+    """Pack a connection's command count and RESP version into one integer."""
     return count << 1 | (proto == 3)
 
 
 def batch_identity(batch: bytes) -> tuple[int, int, int]:
-    """Return (origin, incarnation, sequence) without decoding the rest."""
+    """Return the (origin, incarnation, sequence) of an encoded batch, decoding only its header."""
     origin, incarnation, sequence, _below, _flags, _marks = BATCH_HEADER.unpack_from(batch)
     return origin, incarnation, sequence
 
 
 def commands_of(batch: bytes) -> bytes:
-    """Return the commands of a batch."""
+    """Return the RESP commands in an encoded request batch."""
     *_, marks = BATCH_HEADER.unpack_from(batch)
     return batch[BATCH_HEADER.size + 4 * marks :]
 
 
 def uses_reserve(batch: bytes) -> bool:
-    """Whether a batch has FLAG_USES_RESERVE."""
+    """Return whether an encoded batch may use the disk space that the log keeps in reserve."""
     *_, flags, _marks = BATCH_HEADER.unpack_from(batch)
     return bool(flags & FLAG_USES_RESERVE)
 
@@ -147,7 +150,7 @@ def encode_payload(
     reserved: Sequence[WaitCondition] = (),
     memory_bytes_max: int = 0,
 ) -> bytes:
-    """Return an entry's payload of these batches; `memory_bytes_max` is rounded down, and 0 is no limit."""
+    """Encode an entry's payload.  `memory_bytes_max` is rounded down to a level, and 0 means no limit."""
     has_settings = (
         settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= semantics.RELEASE_0_2
     )
@@ -197,12 +200,11 @@ def decode_header(payload: bytes) -> PayloadHeader:
 
 
 def _trailer_at(payload: bytes, end: int) -> int:
-    """Return where the settings or the reserved keys begin that end here."""
+    """Return the start offset of the trailer (settings or reserved keys) that ends at offset `end`."""
     return end - LENGTH.size - int.from_bytes(payload[end - LENGTH.size : end], "little")
 
 
 def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
-    """Return the `count` batches of a payload in order."""
     end = len(payload)
     if payload[1] & FLAG_SETTINGS:
         end = _trailer_at(payload, end)
@@ -219,7 +221,6 @@ def encode_clock_offset(clock_ms: int, offset_ms: int, version: int) -> bytes:
 
 
 def decode_clock_offset(payload: bytes) -> int:
-    """Return the new offset in a payload."""
     (offset_ms,) = CLOCK_OFFSET.unpack_from(payload, PAYLOAD_HEADER.size)
     return int(offset_ms)
 
@@ -235,7 +236,7 @@ def decode_ended_sessions(payload: bytes) -> tuple[int, ...]:
 
 
 def expired_keys_max(header: PayloadHeader) -> int:
-    """Return how many keys an entry of the kind EXPIRE removes at most; releases before 0.3 write 0."""
+    """Return the maximum number of keys that an EXPIRE entry removes.  A stored 0 means the default."""
     return header.seed or EXPIRE_KEYS_MAX
 
 
@@ -245,16 +246,15 @@ def encode_evicted(clock_ms: int, index: int, keys: Sequence[bytes], version: in
 
 
 def decode_evicted(payload: bytes) -> tuple[int, list[bytes]]:
-    """Return the index and the keys of such a payload."""
+    """Decode an EVICT payload into the log index at which the keys were chosen, and the keys."""
     return msgspec.msgpack.decode(payload[PAYLOAD_HEADER.size :], type=tuple[int, list[bytes]])
 
 
 def encode_split(clock_ms: int, step: SplitStep, version: int) -> bytes:
-    """Return the payload of a step of a split in place."""
+    """Encode the payload of a SPLIT entry, which carries one step of a group's split."""
     assert version >= semantics.RELEASE_0_3
     return encode_payload(clock_ms, 0, False, [], version) + msgspec.msgpack.encode(step)
 
 
 def decode_split(payload: bytes) -> SplitStep:
-    """Return the step in such a payload."""
     return msgspec.msgpack.decode(payload[PAYLOAD_HEADER.size :], type=SplitStep)

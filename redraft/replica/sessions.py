@@ -1,11 +1,12 @@
-"""Sessions: what a group remembers of each origin node so that a request batch executes once (thesis §6.3).
+"""Per-node sessions, with which a group executes each request batch only once (Raft thesis §6.3).
 
-They belong to apply: they are the same on every replica at the same index, and part of every snapshot.  A
-session is of one (origin, incarnation); it keeps the replies of executed batches until the origin has
-acknowledged them.  Always true: a sequence below `acknowledged_below` never executes again, and a session
-ends only by an entry (a batch of a newer incarnation, or the removal of the node), never by a timer.  The
-session of a removed node stays as a mark for ever: one of its batches may still be under way, even its first
-one, and may have executed already.
+Sessions are replicated state, and part of every snapshot.  A session belongs to one incarnation (one run) of
+an origin node.  It caches the replies of executed batches until that node acknowledges them, and a sequence
+number below `acknowledged_below` is never executed again.
+
+A session never times out.  Only a log entry ends it: a batch from a newer incarnation, or the node's removal.
+A removed node's session remains forever as a tombstone, because a duplicate of an executed batch may still be
+in flight, even of the first batch, which would otherwise register a new session.
 """
 
 from __future__ import annotations
@@ -17,23 +18,23 @@ from redraft.replica.request_batch import RequestBatch
 from redraft.storage.snapshot.format import SessionState
 
 ENDED = (1 << 64) - 1
-"""The incarnation of a session that has ended for good: no batch is as new."""
+"""The incarnation number that marks a removed node's session.  It is higher than that of any batch."""
 
 
 @dataclass(slots=True)
 class Session:
-    """The executed batches of one incarnation of one node whose replies are still kept."""
+    """The cached replies to the unacknowledged batches of one incarnation of a node."""
 
     incarnation: int
     acknowledged_below: int = 1
     replies: dict[int, list[bytes]] = field(default_factory=dict)
 
     def whole_replies(self) -> dict[int, list[bytes]]:
-        """Return a copy of the replies, none of them in pieces."""
+        """Return a copy of the cached replies, with each `LongReply` joined into bytes."""
         return {sequence: list(map(whole, replies)) for sequence, replies in self.replies.items()}
 
     def acknowledge(self, below: int) -> None:
-        """Forget the replies of all sequences under `below`."""
+        """Discard the cached replies of all batches whose sequence number is less than `below`."""
         while self.acknowledged_below < below:
             self.replies.pop(self.acknowledged_below, None)
             self.acknowledged_below += 1
@@ -48,10 +49,10 @@ class Sessions:
         self._by_origin: dict[int, Session] = {}
 
     def admit(self, batch: RequestBatch) -> Session | None:
-        """Return the session in which a batch may execute or has executed; None if it must never execute.
+        """Return the session that a batch belongs to, or None if the batch must be ignored.
 
-        Refused are batches of an older incarnation, of one that never registered, and those whose replies
-        were acknowledged (late duplicates).
+        A batch is ignored if it comes from an older or unregistered incarnation, or if it is a late duplicate
+        whose replies were already acknowledged.
         """
         session = self._by_origin.get(batch.origin)
         if session is None or batch.incarnation > session.incarnation:
@@ -72,27 +73,27 @@ class Sessions:
         return session.replies.get(sequence)
 
     def has_ended(self, origin: int, incarnation: int) -> bool:
-        """Whether no batch of this incarnation of a node will ever execute, as a newer one is known."""
+        """Return whether a node's incarnation has been superseded, so its batches can no longer execute."""
         session = self._by_origin.get(origin)
         return session is not None and session.incarnation > incarnation
 
     def end(self, origin: int) -> None:
-        """The node was removed: forget its replies, and never execute anything of it again."""
+        """End a removed node's session: discard its cached replies and reject all its future batches."""
         self._by_origin[origin] = Session(ENDED)
 
     def open_origins(self) -> list[int]:
-        """The nodes whose sessions have not ended, in order."""
+        """Return the sorted ids of the nodes whose sessions have not ended."""
         return sorted(origin for origin, each in self._by_origin.items() if each.incarnation != ENDED)
 
     def copy_states(self) -> list[SessionState]:
-        """Return all sessions as of now, for a snapshot."""
+        """Return a copy of all sessions for a snapshot."""
         return [
             SessionState(origin, session.incarnation, session.acknowledged_below, session.whole_replies())
             for origin, session in sorted(self._by_origin.items())
         ]
 
     def load(self, state: SessionState) -> None:
-        """Take a session, or some more of its replies, from a snapshot."""
+        """Load a session from a snapshot, or add more replies to a session that is partly loaded."""
         session = self._by_origin.get(state.origin)
         if session is None:
             session = self._by_origin[state.origin] = Session(state.incarnation, state.acknowledged_below)

@@ -1,9 +1,9 @@
-"""Predicts which entries take long to apply, so that followers can apply them together with their leader.
+"""Predicts which entries are slow to apply, so that followers can apply them in parallel with the leader.
 
-Followers normally learn that an entry is committed after the leader has applied it, and a slow entry would
-stall its group twice.  Telling them earlier wakes each of them, so it must remain the exception.  Commands
-such as DEL and LREM can be slow, but job queues send them all the time.  A command that comes that often is
-quick, so each command is suspected only once per `SUSPECTED_EVERY_MS`.
+Followers normally learn of a commit after the leader has applied the entry, so a slow entry would stall the
+group twice.  Notifying them earlier costs each follower a wakeup, and must remain the exception.  Commands
+such as DEL and LREM can be slow, but job queues send them constantly.  A command that arrives that often must
+be fast, so each command counts as slow only once per `SUSPECTED_EVERY_MS`.
 """
 
 from __future__ import annotations
@@ -17,29 +17,30 @@ from redraft.replica.replica import SMALL_ENTRY_BYTES, Replica
 
 SUSPECTED_EVERY_MS: Final = 100.0
 SLOW_BYTES_MIN: Final = 1024 * 1024
-"""An entry of this size is slow, whatever its commands are."""
+"""The size from which an entry counts as slow to apply, whatever its commands are."""
 SEARCHED_BYTES_MAX: Final = 4096
 SEARCHED_LINES_MAX: Final = 256
-"""An entry of more than `SEARCHED_BYTES_MAX` is searched for slow commands only if it has few lines."""
+"""The most lines that an entry above `SEARCHED_BYTES_MAX` may have to be searched for slow commands."""
 _SLOW_NAME: Final = re.compile(
     rb"\n(?=[a-z._]+\r)(?:uploaded|%b)\r"
     % b"|".join(re.escape(command.name) for command in COMMANDS if command.may_be_slow),
 )
-"""The data is lowercased first, which is several times faster than IGNORECASE.
+"""Matches the names of potentially slow commands in lowercased RESP.
 
-UPLOADED stands for a command whose long arguments came in earlier entries.
+Lowercasing the data is several times faster than IGNORECASE.  UPLOADED wraps a command whose long arguments
+arrived in earlier entries.
 """
 
 
 class SlowEntries:
-    """Remembers which commands a node has recently suspected in each group."""
+    """Remembers which potentially slow commands a node has recently seen in each group."""
 
     def __init__(self) -> None:
         self._suspected: set[tuple[int, bytes]] = set()
         self._forget_ms = 0.0
 
     def is_next(self, replica: Replica, now_ms: float) -> bool:
-        """Whether the next slice to apply has a slow entry.  A new leader may commit several at once."""
+        """Return whether any of the committed entries that will be applied next is likely to be slow."""
         if now_ms >= self._forget_ms:
             self._suspected.clear()
             self._forget_ms = now_ms + SUSPECTED_EVERY_MS

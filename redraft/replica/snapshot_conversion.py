@@ -1,9 +1,10 @@
-"""Turns a replica's state into a snapshot, and a snapshot into state, a bounded piece at a time.
+"""Converts a replica's state to a snapshot or checkpoint and back, in steps of bounded size.
 
-A snapshot holds everything that apply depends on: the last applied entry; the keys with their records, in
-which the deadlines are; the sessions with the replies that are not acknowledged; the group's clock; when
-slots and keys last changed; and which slots the group owns, if any have ever migrated.  `SnapshotBuilder` has
-the state of the moment it was made, while apply goes on; `SnapshotLoader` fills an empty applier.
+A snapshot contains everything that applying later entries depends on: the last applied index, the keys and
+their records (including expiry times), the sessions with their unacknowledged replies, transaction votes, the
+group's clock, the indexes at which slots and keys last changed, and the group's slots if any have ever
+migrated.  `SnapshotBuilder` captures the state as of its creation, while the replica continues to apply
+entries.  `SnapshotLoader` fills an empty applier.
 """
 
 from __future__ import annotations
@@ -38,21 +39,24 @@ from redraft.storage.snapshot.format import (
 )
 
 _COUNTS: Final = struct.Struct(">QQQ")
-"""A checkpoint begins with the keyspace's counts; blocks as in a snapshot, but without keys, follow."""
+"""The layout of the keyspace's counts in a checkpoint.  Snapshot blocks without keys follow them."""
 _WEIGHED: Final = struct.Struct(">8sI")
 _WEIGHED_MARK: Final = b"\xffweights"
-"""From the semantics of release 0.3 on, this mark, a length and the `SlotWeights` come before the counts."""
+"""The prefix of a checkpoint that includes per-slot sizes, used since the semantics of release 0.3.
+
+A length and the encoded `SlotWeights` follow the prefix, and precede the keyspace's counts.
+"""
 
 
 class SnapshotBuilder:
-    """The blocks of one snapshot, in order; `header` names its last entry."""
+    """Produces the blocks of a snapshot in order.  `header` identifies the last entry included."""
 
     __slots__ = ("_blocks", "_encoder", "_engine", "_is_open", "_view", "finished", "header", "keys_read")
 
     def __init__(self, applier: Applier, group: int, term: int, configuration: bytes) -> None:
-        """Begin a snapshot as of the last applied entry, whose term is given.
+        """Begin a snapshot as of the last applied entry, whose term is `term`.
 
-        With an engine on disk it is of the newest checkpoint, which has to be written just before.
+        A disk engine's snapshot shows its newest checkpoint, so write a checkpoint just before.
         """
         engine = applier.keyspace.engine
         if applier.disk is not None:
@@ -81,9 +85,9 @@ class SnapshotBuilder:
         self._blocks = self._encoder.items(items)
 
     def step(self, keys_max: int, bytes_max: int) -> list[bytes]:
-        """Return the next blocks: of about `keys_max` keys, fewer when those have `bytes_max` bytes.
+        """Return the next snapshot blocks, limited to about `keys_max` keys and `bytes_max` bytes.
 
-        There may be none although more are to come: `finished` says when there are no more.
+        An empty result does not mean the end of the snapshot.  Check `finished` for that.
         """
         blocks: list[bytes] = []
         size, has_read = 0, False
@@ -91,7 +95,8 @@ class SnapshotBuilder:
             block = next(self._blocks, None)
             if block is not None:
                 blocks.append(block)
-                size += len(block) or BLOCK_BYTES  # a step of a checksum
+                # An empty block stands for one step of computing a checksum.
+                size += len(block) or BLOCK_BYTES
             elif not self._is_open:
                 self.finished = True
                 break
@@ -102,7 +107,7 @@ class SnapshotBuilder:
         return blocks
 
     def close(self) -> None:
-        """Close the read view; if the end was not reached, no more blocks come."""
+        """Close the read view, abandoning the snapshot if it is unfinished."""
         self._close_view()
         self._blocks = iter(())
 
@@ -112,7 +117,7 @@ class SnapshotBuilder:
             self._engine.close_read_view()
 
     def _read_chunks(self, keys_max: int) -> Iterator[bytes]:
-        """Return the blocks of the next keys; after the last ones the footer."""
+        """Return the encoded blocks of the next keys, or the footer if no keys remain."""
         chunks = self._view.read(keys_max)
         self.keys_read += sum(len(chunk.keys) for chunk in chunks if not chunk.id)
         if not chunks:
@@ -122,7 +127,7 @@ class SnapshotBuilder:
 
 
 class SnapshotLoader:
-    """Fills an empty applier with the items of a snapshot; the applier may be used after the last one."""
+    """Loads the items of a snapshot into an empty applier, which is usable only after the footer."""
 
     __slots__ = ("applier", "header")
 
@@ -131,7 +136,7 @@ class SnapshotLoader:
         self.header: Header | None = None
 
     def take(self, item: Item) -> bool:
-        """Take the next item; True when it was the last one."""
+        """Load the next item of the snapshot, and return whether it was the footer."""
         applier = self.applier
         if isinstance(item, Chunk):
             if item.id:
@@ -182,7 +187,7 @@ def load_snapshot(applier: Applier, items: Iterable[Item]) -> Header | None:
 
 
 def _state_without_keys(applier: Applier, group: int, term: int, configuration: bytes) -> list[Item]:
-    """Return the items of a state except the keys, the header first."""
+    """Return the snapshot items for everything except the keys, starting with the header."""
     header = Header(
         group,
         applier.applied_index,
@@ -227,7 +232,7 @@ def _load_modified(keyspace: Keyspace, indexes: ModifiedIndexes) -> None:
 
 
 def _parts(checkpoint: bytes) -> tuple[bytes, bytes]:
-    """Return a checkpoint's weights, which may be missing, and the rest."""
+    """Split a checkpoint into its encoded per-slot sizes (empty if absent) and the remaining bytes."""
     if not checkpoint_has_weights(checkpoint):
         return b"", checkpoint
     end = _WEIGHED.size + _WEIGHED.unpack_from(checkpoint)[1]
@@ -248,30 +253,29 @@ def _checkpoint_items(engine: DiskEngine) -> list[Item]:
 
 
 def checkpoint_header(checkpoint: bytes) -> Header:
-    """Return a checkpoint's header, which names its last entry."""
     header = _decode(checkpoint)[0]
     assert isinstance(header, Header)
     return header
 
 
 def checkpoint_has_weights(checkpoint: bytes) -> bool:
-    """Whether a checkpoint has the weights of its slots."""
+    """Return whether a checkpoint includes the size of each slot."""
     return checkpoint.startswith(_WEIGHED_MARK)
 
 
 def checkpoint_ownership(checkpoint: bytes) -> SlotOwnership | None:
-    """Return a checkpoint's slots and migrations, if it has taken part in one."""
+    """Return the slot ownership stored in a checkpoint, or None if the group's slots never changed."""
     return stored_ownership(_decode(checkpoint))
 
 
 def stored_ownership(items: Iterable[Item]) -> SlotOwnership | None:
-    """Return a state's slots and migrations, if it has taken part in one.  No keys are read."""
+    """Return the slot ownership among snapshot items, or None if absent, without reading any keys."""
     second = next(islice(items, 1, None), None)
     return SlotOwnership.decode(second.state) if isinstance(second, OwnershipState) else None
 
 
 def encode_checkpoint(applier: Applier, group: int, term: int, configuration: bytes) -> bytes:
-    """Return what an engine on disk has to store with its keys, as of the last applied entry."""
+    """Encode the applied state apart from the keys, which a disk engine stores with each checkpoint."""
     blocks = Encoder().items(_state_without_keys(applier, group, term, configuration))
     parts = [_COUNTS.pack(*applier.keyspace.counts), *blocks]
     if applier.semantics >= RELEASE_0_3 and applier.keyspace.weights.known:
@@ -281,7 +285,7 @@ def encode_checkpoint(applier: Applier, group: int, term: int, configuration: by
 
 
 def open_checkpoint(engine: DiskEngine, slots: list[int], view: LogView | None) -> tuple[Applier, Header]:
-    """Return the state that an engine on disk has, as of its newest checkpoint."""
+    """Restore an applier from a disk engine's newest checkpoint.  Return it and the checkpoint's header."""
     checkpoint = engine.checkpoint
     assert checkpoint is not None
     weights, rest = _parts(checkpoint)

@@ -12,7 +12,7 @@ from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
 
 
 def used_bytes(replica: Replica) -> int:
-    """Return the memory that the keys take, without caches."""
+    """Return the bytes of memory that a replica's keys and values use, excluding caches."""
     return replica.applier.keyspace.used_bytes
 
 
@@ -23,12 +23,12 @@ def volatile_bytes(replica: Replica) -> int:
 
 
 def can_evict(replica: Replica, policy: str) -> bool:
-    """Whether there are keys that a policy may evict."""
+    """Return whether a replica has any key that the eviction policy may evict."""
     return has_evictable_keys(replica.applier.keyspace, policy)
 
 
 def slot_sizes(replica: Replica, slots: Sequence[int]) -> list[int]:
-    """Return the bytes of each slot, or the number of its keys while the bytes are not known."""
+    """Return the size of each slot in bytes, or its key count if sizes are not known yet."""
     keyspace = replica.applier.keyspace
     counts = list(map(keyspace.engine.slot_size, slots))
     if not keyspace.weights.known:
@@ -39,7 +39,7 @@ def slot_sizes(replica: Replica, slots: Sequence[int]) -> list[int]:
 
 
 def status_fields(replica: Replica) -> dict[str, int]:
-    """Return what REDRAFT STATUS shows of a group's keys."""
+    """Return a replica's key counts and sizes for REDRAFT STATUS."""
     keyspace = replica.applier.keyspace
     return {
         "keys": keyspace.key_count,
@@ -51,7 +51,7 @@ def status_fields(replica: Replica) -> dict[str, int]:
 
 
 def info_sections(replicas: Collection[Replica]) -> dict[str, dict[str, object]]:
-    """Return what INFO shows of the keys of some replicas."""
+    """Return the key statistics for INFO's `stats` and `keyspace` sections, summed over the replicas."""
     keyspaces = [replica.applier.keyspace for replica in replicas]
     return {
         "stats": {
@@ -66,7 +66,7 @@ def info_sections(replicas: Collection[Replica]) -> dict[str, dict[str, object]]
 
 
 def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:
-    """Return a field for each database that has keys."""
+    """Return the `INFO keyspace` line of each database that has keys."""
     keys, expiring, hashes = Counter[int](), Counter[int](), Counter[int]()
     for keyspace in keyspaces:
         hashes.update(totals(keyspace.databases.with_fields, keyspace.importing))

@@ -1,7 +1,8 @@
-"""The cluster's scripts, libraries and index definitions, as ordinary keys of the topology group.
+"""Stores the cluster's scripts, function libraries and index definitions as keys of the topology group.
 
-So snapshots have them, and nodes get them by ordinary linearizable reads (`redraft.server.scripts.catalog`).
-They are not in the topology's record, which is rewritten and saved whole at each change.
+As ordinary keys, they are included in snapshots, and nodes fetch them with ordinary linearizable reads
+(`redraft.server.scripts.catalog`).  They are kept out of the topology's own record, which is rewritten and
+saved as a whole.
 """
 
 from __future__ import annotations
@@ -22,23 +23,26 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.scripts import ChangeIndexes, ChangeLibraries, ScriptCommand, StoreNewer, StoreScript
 
 LOADED: Final = b"{06S}loaded-scripts"
-"""A hash from SHA-1 to source.  The tag puts the keys into the only slot of the topology group."""
+"""The key of the hash that maps SHA-1 digests to the sources of scripts from SCRIPT LOAD.
+
+The hash tag places the key in the topology group's only slot.
+"""
 EVALUATED: Final = b"{06S}evaluated-scripts"
-"""The same for scripts that only EVAL has brought.  When it is full, it is emptied."""
+"""The key of the hash of scripts that were only sent with EVAL.  The hash is emptied when it is full."""
 FLUSHES: Final = b"{06S}script-flushes"
-"""How often scripts were deleted."""
+"""The key of a counter that is incremented whenever stored scripts are flushed."""
 LIBRARIES: Final = b"{06S}libraries"
-"""A hash from name to `LibraryRecord`."""
+"""The key of the hash that maps function library names to their `LibraryRecord`."""
 INDEXES: Final = b"{06S}indexes"
-"""A hash from name to `redraft.search.model.schema.Definition`."""
+"""The key of the hash that maps search index names to their `redraft.search.model.schema.Definition`."""
 LAST_BACKUP: Final = b"{06S}last-backup"
-"""`StoreNewer` keeps the Unix time of the last verified backup here, in milliseconds."""
+"""The key under which `StoreNewer` keeps the Unix time of the last verified backup, in milliseconds."""
 VERSION_SUFFIX: Final = b"-version"
-"""The changes of each of these two hashes are counted under its key with this suffix."""
+"""The suffix that turns the key LIBRARIES or INDEXES into the key of that hash's change counter."""
 
 
 def record_of(keyspace: Keyspace, key: bytes) -> bytes | None:
-    """Return the record of one of these keys."""
+    """Return the stored record of a key in the topology group, or None if the key doesn't exist."""
     return keyspace.engine.get(key_slot(key), key)
 
 
@@ -48,8 +52,12 @@ def versioned(record: bytes | None) -> tuple[int, bytes]:
 
 
 def carry_out(ctx: Context, command: ScriptCommand) -> bytes:
-    """Apply a command; the reply is OK, an error, or CHANGED if another change came first."""
-    ctx.deny_oom = False  # they have limits of their own, and a script may be what frees memory
+    """Apply a change to the stored scripts, libraries, indexes or versioned values.
+
+    The reply is OK, an error, or CHANGED if a concurrent change came first.
+    """
+    # Stored scripts have their own size limits, and a script may be needed to free memory.
+    ctx.deny_oom = False
     if isinstance(command, StoreScript):
         return _store_script(ctx, command)
     if isinstance(command, ChangeLibraries):

@@ -1,8 +1,8 @@
-"""The topology group's state on a node: an applier whose commands change the topology.
+"""The state machine of the topology group, whose commands change the cluster's metadata.
 
-Commands come in request batches, as clients' do, so they are forwarded, retried and executed once by the same
-rules.  The topology is in a keyspace of its own, so a snapshot of this group is a snapshot like any other.
-One key has a whole topology.  From the semantics of release 0.3 on, numbered keys have the changes since
+Its commands travel in request batches like those of clients, so they are forwarded, retried and deduplicated
+by the same code.  The topology is stored in a keyspace, so ordinary snapshots work too.  One key holds a
+complete topology.  Since the semantics of release 0.3, numbered keys hold later changes to it
 (`redraft.topology.changes`).
 
     request = { length u32, msgpack of a command (`redraft.topology.state.Command`) }        little-endian
@@ -40,14 +40,14 @@ from redraft.topology.state import (
 SLOT: Final = 0
 KEY: Final = b"topology"
 CHANGE_KEY: Final = b"topology-change:%d"
-"""Numbered from 1."""
+"""The key pattern of the incremental changes since the last complete topology, numbered from 1."""
 ACL_VERSION_KEY: Final = b"{06S}acl-version"
-"""The version of the users, for a linearizable GET; the tag puts the key into SLOT."""
+"""The key that holds the ACL version, for a linearizable GET.  The hash tag places it in SLOT."""
 _LENGTH: Final = struct.Struct("<I")
 
 
 def topology_request(command: Command | ScriptCommand) -> bytes:
-    """Return a command as a request to the topology group."""
+    """Encode a command as a length-prefixed request to the topology group."""
     encoded = encode_command(command)
     return _LENGTH.pack(len(encoded)) + encoded
 
@@ -64,16 +64,19 @@ def decode_requests(data: bytes) -> Iterator[bytes]:
 
 
 class TopologyApplier(Applier):
-    """Applies commands on the topology, beginning with the initial one."""
+    """An applier that executes topology commands instead of Redis commands."""
 
     __slots__ = ("_allowance", "_topology")
 
     def __init__(self, initial: Topology, log: LogView | None) -> None:
-        """A snapshot may be loaded into it only before it has applied anything."""
+        """Start from the `initial` topology.  A snapshot may be loaded only before any entry is applied."""
         super().__init__(Keyspace(HashEngine(), [SLOT]), log)
         self._topology = initial
         self._allowance: ChangeAllowance | None = None
-        """None until a topology was stored, or found in the keyspace."""
+        """The room for incremental changes before the topology must be stored in full again.
+
+        It is None until a topology has been stored or loaded.
+        """
 
     @property
     def topology(self) -> Topology:
@@ -92,7 +95,6 @@ class TopologyApplier(Applier):
         self._topology = patched(decode_topology(whole), changes)
 
     def _execute(self, batch: RequestBatch) -> list[bytes]:
-        """Carry out a batch's commands as part of the entry that is being applied."""
         return [self._carry_out(encoded) for encoded in decode_requests(batch.commands)]
 
     def _carry_out(self, encoded: bytes) -> bytes:
@@ -142,7 +144,7 @@ def _error(reason: str) -> bytes:
 
 
 def reason_of(reply: bytes) -> str | None:
-    """Return why a command failed or was refused, None when it was carried out."""
+    """Return the error message in a reply from the topology group, or None if the command succeeded."""
     if not reply.startswith(b"-"):
         return None
     return reply[1:].removeprefix(b"ERR ").strip().decode(errors="replace")

@@ -1,25 +1,24 @@
-"""A group's wait queue, at its leader: which blocked requests to wake, and what entries reserve for them.
+"""The leader's queue of a group's blocked requests, which decides whom to wake and which keys to reserve.
 
-A request may wait for several conditions, and is in a queue for each.  The one that has waited longest comes
-first, whatever its node.  When a condition holds for it, it is woken and leaves all its queues; its node
-tries it again.  Until it is cancelled or waits again it counts as one that will take something, so as many
-are woken as there is something for.
+A request may wait for several conditions, and is in one queue for each.  The longest waiter comes first,
+whichever node it is from.  When a condition is met, the request is woken: it leaves all its queues, and its
+node retries it.  Until it is cancelled or waits again, it is assumed to consume an element, so no more
+requests are woken than there are elements.
 
-A request has a *claim*, so that entries reserve its keys (`redraft.node.blocking.reservations`), unless it
-finds enough for all and is woken at once.  So a backlog is served without reservations, and transactions
-can't keep a key with elements locked for ever.
+A request with a *claim* makes log entries reserve its keys against other clients
+(`redraft.node.blocking.reservations`).  A request gets no claim if it is woken immediately and there are
+enough elements for all waiters.  A backlog is thus served without reservations, while transactions still
+can't keep a non-empty key locked forever.
 
-A pop of the leader's own node is woken *ahead*, when the push is about to become an entry.  Its try follows
-in the same entry, so a job for an idle worker takes one round.
+A pop from the leader's own node is woken *ahead*, just before the push is proposed.  Its retry follows in the
+same entry, so an idle worker gets a job in one round of replication.
 
-Only *active* queues are looked at: those whose key an unapplied entry names, has something, or is locked.  So
-idle requests cost nothing.  `sweep` finds the changes that name no key, such as the expiry of a stream,
-and the time at which a pending entry has been idle for long enough for an XREADGROUP with CLAIM.
+Only *active* queues are checked, so idle requests cost nothing.  A queue is active if its key has elements,
+is locked, or appears in an unapplied entry.  `sweep` detects the changes that name no key, such as a stream's
+expiry, or a pending entry becoming idle for long enough for an XREADGROUP with CLAIM.
 
-Always true: a request is in the queues of all its conditions, or it was woken for one of them and is in none.
-None of this is in the group's state: a new leader begins with an empty queue.
-
-Must not know: links.
+A request is always either in the queues of all its conditions, or woken and in none.  The queues are not
+replicated, so a new leader starts with none.  This module knows nothing of the network.
 """
 
 from __future__ import annotations
@@ -41,12 +40,12 @@ from redraft.replica.state.request_slots import keys_in_batch, pushed_keys
 from redraft.storage.keyspace.keyspace import NO_SLOTS, Keyspace
 
 WOKEN_MS_MAX: Final = 1000.0
-"""A woken request of which nothing is heard within this time is forgotten, and the next one is woken."""
+"""How long the leader waits to hear from a woken request before it drops it and wakes the next waiter."""
 SWEPT_KEYS_MAX: Final = 256
-"""The number of keys that one `sweep` checks."""
+"""The maximum number of awaited keys that one periodic sweep checks for changes."""
 
 Ticket = tuple[int, int]
-"""(node, the request's ticket there)"""
+"""The identity of a blocked request, as (node id, ticket number on that node)."""
 
 
 class _ConditionQueue:
@@ -61,17 +60,17 @@ class _ConditionQueue:
         self.condition = condition
         self.slot = key_slot(condition.key)
         self.name = name_of(condition.key)
-        """The key in any database, as MOVE and COPY name it."""
+        """The key's name without its database prefix, which also matches the target of a MOVE or COPY."""
         self.waiting: list[tuple[float, Ticket]] = []
-        """(since when, ticket), the oldest first."""
+        """The (time of blocking, ticket) of each waiting request, oldest first."""
         self.woken: dict[Ticket, float] = {}
-        """Those that were woken for it and may not have taken anything yet, and when; the oldest first."""
+        """Maps each woken request that may not have its element yet to its wake time, oldest first."""
         self.filled_ms = inf
-        """Since when there is something for it that could be taken."""
+        """The time since which an unlocked element has been available, or infinity.  Waking restarts it."""
         self.named_index = self.checked_index = 0
-        """The last entry that may change the key, and the one as of which it was looked at."""
+        """The indexes of the last entry that may change the key, and of the state that was last checked."""
         self.idle_times: list[int] = []
-        """Those of the waiting requests that have the option CLAIM, the shortest first."""
+        """The minimum idle times, in ascending order, of the waiting XREADGROUP requests with CLAIM."""
 
 
 class Waiter(Struct):
@@ -83,7 +82,7 @@ class Waiter(Struct):
     has_claim: bool = False
     is_ahead: bool = False
     locked_ms: float = inf
-    """Since when only a lock keeps it from being woken."""
+    """The time at which a transaction's lock first kept the request from being woken, or infinity."""
     woken_for: WaitCondition | None = None
 
 
@@ -102,10 +101,14 @@ class WaitQueue:
         wake_own: Callable[[Waiter], None] | None = None,
         group_ms: Callable[[], float] | None = None,
     ) -> None:
-        """`wake_own` takes this node's requests that are woken ahead.  `group_ms` reads the group's clock."""
+        """Create an empty queue.
+
+        `wake_own` is called with each local request that is woken ahead of its push.  `group_ms` reads the
+        group's clock.
+        """
         self._group_ms = group_ms or now_ms
         self._idle_due_ms: dict[_ConditionQueue, float] = {}
-        """When a pending entry will be there for a request of a queue, by that clock."""
+        """Maps each queue to the group time at which a pending stream entry becomes claimable."""
         self._node_id = node_id
         self._wake_own = wake_own
         self._now_ms = now_ms
@@ -117,15 +120,15 @@ class WaitQueue:
         self._active: dict[_ConditionQueue, None] = {}
         self._unswept: list[_ConditionQueue] = []
         self._unclaimed: dict[Ticket, Waiter] = {}
-        """Requests that take elements, are not woken, and have no claim yet."""
+        """The waiting requests that consume elements but don't have their keys reserved yet."""
         self._foreign = NO_SLOTS
-        """The slots that the group did not serve at the last look."""
+        """The slots that the group did not serve when the queues were last checked."""
 
     def __len__(self) -> int:
         return len(self._waiters)
 
     def waits_in(self, slots: Iterable[int]) -> bool:
-        """Whether a request waits for a key in one of these slots."""
+        """Return whether any blocked request waits for a key in one of `slots`."""
         return not self._by_slot.keys().isdisjoint(slots)
 
     def tickets_of(self, node_id: int) -> set[int]:
@@ -133,7 +136,10 @@ class WaitQueue:
         return set(self._by_node.get(node_id, ()))
 
     def add(self, ticket: Ticket, command: BlockingCommand, since_ms: float, last_index: int) -> None:
-        """Let a request wait; one that waits again keeps its place.  The log ends at `last_index`."""
+        """Queue a blocked request, which keeps its place if it has waited before.
+
+        `last_index` is the index of the last entry in the leader's log.
+        """
         waiter = Waiter(ticket, command, since_ms)
         if (known := self._waiters.get(ticket)) is not None:
             waiter.since_ms, waiter.has_claim = known.since_ms, known.has_claim
@@ -155,7 +161,7 @@ class WaitQueue:
             self._active[queue] = None
 
     def drop(self, ticket: Ticket) -> None:
-        """A request does not wait any more; what it was woken for may be for the next one."""
+        """Remove a request that is no longer blocked, which frees any element that it was woken for."""
         waiter = self._waiters.pop(ticket, None)
         if waiter is None:
             return
@@ -168,7 +174,7 @@ class WaitQueue:
     # ---- reserving ----
 
     def reserve(self, batches: Iterable[bytes], index: int) -> Sequence[WaitCondition]:
-        """Return what the entry with these request batches reserves: claimed keys that may have elements."""
+        """Return the wait conditions that a new entry with these batches reserves for blocked clients."""
         for batch in batches:
             keys, whole_slots = keys_in_batch(commands_of(batch), self._by_slot)
             named = [self._by_name.get(name_of(key), ()) for key in dict.fromkeys(keys)]
@@ -184,7 +190,7 @@ class WaitQueue:
         return reserved
 
     def is_claimed(self, condition: WaitCondition) -> bool:
-        """Whether a request has a claim on a condition, and the queue is not stuck."""
+        """Return whether a blocked request has a claim on a condition, and its queue is making progress."""
         queue, waiters = self._queues.get(condition), self._waiters
         if (
             queue is None
@@ -196,7 +202,7 @@ class WaitQueue:
         )
 
     def reserves_in_vain(self, applier: Applier) -> bool:
-        """Whether the last entry reserves an element that nobody claims, which holds up reads."""
+        """Return whether the last entry reserves an element that no request claims, which delays reads."""
         reserved = applier.keyspace.reserved
         return reserved is not None and any(
             not self.is_claimed(each) and reserved.is_met(each) for each in reserved.conditions
@@ -205,10 +211,11 @@ class WaitQueue:
     # ---- waking ----
 
     def wake_ahead(self, batches: Iterable[bytes], requests: Iterable[bytes], keyspace: Keyspace) -> None:
-        """These request batches and requests are about to become an entry: wake an own pop for each push.
+        """Wake a local blocked pop for each push in the batches and requests that are about to be proposed.
 
-        Wake only the oldest request of a queue, and only if none of another node is awake.  The push may
-        fail, and leave just that one's element.  A move to another group would gain nothing.
+        Only the oldest waiter of a queue is woken, and only if no remote waiter is already awake: if the push
+        failed, the local pop could steal the remote waiter's element.  A move to another group is not woken
+        early, because it would gain nothing.
         """
         if self._wake_own is None or not self._by_node.get(self._node_id):
             return
@@ -236,7 +243,7 @@ class WaitQueue:
                         self._wake_own(waiter)
 
     def take_woken(self, applier: Applier) -> list[Waiter]:
-        """Return the requests for which there is something now; each one once, until it is added again."""
+        """Wake and return the blocked requests that can now be served.  Each is returned once per `add`."""
         keyspace, now_ms = applier.keyspace, self._now_ms()
         if keyspace.foreign is not self._foreign:
             if keyspace.foreign != self._foreign:
@@ -265,7 +272,10 @@ class WaitQueue:
         return woken
 
     def take_late(self) -> list[Waiter]:
-        """After `take_woken`: return those that were woken ahead and have not taken what is there; once."""
+        """Return the requests that were woken ahead of a push, but whose element is still in the key.
+
+        Call this after `take_woken`.  Each request is returned only once.
+        """
         late = [
             waiter
             for queue in self._active
@@ -287,12 +297,13 @@ class WaitQueue:
                     break
         is_scarce = queue.condition.group is None and len(chosen) < len(queue.waiting)
         for waiter in chosen:
-            waiter.has_claim |= is_scarce and bool(waiter.command.written)  # or those behind it would bar it
+            # Without a claim of its own, the request would be barred by the claims of later waiters.
+            waiter.has_claim |= is_scarce and bool(waiter.command.written)
             self._mark_woken(waiter, queue, now_ms)
         return chosen
 
     def _wake_for_idle(self, queue: _ConditionQueue, applier: Applier, now_ms: float) -> list[Waiter]:
-        """Wake the first request for which a pending entry is idle long enough, or note when one will be."""
+        """Wake the first request that can claim an idle stream entry, or note when one is due."""
         since_ms = applier.idle_since_ms(queue.slot, queue.condition)
         idle_ms = self._group_ms() - since_ms
         self._idle_due_ms[queue] = since_ms + queue.idle_times[0]
@@ -314,7 +325,11 @@ class WaitQueue:
         self._leave_queues(waiter)
 
     def _may_try(self, waiter: Waiter, keyspace: Keyspace, now_ms: float) -> bool:
-        """Whether the group would execute a request.  After RESERVED_MS_MAX its node has to ask for locks."""
+        """Return whether a blocked request is worth retrying, because its keys are served and unlocked.
+
+        After RESERVED_MS_MAX it is retried despite locks, so that its node can ask the group to free the
+        keys.
+        """
         command = waiter.command
         if not keyspace.foreign.isdisjoint(command.slots):
             return False
@@ -324,14 +339,20 @@ class WaitQueue:
         return now_ms - waiter.locked_ms > RESERVED_MS_MAX
 
     def _is_behind_backlog(self, waiter: Waiter) -> bool:
-        """Whether it only waits for its turn in a consumer group, whose new entries are not counted."""
+        """Return whether a request is only waiting its turn in a consumer group that has new entries.
+
+        A consumer group's new entries aren't counted, so there may be enough for every waiter.
+        """
         return any(
             condition.group is not None and self._queues[condition].filled_ms < inf
             for condition in waiter.command.conditions
         )
 
     def sweep(self, applier: Applier) -> None:
-        """Once in a tick: forget requests that were woken long ago, and look for changes of some keys."""
+        """Drop unresponsive woken requests, and check some awaited keys for changes.
+
+        Call this every tick.
+        """
         before_ms = self._now_ms() - WOKEN_MS_MAX
         for ticket in [each for queue in self._active for each, at in queue.woken.items() if at < before_ms]:
             self.drop(ticket)
@@ -359,7 +380,7 @@ class WaitQueue:
             if waiter.command.claim_idle_ms is not None:
                 queue.idle_times.remove(waiter.command.claim_idle_ms)
             if not queue.waiting:
-                self._active[queue] = None  # it may be empty for good
+                self._active[queue] = None  # Activating the empty queue lets `take_woken` remove it.
 
     def _remove(self, queue: _ConditionQueue) -> None:
         del self._queues[queue.condition], self._active[queue]
@@ -372,5 +393,5 @@ class WaitQueue:
 
 
 def _is_locked(keyspace: Keyspace, slots: Collection[int], keys: Iterable[bytes]) -> bool:
-    """Whether a transaction has locked one of these very keys."""
+    """Return whether a transaction has locked any of `keys`, rather than just other keys in `slots`."""
     return bool(keyspace.transactions.locked) and keyspace.transactions.locks(slots, keys)

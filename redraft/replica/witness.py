@@ -1,14 +1,14 @@
-"""What a node remembers about log entries during which it has died (docs/internals/crash-loops.md).
+"""Records which log entry a node was applying when it crashed (docs/internals/crash-loops.md).
 
-The witness is a small piece of memory that outlives the process, but not a restart of the machine.  Apply
-notes there which entry it is working on.  The next start turns a note that was left behind into a durable
-`Incident`, and from then on that entry is applied under observation (`redraft.replica.crash_guard`).
+The *witness* is a small region of memory that survives the process, but not a reboot.  The applier writes the
+current entry's index there.  If the next start finds an index, it creates a durable `Incident`, and the
+entry's requests are traced when it is applied again (`redraft.replica.crash_guard`).
 
-Only a death that the process has recorded itself, under observation, counts towards DEATHS_MAX.  A process
-can't record a kill or a power cut, so these never set a replica aside.
+Only a crash that the process recorded itself while tracing, called a *death*, counts towards DEATHS_MAX.  A
+process can't record a SIGKILL or a power failure, so those never stop a replica from applying entries.
 
-This class keeps everything in memory, as the simulator needs it.  `redraft.node.startup.witness_file` adds
-the file, fatal signals and resource limits.
+`Witness` keeps everything in memory, for the simulator.  `redraft.node.startup.witness_file` adds the file,
+handlers for fatal signals, and resource limits.
 """
 
 from __future__ import annotations
@@ -25,53 +25,56 @@ from redraft.base.errors import RedraftError
 from redraft.base.limits import GROUP_ID_MAX
 
 DEATHS_MAX: Final = 2
-"""A replica is set aside after this many recorded deaths at one entry."""
+"""The number of recorded crashes at one entry after which a replica stops trying to apply that entry."""
 KILLS_BEFORE_LIMITS: Final = 2
-"""After this many unexplained deaths, an entry is applied with limits on memory and processor time."""
+"""The number of unexplained exits at one entry after which it is applied under memory and CPU limits."""
 ALWAYS_MS: Final = 1 << 62
 
 ENTRY, DIED, SINCE_MS, APPLIED = range(4)
-"""The positions in `Witness.words`.  From APPLIED on, they hold the highest applied index of each group."""
+"""Indexes into `Witness.words`.  The words from APPLIED on hold each group's highest applied index."""
 GROUP_BITS: Final = GROUP_ID_MAX.bit_length()
 APPLIED_WORDS: Final = 4096
-"""Groups with higher ids share these words, which can only make a node more doubtful."""
+"""The number of words for applied indexes, which groups share modulo this number.
+
+Sharing is safe: it can only make a node suspect that it has applied an entry when it hasn't.
+"""
 _SUSPECT: Final = struct.Struct("<I?123p")
 WITNESS_BYTES: Final = _SUSPECT.size + 8 * (APPLIED + APPLIED_WORDS)
 
 
 class Suspect(Struct, frozen=True):
-    """The request of an entry that was being executed."""
+    """The request within a log entry that was executing when the node crashed."""
 
     position: int = 0
-    """Requests are numbered from 1 in the order of execution; 0 means that none was being executed."""
+    """The request's 1-based position in the entry's execution order, or 0 if no request was executing."""
     is_branch: bool = False
-    """Whether it is this group's part of a committed transaction over several groups."""
+    """Whether the request is this group's part of a committed cross-group transaction."""
     command: str = ""
 
 
 class Incident(Struct, frozen=True):
-    """An entry during which this node has died."""
+    """The durable record of this node's crashes while applying one log entry."""
 
     group: int
     index: int
     doubt_until_ms: int
-    """This node may once have applied the entry, unless the entry was made after this Unix time."""
+    """A Unix time: if the entry was created after it, this node has certainly never applied the entry."""
     kills: int = 0
     deaths: int = 0
     suspect: Suspect = Suspect()
     round: int = 0
-    """The number of operators' decisions about the entry that this node has followed."""
+    """The number of operator decisions about the crashing entry that this node has carried out."""
     skipped: tuple[int, ...] = ()
-    """The positions of the requests that the group has decided to leave out."""
+    """The positions of the entry's requests that the group has agreed to skip."""
 
     @property
     def sets_aside(self) -> bool:
-        """Whether the node no longer tries to apply the entry."""
+        """Whether the entry has crashed the node so often that the replica no longer tries to apply it."""
         return self.deaths >= DEATHS_MAX
 
 
 class Witness:
-    """The notes and the incidents of one node."""
+    """A node's crash-surviving note of the entry being applied, and its records of earlier crashes."""
 
     def __init__(self, memory: memoryview | None = None, incidents: Iterable[Incident] = ()) -> None:
         self._memory = memory or memoryview(bytearray(WITNESS_BYTES))
@@ -79,20 +82,21 @@ class Witness:
         self.incidents = {(each.group, each.index): each for each in incidents}
 
     def reset(self, wall_ms: float) -> None:
-        """Discard the notes after a restart of the machine, which may have lost any of them."""
+        """Clear the witness memory after a reboot, which may have lost any part of its contents."""
         self._memory[:] = bytes(WITNESS_BYTES)
         self.words[SINCE_MS] = int(wall_ms)
 
     def save(self, incident: Incident) -> None:
-        """Add or replace an incident.  It is durable when this returns."""
+        """Add or replace a crash record.  The file-backed subclass makes it durable before returning."""
         self.incidents[incident.group, incident.index] = incident
 
     def take_last_death(self) -> Incident | None:
-        """At a start: save and return the incident of the entry during which the last process ended."""
+        """Save and return the incident for the entry that the previous process died in, or return None."""
         words = self.words
         index, group = divmod(words[ENTRY], 1 << GROUP_BITS)
         has_died, words[ENTRY], words[DIED] = words[DIED], 0, 0
-        if not (group and index):  # no node can serve without the topology group, so it is never set aside
+        # A node can't serve without the topology group (0), so that group is never set aside.
+        if not (group and index):
             return None
         was_applied = words[APPLIED + group % APPLIED_WORDS] >= index
         first = Incident(group, index, ALWAYS_MS if was_applied else words[SINCE_MS])
@@ -107,12 +111,12 @@ class Witness:
         return incident
 
     def note_request(self, suspect: Suspect) -> None:
-        """Note which request is being executed under observation."""
+        """Record which request is executing, so that a crash can be attributed to it."""
         _SUSPECT.pack_into(self._memory, 0, suspect.position, suspect.is_branch, suspect.command.encode())
 
     @contextmanager
     def observing(self, _incident: Incident, /) -> Iterator[None]:
-        """Record an exception as a death, unless it reports a problem of this machine, such as its disk."""
+        """Record an exception as a crash caused by the entry, unless it is a local fault such as disk I/O."""
         self.note_request(Suspect())
         try:
             yield

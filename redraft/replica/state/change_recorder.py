@@ -1,7 +1,8 @@
-"""Records the keys that commands change, and their events, while anybody listens (`Keyspace.changes`).
+"""Records changed keys and keyspace events while there is a consumer for them (`Keyspace.changes`).
 
-It is no replicated state, and no result depends on it.  Commands in C append to `keys` and `writes`
-themselves.  Listeners of the change feed get whole changes, and watchers get only the keys.
+The record is not replicated, and no command's result depends on it.  Commands implemented in C append
+directly to `keys` and `writes`.  Listeners of the change feed receive complete changes with their events, and
+watchers, such as search indexes, receive only the keys.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import KeyWatcher
 
 _NAME_BYTES: Final = 64
-"""The memory for a key in a list, besides its own bytes."""
+"""The estimated memory overhead of keeping one key name in a list."""
 
 
 class ChangeRecorder:
-    """Those of one keyspace; its user takes `recorded` and `missed`."""
+    """Records the changes of one keyspace.  The consumer drains `recorded` and `missed`."""
 
     __slots__ = (
         "_by_prefix",
@@ -46,31 +47,33 @@ class ChangeRecorder:
     def __init__(self, keyspace: Keyspace, *, has_listeners: bool = True) -> None:
         self._keyspace = keyspace
         self.has_listeners = has_listeners
-        """Whether anybody takes `recorded`."""
+        """Whether the change feed is consuming `recorded`.  If not, only watchers are notified."""
         self.watchers: list[KeyWatcher] = []
         self._by_prefix: dict[int, dict[bytes, list[KeyWatcher]]] = {}
-        """The prefixes are grouped by length, so that a write costs nothing for each unrelated watcher."""
+        """Maps prefix length, then prefix, to watchers, so that a write needn't check every watcher."""
         self._events: list[KeyEvent] = []
         self._is_flushed = False
         self._removed: list[bytes] = []
-        """Keys that have expired, also in part, or were evicted: these changes have no author."""
+        """The keys that expired, lost expired fields or were evicted.  No client made these changes."""
         self.keys: list[bytes] = []
         self.writes: list[bytes] | None = None
-        """For each key that C has written, a kind (see `_events_by_kind`) and the key; None: no events."""
+        """The writes made by C code, as alternating kinds and keys, or None if no events are wanted.
+
+        `_events_by_kind` describes the format of a kind.
+        """
         self.noted: list[KeyEvent] = []
-        """Events that the current command's handler has named."""
+        """The keyspace events that the current command's handler has reported explicitly."""
         self.missed: list[bytes] | None = None
-        """Keys that reads outside of entries have not found; None: they are not wanted."""
+        """The keys that unlogged reads failed to find, or None if key misses aren't being recorded."""
         self.recorded: list[KeyChange] = []
 
     def watch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
-        """Give a watcher the keys of each change that includes a key with one of the prefixes."""
+        """Register a watcher to receive the keys of every change that touches one of `prefixes`."""
         self.watchers.append(watcher)
         for prefix in prefixes:
             self._by_prefix.setdefault(len(prefix), {}).setdefault(prefix, []).append(watcher)
 
     def unwatch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
-        """Undo `watch`."""
         self.watchers.remove(watcher)
         for prefix in prefixes:
             watchers = self._by_prefix[len(prefix)]
@@ -91,12 +94,12 @@ class ChangeRecorder:
             watcher.on_keys(keys)
 
     def stop_if_unused(self) -> None:
-        """Leave the keyspace, unless there is a listener or a watcher."""
+        """Detach the recorder from its keyspace if no listener or watcher remains."""
         if not (self.has_listeners or self.watchers):
             self._keyspace.changes = None
 
     def expect_writes(self, classes: str) -> None:
-        """Commands follow for which these classes of events are wanted."""
+        """Turn the recording of writes in C on or off, according to the enabled keyspace event classes."""
         if self.has_listeners and classes.strip("xed"):
             self.writes = self.writes or []
         else:
@@ -114,7 +117,7 @@ class ChangeRecorder:
             self.writes.clear()
 
     def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
-        """A command has written what is in the journal."""
+        """Record the keys and events of a command that has just succeeded, using its undo journal."""
         self._take_writes()
         keyspace = self._keyspace
         written: dict[bytes, Written] = {}
@@ -135,30 +138,30 @@ class ChangeRecorder:
         self.noted.clear()
 
     def on_removed(self, event: bytes, key: bytes) -> None:
-        """A key has expired or was evicted."""
+        """Record that a key has expired or was evicted."""
         if not is_upload(key):
             self._take_writes()
             self._removed.append(key)
             self._events.append((event, key))
 
     def on_fields_expired(self, key: bytes, *, is_deleted: bool) -> None:
-        """Fields of a hash have expired, perhaps its last ones."""
+        """Record that fields of a hash have expired, and whether that deleted the key."""
         self.on_removed(b"hexpired", key)
         if is_deleted:
             self._events.append((b"del", key))
 
     def on_flush(self) -> None:
-        """Any key may have changed."""
+        """Record that any key may have changed, as after FLUSHALL."""
         self._is_flushed = True
 
     def take_events(self) -> list[KeyEvent]:
-        """Return the events of commands that were executed on copies, and forget the rest."""
+        """Return and clear the events of commands that ran on a workspace, and discard the recorded keys."""
         self._take_writes()
         events, self._events, self.keys, self._removed = self._events, [], [], []
-        return [event for event in events if event[0] != b"expired"]  # the group finds these itself
+        return [event for event in events if event[0] != b"expired"]  # The group reports expired keys itself.
 
     def end_change(self, index: int, author: Author | None = None) -> None:
-        """The entry with this index has ended, or the request of an author."""
+        """Publish the changes collected so far, at the end of an entry or of one connection's commands."""
         self._take_writes()
         if self.watchers:
             self._tell_watchers(self.keys + self._removed)
@@ -176,7 +179,7 @@ class ChangeRecorder:
 
 
 def recorder_of(keyspace: Keyspace) -> ChangeRecorder:
-    """Return the recorder of a keyspace, which starts now if there is none."""
+    """Return a keyspace's change recorder, creating and attaching it if necessary."""
     if not isinstance(keyspace.changes, ChangeRecorder):
         keyspace.changes = ChangeRecorder(keyspace, has_listeners=False)
     return keyspace.changes
@@ -184,13 +187,17 @@ def recorder_of(keyspace: Keyspace) -> ChangeRecorder:
 
 @lru_cache(maxsize=256)
 def _events_by_kind(kind: bytes, classes: str) -> list[bytes]:
-    """`kind`: a byte for the old record and one for the new (0 none, 1 plain, 2 expiring), then a command."""
+    """Return the enabled keyspace events for one kind of write made by C code.
+
+    `kind` is one byte each for the old and the new record (0 absent, 1 persistent, 2 expiring), followed by
+    the command name.
+    """
     records = None, bytes([STRING]), with_deadline(bytes([STRING]), 1)
     events = events_of(kind[2:], (), {b"": (records[kind[0]], records[kind[1]])})
     return [event for event, _key in events if CLASS_OF[event] in classes]
 
 
 def change_bytes(change: KeyChange) -> int:
-    """Return the memory that a change needs, about."""
+    """Estimate the bytes of memory that a recorded key change occupies."""
     keys = [*(change.keys or ()), *map(itemgetter(1), change.events)]
     return sum(map(len, keys)) + _NAME_BYTES * (len(keys) + 4)

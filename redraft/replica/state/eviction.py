@@ -1,7 +1,7 @@
-"""Which keys a group evicts: its leader chooses them, and an entry deletes them on all replicas.
+"""Key eviction: a group's leader chooses the keys, and a log entry deletes them on every replica.
 
-As in Redis, the choice is the worst of a sample.  The sample is the next keys in the order of SCAN, which is
-random, and the same on every engine.
+As in Redis, the victims are the best candidates of a sample.  The sample consists of the next keys in SCAN
+order, which is effectively random and the same on every engine.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from redraft.storage.engine.value_record import deadline_of, memory_bytes
 from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
 
 EVICTED_KEYS_MAX: Final = 500
-"""In one entry."""
+"""The maximum number of keys that one log entry evicts."""
 SAMPLE_MIN: Final = 64
 SAMPLE_MAX: Final = 2500
-"""Keys that are looked at for one entry: some milliseconds."""
+"""The maximum number of keys to sample for one eviction entry, which takes a few milliseconds."""
 NAMES_BYTES_MAX: Final = 1 << 20
 
 Score = Callable[[list[bytes]], Sequence[int]]
-"""Returns a number for each key; the highest is evicted first."""
+"""A function that scores each key for eviction.  The key with the highest score is evicted first."""
 
 
 def has_evictable_keys(keyspace: Keyspace, policy: str) -> bool:
-    """Whether an evicting policy finds keys in a keyspace."""
+    """Return whether a keyspace contains any key that the eviction policy may evict."""
     return (keyspace.volatile_count if policy.startswith("volatile") else keyspace.key_count) > 0
 
 
 def evict(keyspace: Keyspace, index: int, keys: Sequence[bytes]) -> int:
-    """Delete those of distinct keys that have not changed since `index`; return their number."""
+    """Evict the given distinct keys unless they changed after `index`, and return the number evicted."""
     evicted = [
         (slot, key)
         for slot, key in zip(slots_of_keys(keys), keys, strict=True)
@@ -49,12 +49,12 @@ def evict(keyspace: Keyspace, index: int, keys: Sequence[bytes]) -> int:
 
 
 def _is_free(keyspace: Keyspace, slot: int) -> bool:
-    """Whether neither a migration nor a transaction relies on the keys of a slot."""
+    """Return whether a slot is served by the group and has no keys locked by a transaction."""
     return slot not in keyspace.foreign and slot not in keyspace.transactions.locked
 
 
 class Sampler:
-    """Goes round and round through the keys of one group."""
+    """Samples eviction candidates by cycling through a group's keys."""
 
     __slots__ = ("_nth_slot", "_position")
 
@@ -62,7 +62,7 @@ class Sampler:
         self._nth_slot = self._position = 0
 
     def choose(self, keyspace: Keyspace, excess: int, policy: str, samples: int, score: Score) -> list[bytes]:
-        """Return keys to evict, of about `excess` bytes or as many as one entry takes."""
+        """Return keys whose eviction frees about `excess` bytes, up to the limits of one log entry."""
         samples = 1 if policy.endswith("random") else samples
         wanted = min(EVICTED_KEYS_MAX, excess * keyspace.key_count // keyspace.stored_bytes + 1)
         size = max(SAMPLE_MIN, wanted * samples)
@@ -95,14 +95,14 @@ class Sampler:
         return found
 
     def _volatile_keys(self, keyspace: Keyspace, count: int) -> list[bytes]:
-        """Where few keys have a deadline, the expiry queue adds the first ones of some slots."""
+        """Sample keys with an expiry time.  If too few turn up, add some slots' soonest-expiring keys."""
         sampled = self._next_keys(keyspace, count * keyspace.key_count // max(1, keyspace.volatile_count))
         found = [key for key in sampled if _deadline(keyspace, key)]
         queue = keyspace.expiry_queue
         paused: list[int] = []
         wanted = min(count, SAMPLE_MAX) // 2 - len(found)
         while len(paused) < wanted and (first := queue.first()) is not None:
-            if _deadline(keyspace, first[2]):  # else only its fields expire
+            if _deadline(keyspace, first[2]):  # A hash is also in the expiry queue if only its fields expire.
                 found.append(first[2])
             paused.append(first[1])
             queue.pause((first[1],))

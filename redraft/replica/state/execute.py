@@ -1,14 +1,13 @@
 """Executes batches of requests on a replica's keyspace.  This is the hot loop of the server.
 
 `execute_batch` takes the raw bytes of many requests and returns one reply for each.  Every command has a
-handler.  The most frequent ones also have a version in C (`execute_native`).  Both must give the same result:
-the tests run every sequence through each of them.
+Python handler, and the most frequent commands are also implemented in C (`execute_native`).  The two must
+give the same result, which the tests check by running command sequences through both.
 
-A failed request does not fail the batch: what its handler wrote is undone, and the reply is an error.  Some
-exceptions do propagate: ExpiredKeyError and NotCachedError from a read (see
-`redraft.storage.keyspace.keyspace` and `redraft.storage.engine.store_reader`), MemoryError, and errors of a
-disk that cannot be read or is damaged.  The last two concern this machine alone, so they must not become a
-reply that every replica would have to give.
+A failed request does not fail the batch: its writes are undone, and its reply is an error.  Some exceptions
+do propagate: ExpiredKeyError and NotCachedError from a read (see `redraft.storage.keyspace.keyspace` and
+`redraft.storage.engine.store_reader`), MemoryError, and disk errors.  The last two are local to this machine,
+so they must not become a reply, which would have to be the same on every replica.
 """
 
 from __future__ import annotations
@@ -60,23 +59,25 @@ configure(scan_table())
 _EXEC, _REDRAFT = (COMMAND_IDS[name] for name in (b"exec", b"redraft"))
 
 _PLAIN: Final = {number: command for number, command in enumerate(COMMANDS) if not command.subcommands}
-"""Commands without subcommands, by id."""
+"""Maps command ids to the commands that have no subcommands."""
 
 
 def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
-    """Execute the requests in `data` in order; return a reply for each.
+    """Execute the requests in `data` in order, and return a reply for each.
 
-    `data` holds complete, valid requests.  `runs` gives, for consecutive requests, their number and the
-    protocol of their replies (2 or 3); the numbers add up to the number of requests.  `ctx.begin` must have
-    been called for the entry or the batch of reads.  Requests for slots that are not served are refused
-    (`redraft.replica.state.slot_guard`).  When the batch has used up its steps or its room for replies,
-    `ctx.reply_bytes_left` is negative, and the remaining requests are not executed and have no replies.  The
-    first one always is.
+    `data` holds complete, valid RESP requests.  `runs` divides them into consecutive (count, RESP version)
+    pairs, which must cover all requests.  Call `ctx.begin` first, once per entry or batch of reads.  Requests
+    for slots that the group doesn't serve are refused (`redraft.replica.state.slot_guard`).
+
+    If the batch exhausts its work budget or its reply size limit, `ctx.reply_bytes_left` becomes negative,
+    and the remaining requests are neither executed nor answered.  These limits never stop the first request.
     """
-    if ctx.write and data.startswith(group_transactions.MARK, len(b"*4\r\n$7")):  # C would stop at once.
+    # The C executor would stop immediately at a transaction step.
+    if ctx.write and data.startswith(group_transactions.MARK, len(b"*4\r\n$7")):
         return execute_guarded(ctx, data, runs, execute_served, _execute_step)
     table = native_table(ctx)
-    if table is None or (ctx.write and not _is_open_for_writes(ctx)):  # refused requests must not open it
+    # Opening the keyspace may change replicated state, which a refused request must not do.
+    if table is None or (ctx.write and not _is_open_for_writes(ctx)):
         return _execute_checked(ctx, data, runs)
     _open_keyspace(ctx)
     replies, stop = execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=True)
@@ -103,7 +104,7 @@ def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]])
 
 
 def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
-    """Execute requests like `execute_batch`, given that all their slots are served."""
+    """Execute requests like `execute_batch`, but without checking slot ownership or locks."""
     _open_keyspace(ctx)
     if (table := native_table(ctx)) is not None:
         return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
@@ -122,7 +123,7 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
 
 
 def _room_after(ctx: Context, left: int, reply: bytes) -> int:
-    """Return the bytes for further replies; negative if the batch has used up these or its steps."""
+    """Return the reply bytes left after `reply`, or a negative number if the batch must stop."""
     if len(reply) > SMALL_REPLY_BYTES:
         left -= len(reply)
     budget = ctx.keyspace.budget
@@ -152,7 +153,7 @@ def _precision_of(version: int) -> Precision:
 
 
 def _is_open_for_writes(ctx: Context) -> bool:
-    """Whether `_open_keyspace` would change no replicated state."""
+    """Return whether the keyspace is set up for writes, so `_open_keyspace` changes no replicated state."""
     keyspace = ctx.keyspace
     return keyspace.modified is not None and keyspace.recent_writes.precision >= _precision_of(ctx.semantics)
 
@@ -164,7 +165,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         command = _PLAIN.get(number)
         if command is None or not command.accepts(len(words)):
             command = _find_any_command(number, words)
-        if command.semantics > ctx.semantics:  # replicas of older releases reply the same
+        if command.semantics > ctx.semantics:  # Reply exactly as a replica on an older release would.
             raise CommandError(_unknown_before(command, words, ctx.semantics))
         handler = command.handler
         assert handler is not None, f"{command.name!r} is executed by the node, not by a group"
@@ -217,7 +218,7 @@ def _unknown_before(command: Command, words: list[bytes], version: int) -> bytes
 
 
 def count_lookups(ctx: Context, command: Command, words: list[bytes]) -> None:
-    """Count the keys of a read as hits and misses."""
+    """Count each key of a read command as a keyspace hit or miss."""
     keyspace = ctx.keyspace
     for at in (1,) if command.keys == (1, 1, 1) else command.key_positions(words):
         if keyspace.engine.get(ctx.slot_of(words[at]), words[at]) is not None:
@@ -256,7 +257,10 @@ def _transaction(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> bytes:
-    """C begins only short transactions of light commands, so the rest of one is always admitted."""
+    """Finish a MULTI block that the C executor started but could not complete.
+
+    C only starts short blocks of cheap commands, so the remainder always passes the budget check.
+    """
     return _as_transaction(
         ctx, rest[2], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
     )
@@ -267,7 +271,8 @@ def _as_transaction(ctx: Context, requests: bytes, run: Callable[[transaction.Ex
         _admit(ctx, requests)
     except CommandError as refused:
         return error(exec_aborted(refused.reply[1:]))
-    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False  # all see the same state
+    # Incremental reads are disabled, because all commands of a transaction must see the same state.
+    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False
     try:
         return run(_execute_segment)
     finally:
@@ -290,7 +295,8 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     """Execute a step of a transaction over several groups, as a request of its own."""
     _open_keyspace(ctx)
     ctx.slot, ctx.proto = -1, 2
-    long_replies, ctx.long_replies = ctx.long_replies, -1  # The step needs its commands' replies whole.
+    # A transaction step embeds its commands' replies, so they can't be streamed.
+    long_replies, ctx.long_replies = ctx.long_replies, -1
     reply = _execute(ctx, _REDRAFT, words)
     ctx.long_replies = long_replies
     ctx.reply_bytes_left = _room_after(ctx, ctx.reply_bytes_left, reply)
@@ -306,9 +312,9 @@ def _lookup(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
-    """Execute requests of a transaction, whose reply can't be sent in parts.
+    """Execute some requests of a transaction, none of which can be postponed.
 
-    So when the replies have used up `ctx.reply_bytes_left`, reads get an error; writes are still executed.
+    Once the replies have used up `ctx.reply_bytes_left`, reads get an error but writes are still executed.
     """
     budget, ((count, proto),) = ctx.keyspace.budget, runs
     batch_end, budget.batch_end, ctx.is_admitted = budget.batch_end, -UNLIMITED, True
@@ -338,8 +344,7 @@ def _may_grow(requests: bytes) -> bool:
 _TRANSACTION: Final = replace(
     COMMANDS[_EXEC], arity=-5, kind=CommandKind.READ, handler=_transaction, cost=PLAIN
 )
-"""EXEC with arguments: a whole transaction, as nodes send it to a group.  EXEC from clients has no arguments.
-"""
+"""The internal form of EXEC, whose arguments carry a whole MULTI block from a node to a group."""
 
 _INTERNAL: Final = {
     **INTERNAL,
@@ -347,4 +352,4 @@ _INTERNAL: Final = {
     group_reads.NAME: replace(INTERNAL[group_reads.NAME], handler=_lookup),
     group_transactions.NAME: replace(INTERNAL[group_transactions.NAME], handler=_transaction_step),
 }
-"""With the handlers that execute other requests."""
+"""The table of internal commands, completed with the handlers that execute nested requests."""

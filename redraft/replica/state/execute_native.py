@@ -1,4 +1,4 @@
-"""Executes batches on the engine in C (`native/engine/batch.h`), and tells it the limits of the handlers."""
+"""Runs request batches in the C executor (`native/engine/batch.h`), with the Python handlers' limits."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 
 class Limits(NamedTuple):
-    """The struct `limits` of `native/engine/batch.h`."""
+    """The size limits and options of the C executor.  Mirrors `limits` in `native/engine/batch.h`."""
 
     small_reply_bytes: int = SMALL_REPLY_BYTES
     large_reply_bytes: int = LARGE_REPLY_BYTES
@@ -49,7 +49,7 @@ class Limits(NamedTuple):
     search_members: int = elements.READ_BATCH_SIZE
     packed_members: int = PACKED_MEMBERS_MAX
     packed_bytes: int = PACKED_STRING_BYTES_MAX
-    # of the compact encodings:
+    # These are the size limits of the compact encodings.
     hash_fields: int = DEFAULT_SETTINGS.hash_max_listpack_entries
     hash_bytes: int = DEFAULT_SETTINGS.hash_max_listpack_value
     set_members: int = DEFAULT_SETTINGS.set_max_listpack_entries
@@ -66,13 +66,13 @@ class Limits(NamedTuple):
     flat_string_bytes: int = FLAT_BYTES_MAX
     sparse_sketch_bytes: int = DEFAULT_SETTINGS.hll_sparse_max_bytes
     write_set_bytes: int = 2 * TRANSACTION_BYTES_MAX
-    """A larger one goes to its handler."""
+    """The size of the largest write set that C applies.  Larger write sets go to the Python handler."""
     packs: bool = True
-    """Whether new collections are packed."""
+    """Whether new collections start in the compact encoding, packed into their key's record."""
     shortest_doubles: bool = True
 
     def adapted(self, version: int, settings: EntrySettings) -> Limits:
-        """Return those for a semantics version, and for the settings of an entry."""
+        """Return a copy of the limits, adjusted to a semantics version and an entry's settings."""
         is_release_0_1 = version < semantics.RELEASE_0_2
         return self._replace(
             hash_fields=settings.hash_max_listpack_entries,
@@ -94,7 +94,7 @@ class Limits(NamedTuple):
         )
 
     def pack(self) -> bytes:
-        """Return the bytes of the struct."""
+        """Encode the limits in the memory layout of the C struct."""
         return struct.pack(f"{len(self)}Q", *self)
 
 
@@ -107,15 +107,15 @@ def _adapted(limits: bytes, version: int, settings: EntrySettings) -> bytes:
 
 
 def native_limits(version: int, settings: EntrySettings) -> bytes:
-    """Return the limits for C, given a semantics version."""
+    """Return the packed limits of the C executor for a semantics version and an entry's settings."""
     is_usual = version == semantics.NEWEST and settings is DEFAULT_SETTINGS
     return LIMITS if is_usual else _adapted(LIMITS, version, settings)
 
 
 def native_table(ctx: Context) -> Table | None:
-    """Return the table on which C may execute the context's commands; None: all need their handlers.
+    """Return the table on which C may execute the context's commands, or None if Python must run them.
 
-    C refuses nothing for want of memory, and records no misses.
+    The C executor can't reject commands with -OOM, call an interceptor or record key misses.
     """
     keyspace = ctx.keyspace
     if (ctx.write and (ctx.deny_oom or keyspace.interceptor is not None)) or ctx.reply_bytes_left < 0:
@@ -128,7 +128,10 @@ def native_table(ctx: Context) -> Table | None:
 
 
 def _observed_slots(ctx: Context) -> Container[int] | None:
-    """Return the slots whose writes a migration or a long read has to see: C keeps no journal for them."""
+    """Return the slots whose writes a migration or a long read must observe, or None if there are none.
+
+    Observers read the undo journal, which the C executor doesn't keep.
+    """
     keyspace = ctx.keyspace
     if not ctx.write or (keyspace.tracker is None and not keyspace.readers):
         return None
@@ -150,15 +153,17 @@ def execute_native(
     *,
     checks_slots: bool,
 ) -> tuple[list[bytes], int]:
-    """Execute requests; `execute` gets those that C declines.  Return the replies, and where it has stopped.
+    """Execute requests in C, and pass those that C doesn't support to `execute`.
 
-    With `checks_slots` it stops at the first request that is not certainly served; -1: there is none.
+    Return the replies, and the offset in `data` at which a slot check stopped execution, or -1.  With
+    `checks_slots`, execution stops at the first request whose slots may be locked or not served.
     """
     commands: list[int] = []
 
     def declined(position: int, proto: int, words: list[bytes]) -> bytes | None:
         nonlocal commands
-        if checks_slots and words[0] == b"REDRAFT":  # saves the scan
+        # An internal command always stops the C executor, so there is no need to parse the batch.
+        if checks_slots and words[0] == b"REDRAFT":
             return None
         if not commands:
             commands = scan_args(data)[0]

@@ -1,12 +1,12 @@
-"""One group's part of many clients' reads over several groups (`redraft.transactions.reads`).
+"""A group's side of batched cross-group reads (`redraft.transactions.reads`).
 
     REDRAFT LOOKUP index requests keys    -> a bulk string with `Found`
 
-Both lists are in MessagePack, and `keys` has the keys of all requests.  A request gets no reply if one of its
-keys has changed after `index`, is locked or is not served.  It does not hold up the others.  A lookup is
-never part of an entry.  As requests may be sent again, the node that asks counts the hits and misses.
+Both lists are MessagePack, and `keys` contains the keys of all requests.  A request gets no reply if one of
+its keys has changed after `index`, is locked or is not served, but the other requests are still answered.  A
+lookup is never logged.  Requests may be retried, so the coordinator counts the keyspace hits and misses.
 
-Releases 0.2 and 0.3 send the name of a command in place of `requests`, which is executed for each key.
+Releases 0.2 and 0.3 send a command name in place of `requests`, and that command is executed for each key.
 """
 
 from __future__ import annotations
@@ -31,21 +31,24 @@ from redraft.replica.state.request_slots import keys_of_requests
 NAME: Final = b"LOOKUP"
 NO_REPLY: Final = b""
 LIMIT_CODES: Final = (b"-ERR", b"-OOM")
-"""Such an error may be due to limits that the requests share.  The lookup fails, and each is tried alone."""
+"""The error prefixes that may result from limits shared by all requests of a batched lookup.
+
+Such an error fails the whole lookup, and each request is then retried on its own.
+"""
 
 _HEAD: Final = b"*5\r\n" + bulk(b"REDRAFT") + bulk(NAME)
 _ERROR: Final = ord("-")
 
 
 class Found(msgspec.Struct, array_like=True):
-    """What a group has found."""
+    """A group's reply to REDRAFT LOOKUP."""
 
     index: int
-    """The last entry that it had applied."""
+    """The group's applied index at the time of the lookup."""
     replies: list[bytes]
     """The reply to each request, or only to the first ones if the replies are large."""
     missing: set[bytes]
-    """The keys that don't exist."""
+    """The looked-up keys that don't exist, for counting keyspace misses."""
 
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -53,34 +56,32 @@ _decode_found: Final = msgspec.msgpack.Decoder(Found).decode
 
 
 def encode_lookup(index: int, requests: Sequence[bytes], keys: Sequence[bytes]) -> bytes:
-    """Return the request."""
     return encode_request([b"REDRAFT", NAME, b"%d" % index, *map(msgspec.msgpack.encode, (requests, keys))])
 
 
 def keys_of_lookup(request: bytes) -> list[bytes]:
-    """Return the keys of such a request, and none for any other."""
+    """Return the keys of a REDRAFT LOOKUP request, or an empty list for any other request."""
     return _decode_list(split_request(request)[4]) if request.startswith(_HEAD) else []
 
 
 def requests_of_lookup(words: list[bytes]) -> list[bytes]:
-    """Return the requests that a lookup of any release executes."""
+    """Return the requests inside a REDRAFT LOOKUP, in the current format or that of older releases."""
     if words[3].isalpha():
         return [encode_request([words[3], key]) for key in _decode_list(words[4])]
     return _decode_list(words[3])
 
 
 def decode_found(reply: bytes) -> Found:
-    """Read the reply."""
     return _decode_found(memoryview(reply)[reply.index(b"\n") + 1 : -2])
 
 
 def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
-    """Execute the request."""
+    """Execute a REDRAFT LOOKUP, and return the encoded `Found` as a bulk string."""
     assert not ctx.write, "the replies depend on the memory that is left for them"
     keys, requests = _decode_list(words[4]), requests_of_lookup(words)
     left_out = []
     if unsettled := _unsettled(ctx, keys, int(words[2])):
-        # Another argument that equals such a key only costs its client a try.
+        # This also matches a non-key argument that equals an unsettled key, which only causes a retry.
         left_out = [at for at, each in enumerate(requests) if not unsettled.isdisjoint(split_request(each))]
         keys = [key for key in keys if key not in unsettled]
     for at in reversed(left_out):
@@ -89,7 +90,7 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     for at in left_out:
         if at <= len(found.replies):
             found.replies.insert(at, NO_REPLY)
-    if words[3].isalpha():  # MGET has a null for a key of another type.
+    if words[3].isalpha():  # MGET returns null for a key that isn't a string.
         found.replies = [NIL[ctx.proto] if reply == error(WRONG_TYPE) else reply for reply in found.replies]
     encoded = msgspec.msgpack.encode(found)
     ctx.check_reply_size(len(encoded))
@@ -97,7 +98,7 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
 
 
 def _unsettled(ctx: Context, keys: list[bytes], index: int) -> set[bytes]:
-    """Return the keys whose requests get no reply."""
+    """Return the keys that have changed after `index`, or that are locked, reserved or not served."""
     keyspace = ctx.keyspace
     guarded, modified = keyspace.guarded or (), keyspace.modified
     if keyspace.index <= index and not guarded:
@@ -111,7 +112,7 @@ def _unsettled(ctx: Context, keys: list[bytes], index: int) -> set[bytes]:
 
 
 def _execute(ctx: Context, requests: list[bytes], keys: list[bytes], execute: Execute) -> Found:
-    """Execute requests until their replies are large, or one would have to be made in slices."""
+    """Execute a lookup's requests until the replies grow too large or a read must run incrementally."""
     keyspace, engine = ctx.keyspace, ctx.keyspace.engine
     engine.expect_keys(keys)
     left, long_replies, misses = ctx.reply_bytes_left, ctx.long_replies, keyspace.misses
@@ -122,10 +123,12 @@ def _execute(ctx: Context, requests: list[bytes], keys: list[bytes], execute: Ex
         if isinstance(last := replies[-1], LongRead):
             last.slices.close()
         replies = [whole(reply) for reply in replies if not isinstance(reply, LongRead)]
-    ctx.reply_bytes_left, ctx.long_replies = left, long_replies  # The caller counts the one reply.
+    # The caller charges the combined reply against the size limit.
+    ctx.reply_bytes_left, ctx.long_replies = left, long_replies
     if failed := [reply for reply in replies if reply[0] == _ERROR and reply.startswith(LIMIT_CODES)]:
         raise CommandError.of(failed[0])
-    if has_missed and len(replies) < len(requests):  # The other values may be large, and on disk.
+    # Don't look up the keys of unanswered requests, whose values may be large and on disk.
+    if has_missed and len(replies) < len(requests):
         keys = keys_of_requests(b"".join(requests[: len(replies)])) or []
     records = map(engine.get, slots_of_keys(keys), keys) if has_missed else ()
     return Found(keyspace.index, replies, set(compress(keys, map(not_, records))))

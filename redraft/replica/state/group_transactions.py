@@ -1,7 +1,7 @@
-"""Transactions over several groups, as each of their groups sees them.
+"""A group's side of cross-group transactions: the protocol steps that it applies from its log.
 
-There is no coordinator.  Every group votes by an entry of its own log, and a transaction is committed once
-all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commit", 2006).  The steps:
+The coordinator stores nothing.  Each group votes with an entry in its own log, and a transaction is committed
+once all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commit", 2006):
 
     REDRAFT TRANSACTION PREPARE id mode groups branches  -> YES [left out], or why not
     REDRAFT TRANSACTION COMMIT id [left out]             -> a bulk string with the replies, or UNKNOWN
@@ -9,52 +9,52 @@ all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commi
     REDRAFT TRANSACTION ASK id                           -> YES [left out] or NO, the group's vote
     REDRAFT TRANSACTION FORGET id ...                    -> OK
 
-`branches` has a `Branch` for each client that shares the transaction, in the same order in all `groups`; it
-is in MessagePack, like the replies.  PREPARE checks the branches' conditions, then locks their keys: until
-COMMIT or ABORT no command on them is executed, so nobody sees or changes them in between, and none expires.
+`branches` contains a `Branch` for each client that shares the transaction, in the same order in all `groups`.
+Branches and replies are MessagePack.  PREPARE checks the memory limit and the branches' conditions, then
+locks every key that they read, write or watch.  Until COMMIT or ABORT, no command can use those keys and none
+of them expires.  Transactions that commute may share a lock (`redraft.replica.state.shared_locks`).  COMMIT
+executes the branches as of the time of the vote, and keeps the replies until FORGET.
 
-From release 0.4 on, COMMIT also uses the settings and the clock offset of the vote, so its replies can be
-predicted (`redraft.replica.state.prediction`).  And PREPARE may have a time before `branches`: the reply is
-CHANGED if the entry's time is later (`redraft.transactions.read_set`).
+In mode ALL, a group refuses unless it can lock all branches.  In mode SOME, it leaves out the branches that
+it can't lock and lists their positions, which is a no vote for those branches.  COMMIT executes the branches
+that no group left out.
 
-Transactions that commute may lock a key together (`redraft.replica.state.shared_locks`).
+Since release 0.4, COMMIT also uses the settings, clock offset and semantics version of the vote, so its
+replies can be predicted (`redraft.replica.state.prediction`).  PREPARE may also carry a time before
+`branches`, and returns CHANGED if the entry's time is later (`redraft.transactions.read_set`).
 
-In the mode ALL a group refuses unless it can lock all branches.  In the mode SOME it leaves out those that it
-can't lock, and names their positions: for these its vote is no.  COMMIT executes the branches that no group
-has left out.
+A transaction that must read before it knows what to write may lock its keys first:
 
-Some transactions can't say what they write before they have read.  They may lock their keys first:
-
-    REDRAFT TRANSACTION LOCK id branches              -> a bulk string with the replies; they only read
-    REDRAFT TRANSACTION RENEW id                      -> OK; its node is still at work
+    REDRAFT TRANSACTION LOCK id branches     -> a bulk string with the replies; the branches only read
+    REDRAFT TRANSACTION RENEW id             -> OK; the coordinator is still working
     REDRAFT TRANSACTION PREPARE id LOCKED|WRITES groups branches
-    REDRAFT TRANSACTION UNLOCK id                     -> YES if the lock has held until now, else NO
+    REDRAFT TRANSACTION UNLOCK id            -> YES if the lock was held throughout, else NO
 
-A lock is no vote: it may be ended by anybody, and PREPARE is answered with NO then.  In the mode LOCKED the
-branches may have more keys, which it checks and locks.  In the mode WRITES the transaction has had all its
-locks at one instant, so the group unlocks the keys that were only read (two-phase locking).  UNLOCK ends a
-transaction that writes nothing.  WRITES and UNLOCK are sent from release 0.3 on.
+LOCK grants a lease, not a vote.  Any node may end the lease, and PREPARE then returns NO.  In mode LOCKED,
+the branches may have additional keys, which PREPARE checks and locks.  In mode WRITES, the transaction has
+already held all its locks at once, so the group unlocks the keys that were only read (two-phase locking).
+UNLOCK ends a read-only transaction.  WRITES and UNLOCK are sent since release 0.3.
 
-Who waits for locked keys has a place in a queue, so that nobody waits for ever:
+To prevent starvation, transactions queue for locked keys:
 
-    REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if it may lock them now, else OK
-    REDRAFT TRANSACTION KEEPFREE slots          -> OK; for other commands, which don't lock
-    REDRAFT TRANSACTION CONTEND milliseconds    -> OK; coordinators should hurry (from release 0.4 on)
-    REDRAFT TRANSACTION UNCLAIM "id ..."        -> OK; ends places on a standby, whose clock stands still
+    REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if the keys may be locked now, else OK
+    REDRAFT TRANSACTION KEEPFREE slots          -> OK; briefly bars new locks, for waiting commands
+    REDRAFT TRANSACTION CONTEND milliseconds    -> OK; asks coordinators not to delay COMMIT (since 0.4)
+    REDRAFT TRANSACTION UNCLAIM "id ..."        -> OK; ends claims on a standby, whose clock stands still
 
-CLAIM takes the last place, or renews the one that the transaction has.  Without keys it is about all of the
-slots.
+CLAIM joins the end of the queue, or renews the transaction's place, for `CLAIM_MS`.  Without keys, it covers
+the whole slots.
 
-A key that has an element for a blocked client can't be locked (`redraft.commands.blocking.reserved_keys`).
-The reply is RESERVED then: the transaction must not wait with its other locks, which that client may need.
+A key that is reserved for a blocked client can't be locked (`redraft.commands.blocking.reserved_keys`).  The
+reply is RESERVED, and the transaction must release its other locks, which that client may need.
 
-Why all groups end a transaction in the same way:
+All groups reach the same outcome because of these rules:
 
-- The first vote counts.  A group that is asked before it has voted votes no, for good: ASK is an entry, too.
-- Only COMMIT and ABORT unlock, never a timer.  Who sends them knows all votes, or one that is no.
-- A yes is forgotten only after all groups have executed COMMIT: until then somebody may ask for it.
-- A no that was given to ASK is forgotten only when no PREPARE can come any more: its node knows that all were
-  answered; or it was removed or has started again (`redraft.replica.sessions`).
+- A group's first vote is final.  ASK is logged too, and a group that hasn't voted by then votes no.
+- Only COMMIT and ABORT release a vote's locks, never a timer.  Their sender knows all votes, or a no.
+- A yes is forgotten only after all groups have executed COMMIT, because until then recovery may ask for it.
+- A no given to ASK is forgotten only when no PREPARE can still arrive: the coordinator knows that every
+  PREPARE was answered, or it has been removed or restarted (`redraft.replica.sessions`).
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ from redraft.topology.slots import decode_slots
 
 NAME: Final = b"TRANSACTION"
 MARK: Final = b"\r\nREDRAFT\r\n$%d\r\n%b\r\n" % (len(NAME), NAME)
-"""Stands in every batch with such a step."""
+"""The bytes that occur in every request batch that contains a step of a cross-group transaction."""
 
 ALL: Final = b"ALL"
 SOME: Final = b"SOME"
@@ -93,44 +93,44 @@ WRITES: Final = b"WRITES"
 YES: Final = simple(b"YES")
 NO: Final = simple(b"NO")
 UNKNOWN: Final = simple(b"UNKNOWN")
-"""To COMMIT: the transaction has ended and is forgotten."""
+"""The reply to COMMIT if the group has no yes vote, as when the transaction is already forgotten."""
 CHANGED: Final = simple(b"CHANGED")
-"""To PREPARE: a watched key has changed."""
+"""The reply to PREPARE or LOCK if a watched key has changed."""
 UNMET: Final = simple(b"UNMET")
-"""To PREPARE: a key exists that must not."""
+"""The reply to PREPARE or LOCK if a key exists that the transaction requires to be absent."""
 RESERVED: Final = simple(b"RESERVED")
-"""To PREPARE and LOCK: a blocked client goes first."""
+"""The reply to PREPARE or LOCK if a key is reserved for a blocked client, which has priority."""
 
 KEPT_FREE_MS: Final = 50
-"""How long slots stay free for commands that have waited: most locks are shorter."""
+"""How long KEEPFREE bars new locks so that waiting commands can run.  Most existing locks end sooner."""
 
 Runs = list[tuple[int, list[bytes]]]
-"""Requests in order, each list with the protocol of its replies."""
+"""Consecutive requests, grouped as (RESP version of the replies, requests)."""
 MayGrow = Callable[[bytes], bool]
-"""Whether requests may need more memory."""
+"""A function that returns whether encoded requests may add data, and so must respect `maxmemory`."""
 Admit = Callable[[Context, bytes], None]
-"""Raises CommandError if requests exceed the budget together."""
+"""A function that raises CommandError if a transaction's requests would together exceed the budget."""
 
 _REQUESTS, _WHOLE_SLOTS = attrgetter("requests"), attrgetter("whole_slots")
 _decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
 _decode_replies: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
-# ---- the words of steps and replies ----
+# ---- encoding steps and replies ----
 
 
 def encode_step(step: bytes, *words: bytes) -> list[bytes]:
-    """Return the words of a step."""
+    """Return the arguments of the REDRAFT TRANSACTION command for a protocol step."""
     return [b"REDRAFT", NAME, step, *words]
 
 
 def encode_branches(branches: Sequence[Branch]) -> bytes:
-    """Return the last word of PREPARE and LOCK."""
+    """Encode a transaction's branches as the last argument of PREPARE or LOCK."""
     return msgspec.msgpack.encode(branches)
 
 
 def locks_of_step(words: Sequence[bytes]) -> tuple[list[int], list[bytes] | None]:
-    """Return the slots and the keys that a step may lock; None: all keys of the slots."""
+    """Return the slots and keys that a transaction step may lock.  None means all keys in those slots."""
     return locks_of(_decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ())
 
 
@@ -142,17 +142,17 @@ def branches_of_step(transactions: GroupVotes, words: Sequence[bytes]) -> Sequen
 
 
 def decode_replies(reply: bytes) -> list[bytes]:
-    """Return the reply to each request that COMMIT or LOCK has executed."""
+    """Decode the reply to COMMIT or LOCK into the replies of the individual requests."""
     return _decode_replies(memoryview(reply)[reply.index(b"\n") + 1 : -2])
 
 
 def is_yes(vote: bytes) -> bool:
-    """Whether a reply to PREPARE or ASK is a yes, at least for some branches."""
+    """Return whether a reply to PREPARE or ASK is a yes vote for at least some branches."""
     return vote.startswith(b"+YES")
 
 
 def left_out_by(votes: Iterable[bytes]) -> list[bytes]:
-    """Return the last words of COMMIT, given the yes of each group."""
+    """Return the positions of the branches that any group's yes vote left out, as COMMIT's arguments."""
     return sorted({word for vote in votes for word in vote.split()[1:]})
 
 
@@ -166,7 +166,7 @@ def _yes(vote: Vote) -> bytes:
 def execute_step(
     ctx: Context, words: list[bytes], execute: Execute, may_grow: MayGrow, admit: Admit
 ) -> bytes:
-    """Carry out a step of a transaction."""
+    """Execute a REDRAFT TRANSACTION command from the log, and return its reply."""
     assert ctx.write, "only entries may change a transaction"
     step, transactions = words[2], ctx.keyspace.transactions
     if step == b"FORGET":
@@ -229,12 +229,13 @@ def _prepare(
     branches: list[Branch],
     admit: Admit,
 ) -> bytes:
-    """Vote."""
+    """Check a transaction's branches, lock their keys and vote yes, or return the reason for refusing."""
     vote = ctx.keyspace.transactions.votes.get(transaction_id)
     left_out: list[int] = []
     if vote is not None and vote.phase is Phase.LOCKED and mode == WRITES:
         (slots, keys), clock_ms = locks_of(branches), vote.clock_ms
-        slots = slots or vote.slots[:1]  # only locked slots keep a group from being merged away with its vote
+        # The vote must lock at least one slot, or the group could be merged away and the vote lost.
+        slots = slots or vote.slots[:1]
         _end(ctx, transaction_id)
     elif vote is not None and vote.phase is Phase.LOCKED:
         slots, keys, clock_ms = vote.slots, vote.keys, vote.clock_ms
@@ -248,7 +249,7 @@ def _prepare(
                 return objection
             slots, keys = slots + more_slots, keys + more
     elif vote is not None or mode in {LOCKED, WRITES}:
-        return NO  # somebody has asked before, or has ended the transaction after LOCK
+        return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
         taken = branches
@@ -265,7 +266,8 @@ def _prepare(
             left_out = [at for at, is_free in enumerate(free) if not is_free]
             taken = [branch for branch, is_free in zip(branches, free, strict=True) if is_free]
             slots, keys = locks_of(taken)
-            if not slots:  # as above
+            # A yes vote without a locked slot would not prevent the group from being merged away.
+            if not slots:
                 return refusal
         if objection := _check(ctx, taken):
             return objection
@@ -279,7 +281,7 @@ def _prepare(
 
 
 def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute) -> bytes:
-    """Read what the transaction depends on, and lock the keys."""
+    """Execute a transaction's reads and lock its keys under a lease, without voting."""
     if transaction_id in ctx.keyspace.transactions.votes:
         return NO
     slots, keys = locks_of(branches)
@@ -292,14 +294,14 @@ def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], e
 
 
 def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], execute: Execute) -> bytes:
-    """Execute the branches, once."""
+    """Execute a prepared transaction's branches.  A repeated COMMIT returns the stored replies."""
     transactions = ctx.keyspace.transactions
     vote = transactions.votes.get(transaction_id)
     if vote is None or vote.phase in {Phase.REFUSED, Phase.LOCKED}:
         return UNKNOWN
     if vote.phase is Phase.COMMITTED:
         return vote.reply
-    _end(ctx, transaction_id)  # first, as SCAN and SORT look for locks themselves
+    _end(ctx, transaction_id)  # Unlock before executing, because SCAN and SORT check for locks themselves.
     reply = _execute_branches(ctx, runs_of(vote.branches, left_out), vote, execute)
     committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
     transactions.set(transaction_id, committed)
@@ -310,7 +312,7 @@ def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], exe
 
 
 def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
-    """Return the vote, which is no if there was none."""
+    """Return the group's vote on a transaction, voting no if it hasn't voted yet."""
     transactions = ctx.keyspace.transactions
     vote = transactions.votes.get(transaction_id)
     if vote is not None and vote.phase in {Phase.PREPARED, Phase.COMMITTED}:
@@ -322,18 +324,19 @@ def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
 
 
 def _abort(ctx: Context, transaction_id: TransactionId) -> bytes:
-    """Forget all of a transaction but a no."""
+    """Release a transaction's locks and its place in the lock queue.  A recorded no vote is kept."""
     transactions = ctx.keyspace.transactions
     if transactions.claims.pop(transaction_id, None) is not None:
         transactions.releases += 1
     vote = transactions.votes.get(transaction_id)
     if vote is not None and vote.phase is not Phase.REFUSED:
-        # If it was committed, others have forgotten it already, and so all have executed it.
+        # A committed transaction only gets ABORT if another group has already forgotten it, which means that
+        # all groups have executed it.
         _end(ctx, transaction_id)
     return OK
 
 
-# ---- what they have in common ----
+# ---- shared by the steps ----
 
 
 def _may_lock(
@@ -358,12 +361,13 @@ def _refusal(
     locks: tuple[list[int], list[bytes] | None],
     shared: SharedLocks | None = None,
 ) -> bytes | None:
-    """Return why branches can't have their locks now."""
+    """Return REFUSED or RESERVED if the branches can't lock their keys now, or None if they can."""
     if not _may_lock(ctx, transaction_id, *locks):
         slots, keys = locks
         is_free = ctx.semantics >= semantics.RELEASE_0_3 and not ctx.keyspace.transactions.locks(slots, keys)
         if is_free and _is_reserved(ctx, keys or ()):
-            return RESERVED  # its place in the queue would keep the woken client from its element
+            # If the transaction queued for the key, it would keep the woken client from its element.
+            return RESERVED
         if shared is None or keys is None or not _may_lock(ctx, transaction_id, slots, []):
             return REFUSED
         if ctx.keyspace.transactions.has_to_wait(transaction_id, slots, keys, ctx.now_ms) or not all(
@@ -374,7 +378,7 @@ def _refusal(
 
 
 def _check(ctx: Context, branches: Sequence[Branch]) -> bytes | None:
-    """Return why branches can't be executed; nobody has locked their keys."""
+    """Return CHANGED or UNMET if a branch's precondition fails, or None if all preconditions hold."""
     for branch in branches:
         if branch.watched and transaction.has_changed(ctx, branch.watched):
             return CHANGED
@@ -396,7 +400,10 @@ def _end(ctx: Context, transaction_id: TransactionId) -> None:
 
 
 def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
-    """Execute branches as of the vote, which has decided: nothing else in this entry may make them fail."""
+    """Execute a transaction's branches with the time and settings of its vote, and a fresh budget.
+
+    The outcome is already decided, so nothing else in the current entry may make the branches fail.
+    """
     keyspace, budget = ctx.keyspace, ctx.keyspace.budget
     of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left
     ctx.now_ms, ctx.deny_oom, ctx.is_decided = vote.clock_ms, False, True
@@ -416,7 +423,7 @@ def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) ->
 
 
 def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:
-    """Return the branches' requests in order, those together whose replies have the same protocol."""
+    """Return the requests of the branches not in `left_out`, grouped into runs by RESP version."""
     requests: list[bytes] = []
     resp3: set[int] = set()
     for branch in [each for at, each in enumerate(branches) if at not in left_out] if left_out else branches:

@@ -1,6 +1,7 @@
-"""Commands that only nodes send to groups.  Clients cannot: a node executes their REDRAFT commands itself.
+"""The internal REDRAFT subcommands that nodes send to groups.
 
-These commands are not in the command table, so COMMAND does not list them and MULTI does not queue them.
+Clients can't reach them, because a node executes a client's REDRAFT commands itself.  They are not in the
+command table, so COMMAND doesn't list them and MULTI doesn't queue them.
 """
 
 from __future__ import annotations
@@ -84,6 +85,8 @@ INTERNAL: Final[dict[bytes, Command]] = {
         handler=keyspace_commands.slots,
     ),
 }
-"""By the word after REDRAFT, upper case.  They may run as reads: their handlers check that reads change
-nothing.
+"""Maps the uppercase word after REDRAFT to the internal command.
+
+A command that may run either as a read or from the log is flagged `readonly`, and its handler checks that a
+read changes nothing.
 """

@@ -1,6 +1,6 @@
-"""The events of keyspace notifications, derived from a command's row and the keys that it has written.
+"""Derives keyspace notification events from the command table and the keys that a command wrote.
 
-Handlers name only those that do not show in a key's record (`Keyspace.notify`).
+Handlers report only the events that can't be inferred from a key's record (`Keyspace.notify`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from redraft.commands.table.all_commands import ROWS
 from redraft.storage.engine.value_record import deadline_of
 
 Written = tuple[bytes | None, bytes | None]
-"""The record of a key before a command, and after it."""
+"""A key's stored record before and after a command, with None if the key didn't exist."""
 
 _EVENT_OF: Final = {
     name: own if row.event is None and (own := name.replace(b"|", b"-")) in CLASS_OF else row.event
@@ -23,9 +23,9 @@ _EVENT_OF: Final = {
 }
 _KEEPS_EXPIRY: Final = {name: row.keeps_expiry for name, row in ROWS.items() if row.keeps_expiry}
 _REPLACING: Final = frozenset((b"del", b"expire", b"incrby", b"incrbyfloat", b"set"))
-"""If these or a ...store leave no key, there is only `del`."""
+"""The events that are replaced by `del` if the command leaves no key, as are all `...store` events."""
 _ADDING: Final = frozenset((b"copy_to", b"restore"))
-"""These make a new key even in place of another."""
+"""The events that are preceded by `new` even if the command overwrote an existing key."""
 
 
 def events_of(name: bytes, words: Sequence[bytes], written: Mapping[bytes, Written]) -> Iterator[KeyEvent]:

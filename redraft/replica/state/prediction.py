@@ -1,12 +1,15 @@
 """Predicts the replies to a prepared transaction, so that its clients need not wait for COMMIT.
 
-The keys are locked from the vote on, and COMMIT executes the commands with the vote's time and settings.  So
-any replica that has the vote gets the same replies by executing them on an overlay, whose writes are dropped.
+The coordinator executes the commands on an overlay of its own replica, and discards the writes.  The result
+equals that of COMMIT for these reasons:
 
-There is no prediction for commands that draw random numbers, cover whole slots, need data from a disk, or are
-so much work that executing them twice would take longer than another round.
+- The replica has applied the vote, so the keys are locked.  Locked keys are neither expired nor evicted, and
+  transactions that share a lock don't affect each other's replies.
+- Both use the time, clock offset, settings and semantics version that are stored in the vote.
+- Both skip the branches that any group left out.
 
-Nothing here changes a keyspace.  Only the transaction's coordinator uses the result.
+There is no prediction for commands that draw random numbers, cover whole slots, need data from disk, or are
+so expensive that executing them twice would take longer than another round of replication.
 """
 
 from __future__ import annotations
@@ -29,14 +32,14 @@ from redraft.storage.keyspace.group_votes import Branch, Vote, locks_of
 from redraft.storage.keyspace.keyspace import Keyspace
 
 PREDICTED_KEYS_MAX: Final = 64
-"""A key counts once for each command that names it.  Like the other limits, this one is for each group."""
+"""The most keys per group for which replies are predicted.  A key counts once per command that names it."""
 PREDICTED_BYTES_MAX: Final = 64 * KIB
-"""This limits the requests, and separately their replies."""
+"""The per-group size limit for predicting replies, applied separately to the requests and the replies."""
 PREDICTED_STEPS_MAX: Final = 10_000
 
 
 def is_worth_predicting(branches: Sequence[Branch]) -> bool:
-    """Whether a group's branches are short, and are not a write set, whose reply is known anyway."""
+    """Return whether a group's branches are small, and not a write set, whose reply is already known."""
     keys = locks_of(branches)[1]
     if keys is None or len(keys) > PREDICTED_KEYS_MAX:
         return False
@@ -58,6 +61,7 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[by
             replies += execute_served(stage, b"".join(requests), [(len(requests), proto)])
     finally:
         overlay.close()
-    # COMMIT has a larger budget.  JSON.GET derives a limit from it, and fails without a refusal.
+    # COMMIT has a larger budget, so a prediction that hit a limit may be wrong.  JSON.GET derives its own
+    # limit from the budget, and fails without setting `budget.refusal`.
     has_met_limit = budget.refusal or stage.reply_bytes_left < 0 or error(REPLY_TOO_LARGE) in replies
     return None if has_met_limit or stage.has_used_random or stage.bugs else replies

@@ -1,10 +1,10 @@
-"""Brings what requests will read into the caches of an engine on disk, before they are executed.
+"""Loads the data that requests will read into a disk engine's cache before they are executed.
 
-The keys follow from the command table.  The members that a command reads of an uncached collection, and the
-keys that a pattern leads to, depend on the data.  They are found by a *dry run*: the handler runs on an
-overlay, whose writes are dropped.
+The command table identifies the keys.  Which members of an uncached collection a command reads, and which
+keys a SORT pattern refers to, depend on the data.  A *dry run* finds them by running the handler on an
+overlay and discarding the writes.
 
-Nothing here changes a keyspace, and nothing has to be exact: what was overlooked is read when it is needed.
+Preloading never changes a keyspace, and needn't be exact: anything that it misses is read on demand.
 """
 
 from __future__ import annotations
@@ -38,10 +38,13 @@ if TYPE_CHECKING:
 
 ALL_KEYS: Final = 1 << 62
 UNTRIED_MAX: Final = 8
-"""A dry run doubles the cost of a command, so it is for cold stores.  But if an entry has more than
-UNTRIED_MAX commands on uncached collections, two are run to find out whether the store is."""
+"""The number of commands on uncached collections above which an entry probes the store with dry runs.
+
+A dry run doubles a command's cost, so it is normally used only if the store is cold, that is, has recently
+made a read wait for the disk.  The probe runs two commands to find out whether the store is cold.
+"""
 UNREAD_HASH_FIELDS: Final = 8
-"""The expired fields that a hash is taken to have until its deadlines are fetched."""
+"""The number of expired fields that a hash is assumed to have while its expiry times are not loaded."""
 
 log = logging.getLogger("redraft.replica")
 
@@ -49,10 +52,11 @@ _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 
 
 def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_max: int = ALL_KEYS) -> None:
-    """Load what requests need, or raise NotCachedError with all that is known to be missing.
+    """Cache the data that `requests` need, or raise NotCachedError listing what is known to be missing.
 
-    `seed` is that of their entry; None for reads.  It stops after the request that has `keys_max` uncached
-    keys reached.  The engine's reader must refuse waits, and `trim_cache` must follow their execution.
+    `seed` is the random seed of their entry, or None for reads.  Loading stops after the request that brings
+    the number of uncached keys to `keys_max`.  The engine's reader must be in non-blocking mode, and the
+    caller must call `trim_cache` after executing the requests.
     """
     engine = cast("DiskEngine", keyspace.engine)
     if seed is not None:
@@ -67,14 +71,17 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
             survey.missed.raise_if_any()
     except (NotCachedError, MemoryError, RedraftError, OSError):
         raise
-    except Exception:  # as in `redraft.replica.state.execute`, a bug must not stop every replica
+    except Exception:  # As in `redraft.replica.state.execute`, a bug must not crash every replica.
         log.exception("internal error while preloading the keys of requests:")
     finally:
         engine.reader.at_once_keys_max = AT_ONCE_KEYS_MAX
 
 
 def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:
-    """Do what `preload` does for an entry that removes expired keys and fields; False: call it again."""
+    """Cache the keys and fields that an expiry entry will remove, or raise NotCachedError.
+
+    Return False if another call is needed to finish.
+    """
     engine = cast("DiskEngine", keyspace.engine)
     loaded = engine.load_expiring(cutoff_ms, limit)
     if loaded is None or not keyspace.databases.with_fields:
@@ -97,12 +104,12 @@ def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:
 
 
 def _runs_in_c(keyspace: Keyspace) -> bool:
-    """Whether nobody observes the writes; otherwise they may go to handlers, which read the old records."""
+    """Return whether writes are unobserved, and so needn't go to Python handlers that read old records."""
     return keyspace.tracker is None and keyspace.changes is None and not keyspace.readers
 
 
 class _Survey:
-    """What is needed by requests that the engine does not know."""
+    """Collects and loads the keys and members for requests that the engine can't preload by itself."""
 
     __slots__ = ("_commands", "_engine", "_keys", "_keyspace", "_written", "missed")
 
@@ -111,12 +118,15 @@ class _Survey:
         self._engine = engine
         self._keys: list[bytes] = []
         self._commands: list[tuple[list[bytes], list[bytes]]] = []
-        """The words and the keys of each."""
+        """The (arguments, keys) of each collected command."""
         self._written: list[write_sets.KeyWrite] = []
         self.missed = NotCachedError()
 
     def add(self, requests: bytes, *, may_be_long: bool = False) -> None:
-        """With `may_be_long`, reads of many keys are left out: they load them in slices."""
+        """Collect the keys and commands in `requests`.
+
+        With `may_be_long`, reads of many keys are skipped, because they load their keys incrementally.
+        """
         for request in requests_of(requests):
             number, words = request.number & (LOOSE - 1), request.words
             if request.number < 0:
@@ -197,10 +207,10 @@ class _Survey:
 
 
 class _Source(StoredKeys):
-    """The stored keys for a dry run, which notes what is missing.
+    """The data source of a dry run, which records cache misses instead of waiting for the disk.
 
-    A missing name is taken for absent, so that the command goes on to its other names.  A missing range ends
-    the command, and so does a long one.
+    An uncached key or member is reported as absent, so that the command continues to its other lookups.  An
+    uncached or very long range aborts the command.
     """
 
     def __init__(self, engine: DiskEngine, missed: NotCachedError) -> None:

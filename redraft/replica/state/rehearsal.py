@@ -1,12 +1,13 @@
 """Admits a transaction only if all of it fits into the budget of one request (`storage.keyspace.budget`).
 
-Commands that have been executed can't be taken back, so this is decided first, in the cheapest of three ways:
+Executed commands can't be rolled back, because neither the commands in C nor FLUSHALL keep an undo log.  So
+the decision is made in advance, by the cheapest of three checks that applies:
 
-1. The command table shows that the commands are light, and too few to take long.
-2. Their estimates (`redraft.commands.costs`) add up to less than the budget.
-3. They are *rehearsed*: executed under the budget on an overlay, whose writes are dropped.
+1. The command table shows that the commands are cheap, and too few to take long.
+2. Their estimated costs (`redraft.commands.costs`) add up to less than the budget.
+3. They are *rehearsed*: executed under the budget on an overlay, whose writes are discarded.
 
-Nothing here changes the keyspace.  A rehearsal uses no C, so its result is the same on every replica.
+The keyspace is never changed.  A rehearsal uses no C, so its result is the same on every replica.
 """
 
 from __future__ import annotations
@@ -39,17 +40,17 @@ if TYPE_CHECKING:
     from redraft.storage.engine.interface import Bounds, Engine
 
 ESTIMATED_BYTES_MAX: Final = 4 * REQUEST_STEPS_MAX
-"""A transaction that may handle more could exceed the budget for work."""
+"""The estimated data size above which a transaction is rehearsed, as it could exceed the work budget."""
 SLOTS_STEPS: Final = 64 * 1024
-"""A command on the whole keyspace goes through all slots, however few keys there are."""
+"""The work charged for a whole-keyspace command, which visits every slot however few keys there are."""
 
 Execute = Callable[[Context, int, list[bytes]], bytes]
-"""Executes one request, given the id of its command and its words."""
+"""A function that executes one request, given its command id and arguments."""
 
 _MODIFIED: Final = SlotNumbers()
-"""Commands on overlays mark their slots here, and nobody reads that."""
+"""A write-only dummy in which commands on overlays record the slots that they modify."""
 _WEIGHTS: Final = SlotWeights()
-"""They count their bytes here, and nobody reads that either."""
+"""A write-only dummy in which commands on overlays record changes to slot sizes."""
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
 _COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
 _NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
@@ -57,14 +58,14 @@ _NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost 
 
 
 class StoredKeys:
-    """Implements `redraft.storage.engine.overlay.Source` with the keys of an engine."""
+    """An overlay's data source (`redraft.storage.engine.overlay.Source`) that reads a local engine."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._numbers: dict[bytes, int] = {}
-        """The ids of collections, by key."""
+        """Maps each key that was read to its collection id, or to 0 if it has no separate members."""
         self.record_bytes = 0
-        """The size of the records that were read, all of which the overlay keeps."""
+        """The total size of the records read so far, all of which the overlay keeps in memory."""
 
     def record(self, slot: int, key: bytes) -> bytes | None:
         record = self._engine.get(slot, key)
@@ -105,9 +106,12 @@ def admit(ctx: Context, requests: bytes, execute: Execute) -> None:
 
 
 def _is_light(requests: bytes) -> bool:
-    """C admits short transactions by the same rule (`native/engine/transactions.c`)."""
+    """Return whether the command table alone shows that a transaction fits the budget.
+
+    `native/engine/transactions.c` admits short transactions by the same rule.
+    """
     numbers = scan_args(requests)[0][::3]
-    if numbers == [_REDRAFT]:  # a script's writes, or one command on some slots
+    if numbers == [_REDRAFT]:  # This is a script's write set, or a single command restricted to some slots.
         return True
     if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
         return _NOT_LIGHT.isdisjoint(numbers)
@@ -115,7 +119,7 @@ def _is_light(requests: bytes) -> bool:
 
 
 def _commands(requests: bytes) -> Iterator[tuple[int, Command, list[bytes]]]:
-    """Yield the id, the row and the words of each well-formed command of a client."""
+    """Yield the id, command table row and arguments of each valid client command in `requests`."""
     for request in requests_of(requests):
         words = request.words[3:] if request.words[:2] == [b"REDRAFT", b"SLOTS"] else request.words
         if (number := COMMAND_IDS.get(words[0].lower(), _REDRAFT)) != _REDRAFT:
@@ -126,7 +130,8 @@ def _commands(requests: bytes) -> Iterator[tuple[int, Command, list[bytes]]]:
 
 def _fits_by_estimates(keyspace: Keyspace, requests: bytes) -> bool:
     left: float = min(keyspace.budget.bytes_left, ESTIMATED_BYTES_MAX)
-    grown: defaultdict[bytes, float] = defaultdict(float)  # the most that earlier commands add to each key
+    # This maps each key to an upper bound on the bytes that earlier commands add to it.
+    grown: defaultdict[bytes, float] = defaultdict(float)
     for _number, row, words in _commands(requests):
         keys = [words[at] for at in row.key_positions(words)]
         request_bytes = sum(map(len, words)) + (0 if row.cost.builds else MEMBER_BYTES * len(words))
@@ -157,7 +162,8 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
         clock_offset_ms=ctx.clock_offset_ms,
     )
     stage.keyspace.budget = budget = Budget(real.steps_left, real.bytes_left)
-    stage.keyspace.interceptor = ctx.keyspace.interceptor  # This names a command that crashes here.
+    # The interceptor lets the crash guard identify a command that crashes during the rehearsal.
+    stage.keyspace.interceptor = ctx.keyspace.interceptor
     databases, reply_bytes = _Databases(), 0
     try:
         for number, row, words in _commands(requests):
@@ -177,18 +183,19 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
             budget.need(0)
     finally:
         real.shorten_batch(real.steps_left - budget.steps_left)
-        overlay.clear()  # its collections refer to it, so they would wait for the garbage collector
+        # Break the overlay's reference cycles, so that its memory is freed without the garbage collector.
+        overlay.clear()
 
 
 class _Databases:
-    """Lets a rehearsal flush and swap databases without a look at their keys: later keys get other names."""
+    """Simulates FLUSHDB and SWAPDB in a rehearsal cheaply, by renaming the keys of later commands."""
 
     def __init__(self) -> None:
         self._in_place_of: dict[int, int] = {}
         self._unused = DATABASES_MAX
 
     def follow(self, row: Command, words: list[bytes], overlay: OverlayEngine) -> None:
-        """Take note of a command on the whole keyspace."""
+        """Simulate the effect of SWAPDB, FLUSHDB or FLUSHALL, and ignore other commands."""
         database, args = split_database(words)
         try:
             if row.handler is database_commands.swapdb and row.accepts(len(args)):
@@ -204,7 +211,7 @@ class _Databases:
             self._in_place_of[database] = self._unused = (self._unused - 1) % DATABASES_MAX
 
     def rename_keys(self, row: Command, words: list[bytes]) -> list[bytes]:
-        """Replace the keys among a command's words, and return them."""
+        """Rewrite a command's keys in place to reflect earlier flushes and swaps, and return the keys."""
         positions = row.key_positions(words)
         for at in positions if self._in_place_of else ():
             if (other := self._in_place_of.get(database_of(words[at]))) is not None:

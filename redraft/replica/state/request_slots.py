@@ -1,14 +1,14 @@
-"""Finds the slots that a request concerns: those of its keys, and those that it names.
+"""Determines which slots and keys a request involves.
 
     EXEC segments ...        the slots of all queued commands and watched keys; all slots with FLUSHALL
     SCAN cursor              the cursor's slot
-    CLUSTER ...INSLOT slot   that slot
-    REDRAFT SLOTS ranges     those slots
-    REDRAFT UPLOAD slot      that slot, also with UPLOADED
+    CLUSTER ...INSLOT slot   the given slot
+    REDRAFT SLOTS ranges     the given slots
+    REDRAFT UPLOAD slot      the given slot, as for UPLOADED
     anything else            the slots of its keys
 
-Any group can execute a request without slots.  An invalid request has no slots, or those of the words that
-look like keys; the group that gets it replies with the error.
+Any group can execute a request without slots.  An invalid request has no slots, or the slots of the arguments
+that look like keys, and whichever group receives it replies with the error.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _WITH_PATTERNS = frozenset(command.name for command in COMMANDS if command.has_p
 
 
 def has_patterns(words: Sequence[bytes]) -> bool:
-    """Whether a request is a SORT that may read keys which it does not name."""
+    """Return whether a request is a SORT whose patterns may read keys that it doesn't name."""
     return words[0].lower() in _WITH_PATTERNS and any(b"*" in word for word in words[2:])
 
 
 def reads_other_slots(words: Sequence[bytes]) -> bool:
-    """Whether a request has patterns that may lead to keys of other slots than its first key's."""
+    """Return whether a request is a SORT whose patterns may refer to keys outside the sorted key's slot."""
     return words[0].lower() in _WITH_PATTERNS and patterns_leave_slot(words)
 
 
@@ -69,7 +69,7 @@ def slots_of_request(number: int, slot: int, words: Sequence[bytes]) -> Collecti
 
 
 def keys_of_request(number: int, words: Sequence[bytes]) -> Collection[bytes] | None:
-    """Return the keys of a request that has some; None if it concerns all keys of its slots."""
+    """Return the keys of a request, or None if it may use any key in its slots."""
     if number < 0:
         return ()
     number &= LOOSE - 1
@@ -84,7 +84,7 @@ def keys_of_request(number: int, words: Sequence[bytes]) -> Collection[bytes] | 
 
 
 def keys_of_exec(words: Sequence[bytes]) -> Collection[bytes] | None:
-    """Return the keys of an EXEC for a group, with the watched ones."""
+    """Return the keys that an internal EXEC uses or watches, or None if it may use any key in its slots."""
     found = set(watched_keys(words))
     for _count, _proto, requests in segments_of(words):
         keys = keys_of_requests(requests)
@@ -95,7 +95,7 @@ def keys_of_exec(words: Sequence[bytes]) -> Collection[bytes] | None:
 
 
 def keys_of_requests(requests: bytes) -> list[bytes] | None:
-    """Return the keys of several requests together; None if one concerns all keys of its slots."""
+    """Return the keys of all the encoded requests, or None if a request may use any key in its slots."""
     commands, spans = scan_args(requests)
     found: list[bytes] = []
     at = 0
@@ -110,7 +110,7 @@ def keys_of_requests(requests: bytes) -> list[bytes] | None:
 
 
 def slots_of_requests(requests: bytes) -> set[int]:
-    """Return the slots of several requests together."""
+    """Return the union of the slots of the encoded requests."""
     commands, spans = scan_args(requests)
     found: set[int] = set()
     at = 0
@@ -119,7 +119,8 @@ def slots_of_requests(requests: bytes) -> set[int]:
         if slot >= 0:
             found.add(slot)
         elif number >= 0 and COMMANDS[number & (LOOSE - 1)].all_groups:
-            found.update(range(SLOTS))  # only REDRAFT SLOTS restricts such a command to some slots
+            # A whole-keyspace command covers all slots unless it is wrapped in REDRAFT SLOTS.
+            found.update(range(SLOTS))
         else:
             words = [requests[spans[i] : spans[i + 1]] for i in range(at, following, 2)]
             found.update(slots_of_request(number, slot, words))
@@ -128,7 +129,7 @@ def slots_of_requests(requests: bytes) -> set[int]:
 
 
 def named_keys(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, bytes]]:
-    """Yield the keys in a client's requests, each with its command; those outside `slots` may be left out."""
+    """Yield (command id, key) for each key in a client's requests.  Keys outside `slots` may be omitted."""
     for number, _slot, words in _requests_in(requests, slots):
         command = COMMANDS[number]
         if command.accepts(len(words)):
@@ -136,7 +137,7 @@ def named_keys(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, by
 
 
 def _requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, int, list[bytes]]]:
-    """Yield the id, the slot and the words of the known commands that may concern these slots."""
+    """Yield the command id, slot and arguments of each known command that may involve any of `slots`."""
     commands, spans = scan_args(requests)
     named = commands[1::3]
     if min(named, default=0) >= 0 and not any(map(slots.__contains__, named)):
@@ -149,16 +150,16 @@ def _requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, 
 
 
 def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], list[int]]:
-    """Return the keys that a request batch may write or lock, and the slots of which that may be any key.
+    """Return the keys that a request batch may write or lock, and the slots in which it may use any key.
 
-    Those outside `slots` may be left out.
+    Keys outside `slots` may be omitted.
     """
     found: list[bytes] = []
     whole_slots: list[int] = []
     for number, slot, words in _requests_in(requests, slots):
         keys: Collection[bytes] | None
         if slot >= 0 and COMMANDS[number].keys == (1, 1, 1):
-            found.append(words[1])  # as most are
+            found.append(words[1])  # Most commands have a single key.
         elif number == _REDRAFT and words[1] == group_transactions.NAME:
             locked, keys = group_transactions.locks_of_step(words)
             found += keys or ()
@@ -166,14 +167,15 @@ def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], 
         elif number == _REDRAFT and words[1] == write_sets.NAME:
             found += write_sets.keys_of_write_set(words)
         elif (keys := keys_of_request(number, words)) is not None:
-            found += sorted(keys)  # this decides who is woken first, which must not depend on hashes
+            # The order decides which client is woken first, so it must not depend on hash randomization.
+            found += sorted(keys)
         else:
             whole_slots += slots_of_request(number, slot, words)
     return found, whole_slots
 
 
 def pushed_keys(requests: bytes, slots: Container[int]) -> list[bytes]:
-    """Return the key of each request that is likely to add an element; others than in `slots` may lack."""
+    """Return the keys to which requests are likely to add elements.  Keys outside `slots` may be omitted."""
     found: list[bytes] = []
     for number, _slot, words in _requests_in(requests, slots):
         if number in _PUSHES:

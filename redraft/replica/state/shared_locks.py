@@ -1,11 +1,15 @@
-"""Transactions over several groups that may lock a key together, because they commute.
+"""Lets cross-group transactions share the lock on a key if their writes commute.
 
-Such transactions only add, change or remove members that they name, and no member is named by two of them.
-So each has the same replies in any order, and the key ends with the same members.  Workers that note their
-jobs in one hash and one sorted set, as Celery's do, then need not wait for each other.
+Transactions commute if they only add, change or remove explicitly named members, as HSET, HDEL, SADD, SREM,
+ZADD and ZREM do, and no two of them name the same member.  In any order, they then get the same replies and
+leave the same members.  Workers that record their jobs in one hash and one sorted set, as Celery's do,
+therefore need not wait for each other.
 
-The key and its fields must have no deadline, for each transaction is executed as of its own vote.  It must
-not be read, watched or required to be absent.  For all other commands it is locked while one of them has it.
+Neither the key nor its fields may have an expiry time, because each transaction executes as of its own vote.
+The branches must do nothing else: they may not read or watch a key, or require it to be absent.
+
+Other commands are locked out while any transaction holds the lock.  Overlapping transactions can hold it
+continuously, until the waiting commands make the group suspend new locks (KEEPFREE).
 """
 
 from __future__ import annotations
@@ -23,19 +27,19 @@ if TYPE_CHECKING:
     from redraft.storage.keyspace.keyspace import Keyspace
 
 _COMMANDS: Final = {row.name: (row.group, row.members) for row in COMMANDS if row.members is not None}
-"""The type of the key, and the words that are members."""
+"""Maps each command that may share a lock to its data type and the slice of arguments that are members."""
 
 _Members = dict[bytes, tuple[str, set[bytes]]]
-"""By key, its type and the members that are written."""
+"""Maps each key to its data type and the names of the members that are written."""
 
 
 def may_share(branch: Branch) -> bool:
-    """Whether a branch is of the kind that may share its locks."""
+    """Return whether a branch only writes named members, and is thus eligible for shared locks."""
     return _members_of([branch]) is not None
 
 
 def _members_of(branches: Iterable[Branch]) -> _Members | None:
-    """Return what branches write; None if they do anything else."""
+    """Return the members that the branches write, by key, or None if the branches do anything else."""
     found: _Members = {}
     for branch in branches:
         if branch.watched or branch.absent or branch.whole_slots:
@@ -55,17 +59,20 @@ def _members_of(branches: Iterable[Branch]) -> _Members | None:
 
 
 class SharedLocks:
-    """Decides for the branches of one PREPARE."""
+    """Decides which branches of one PREPARE may share the locks that other transactions hold."""
 
     __slots__ = ("_held", "_keyspace")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self._held: list[tuple[set[bytes], _Members | None]] | None = None
-        """For each transaction with locks, its keys and what it writes."""
+        """The locked keys and written members of each transaction that holds locks, computed lazily."""
 
     def admit(self, branch: Branch) -> bool:
-        """Whether a branch commutes with all that have locked its keys; none has a whole slot of it."""
+        """Return whether a branch commutes with every transaction that has locked one of its keys.
+
+        The caller must have checked that none of the branch's slots is locked as a whole.
+        """
         keyspace = self._keyspace
         if not keyspace.transactions.locks((), branch.keys):
             return True

@@ -1,15 +1,15 @@
-"""Refuses requests for slots that the group does not serve.
+"""Refuses requests for slots or keys that the group does not currently serve.
 
-Only the group's own state, at the point of execution, says which slots it serves.  A slot is not served if it
-belongs to another group or is frozen by a migration.  Keys that a transaction over several groups has locked
-are not served either, nor those that are reserved for blocked clients.
-`execute_batch` executes requests as long as they are certainly served.  It sends the rest here if there are
-such slots and the rest has a request for one, or one for which the native scan reports no single slot; or if
-the rest has a step that may lock slots.
+Only the group's own state at the point of execution determines what it serves.  It doesn't serve slots that
+belong to another group or are frozen by a migration, nor keys that are locked by a cross-group transaction or
+reserved for blocked clients.
 
-Invariants: a request is executed completely or refused completely, and a refused request has no effect.
-After the first refused request of a connection (a run) the rest of that connection's requests in the batch
-are refused too, so that the node can send them again in order.
+`execute_batch` executes requests directly for as long as they are certain to be served.  It passes the rest
+of the batch to this module if that may touch such a slot, or contains a transaction step, which may take
+locks.
+
+A request is either executed completely, or refused without any effect.  After one of a connection's requests
+is refused, its remaining requests in the batch are refused too, so that the node can resend them in order.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from redraft.replica.state.request_slots import keys_of_request, slots_of_reques
 
 Runs = Sequence[tuple[int, int]]
 Execute = Callable[[Context, bytes, Runs], list[bytes]]
-"""Executes requests whose slots are all served: `execute_served`."""
+"""A function that executes requests without checking their slots, such as `execute_served`."""
 ExecuteStep = Callable[[Context, list[bytes]], bytes]
-"""Executes a step of a transaction over several groups."""
+"""A function that executes one protocol step of a cross-group transaction."""
 
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 _CRLF_BYTES: Final = 2
 
 
 class ScannedRequest:
-    """One request of a batch; `end` is the offset after its last byte."""
+    """A parsed request.  `number` is its command id, and `end` is the offset just past it in the batch."""
 
     __slots__ = ("end", "number", "slot", "words")
 
@@ -50,7 +50,6 @@ class ScannedRequest:
 
 
 def requests_of(data: bytes) -> Iterator[ScannedRequest]:
-    """Yield the requests of a batch."""
     commands, spans = scan_args(data)
     at = 0
     for number, slot, argc in zip(commands[0::3], commands[1::3], commands[2::3], strict=True):
@@ -63,13 +62,13 @@ def requests_of(data: bytes) -> Iterator[ScannedRequest]:
 def execute_guarded(
     ctx: Context, data: bytes, runs: Runs, execute: Execute, execute_step: ExecuteStep
 ) -> list[bytes]:
-    """Execute the requests of a batch that are served, refuse the others; reply like `execute_batch`."""
+    """Execute a batch like `execute_batch`, replying REFUSED to requests that the group doesn't serve."""
     replies: list[bytes] = []
     pending: list[tuple[int, int]] = []
     begin = end = 0
 
     def execute_pending() -> bool:
-        """Return whether more requests may be executed: replies are left for them."""
+        """Execute the requests accepted so far, and return whether the batch's limits allow more."""
         nonlocal begin
         if pending:
             replies.extend(execute(ctx, data[begin:end], pending))
@@ -85,14 +84,15 @@ def execute_guarded(
         refusing, priority_left = False, 0
         for number, slot, argc in islice(requests, count):
             first, at, priority_left = at, at + 2 * argc, priority_left - 1
-            if slot >= 0 and not refusing and slot not in (keyspace.guarded or ()):  # as most are
+            # This is the common case.
+            if slot >= 0 and not refusing and slot not in (keyspace.guarded or ()):
                 end = spans[at - 1] + _CRLF_BYTES
                 pending.append((1, proto))
                 continue
             words = [data[spans[i] : spans[i + 1]] for i in range(first, at, 2)]
             request = ScannedRequest(number, slot, spans[at - 1] + _CRLF_BYTES, words)
             if ctx.write and request.number == _REDRAFT and request.words[1] == group_transactions.NAME:
-                if not execute_pending():  # earlier requests see the locks as before the step
+                if not execute_pending():  # Earlier requests must run before this step changes the locks.
                     return replies
                 ctx.has_priority = priority_left >= 0
                 replies.append(REFUSED if refusing else execute_step(ctx, words))
@@ -105,7 +105,8 @@ def execute_guarded(
             reserved = _reserved_among(ctx, request) if priority_left < 0 and not refusing else ()
             if (
                 is_step or reserved
-            ) and not execute_pending():  # it depends on earlier requests, or they on it
+                # Migration steps and reservation checks must see the effects of all earlier requests.
+            ) and not execute_pending():
                 return replies
             refusing = refusing or _is_refused(ctx, request) or keyspace.is_reserved(reserved)
             if refusing:
@@ -134,7 +135,7 @@ def _is_refused(ctx: Context, request: ScannedRequest) -> bool:
 
 
 def _reserved_among(ctx: Context, request: ScannedRequest) -> list[bytes]:
-    """Return the keys in which a request could see an element for which a client waits."""
+    """Return the keys that a request would read and that the entry reserves for blocked clients."""
     reserved = ctx.keyspace.reserved
     return [] if reserved is None else [key for key in _observed_by(request) if key in reserved]
 
@@ -151,5 +152,5 @@ def _observed_by(request: ScannedRequest) -> Iterator[bytes]:
 
 
 def changes_ownership(request: ScannedRequest) -> bool:
-    """Whether a request may change which slots are served."""
+    """Return whether a request is a migration step, which may change the slots that the group serves."""
     return request.number == _REDRAFT and request.words[1] == b"MOVE"

@@ -1,12 +1,12 @@
-"""The entries of a split in place, in the log of the group that is split (docs/internals/splits.md).
+"""Applies the log entries that split a group without copying its keys (docs/internals/splits.md).
 
-    BEGIN    freezes the slots for good, and fixes the first state of the new group
+    BEGIN    freezes the slots permanently, and fixes the initial state of the new group
     END      deletes the slots; proposed once the new group has committed an entry
-    DECLINE  makes sure that no BEGIN takes effect: the slots go by a migration
+    DECLINE  prevents any later BEGIN from taking effect, so that a migration can move the slots instead
 
-Always true: of BEGIN and DECLINE the first one counts; between BEGIN and END nothing changes the frozen
-slots, so any state in between gives the same new group (`redraft.replica.division`).  An entry that does not
-fit the state changes nothing.
+Whichever of BEGIN and DECLINE takes effect first wins.  Nothing changes the frozen slots between BEGIN and
+END, so any state in between yields the same new group (`redraft.replica.division`).  An entry that is invalid
+in the current state changes nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from redraft.topology.slots import SlotRanges, slots_in
 
 
 class Action(IntEnum):
-    """What an entry does; the numbers are stored in the log."""
+    """The kind of a split's log entry.  The numeric values are stored in the log."""
 
     BEGIN = 1
     END = 2
@@ -30,18 +30,18 @@ class Action(IntEnum):
 
 
 class SplitStep(msgspec.Struct, array_like=True, frozen=True):
-    """The data of an entry, after the header of its payload."""
+    """The contents of a SPLIT entry, which follow the payload header."""
 
     action: Action
     migration: int
     child: int
     slots: SlotRanges
     counts: tuple[int, ...] = ()
-    """With END, for replicas that do not know them: the keys, those with a deadline, and their bytes."""
+    """The (keys, expiring keys, bytes) that END deletes, for replicas that don't know their slot sizes."""
 
 
 def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
-    """Apply an entry; `point` describes it."""
+    """Apply one step of a split.  `point` gives the entry's log position and the group's clock there."""
     ownership = keyspace.ownership or SlotOwnership(keyspace.slots)
     known = ownership.outgoing.get(step.migration)
     if step.action is Action.END:
@@ -67,10 +67,10 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
 
 
 def outgoing_of(keyspace: Keyspace, migration: int) -> OutgoingMigration | None:
-    """Return what a group knows of a split between its first entry and its last."""
+    """Return the state of an outgoing migration or split, or None if it is not in progress."""
     return keyspace.ownership.outgoing.get(migration) if keyspace.ownership is not None else None
 
 
 def is_over(keyspace: Keyspace, migration: int) -> bool:
-    """Whether a group has applied the last entry of a split."""
+    """Return whether a group has applied the final entry of a migration or split."""
     return keyspace.ownership is not None and keyspace.ownership.is_closed(migration)

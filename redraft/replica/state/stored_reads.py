@@ -1,10 +1,10 @@
-"""Reads of records and members as a group stores them, for workspaces (`redraft.transactions.read_set`).
+"""Queries with which scripts and transactions read a group's raw records and collection members.
 
     REDRAFT FETCH index query    -> a bulk string with an `Answer`, or CHANGED
 
-Both are MessagePack.  The answer is the state as of `index` (NOW: the current one).  It is CHANGED if that is
-not known any more, or a transaction has locked a key.  A node with a replica calls `Query.read` itself.  The
-request is never part of an entry.
+The query and the answer are MessagePack.  The answer reflects the state as of `index`, or the current state
+for NOW.  The reply is CHANGED if a key has changed since then or is locked.  FETCH is never logged, and a
+node with a replica calls `Query.read` directly.  The reader's side is `redraft.transactions.read_set`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 NAME: Final = b"FETCH"
 NOW: Final = -1
 ALL_KEYS: Final = b"allkeys"
-"""Like DBSIZE, for all databases."""
+"""The name of a pseudo-command that counts keys like DBSIZE, but in all databases."""
 
 
 class ConflictError(Exception):
@@ -40,13 +40,13 @@ class ConflictError(Exception):
 
 
 def check_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
-    """Raise ConflictError unless a key is as it was at `index`, and free."""
+    """Raise ConflictError if a key has changed after `index`, or is locked, reserved or not served."""
     if keyspace.has_changed(slot, key, index) or (keyspace.guarded and keyspace.is_withheld(slot, key)):
         raise ConflictError
 
 
 def check_reserved_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
-    """Do what `check_key` does for a woken client, which may read what is reserved."""
+    """Check a key for conflicts like `check_key`, but allow reserved keys, which woken clients may read."""
     if keyspace.has_changed(slot, key, index) or slot in keyspace.foreign:
         raise ConflictError
     if keyspace.transactions.locks((slot,), (key,)):
@@ -54,7 +54,7 @@ def check_reserved_key(keyspace: Keyspace, slot: int, key: bytes, index: int) ->
 
 
 def check_keys(keyspace: Keyspace, slots: Sequence[int], keys: Sequence[bytes], index: int) -> None:
-    """Do what `check_key` does for many keys, of whose slots most have not changed at all."""
+    """Check many keys for conflicts like `check_key`, skipping slots that are unchanged and unguarded."""
     modified, guarded = keyspace.modified, keyspace.guarded or ()
     for slot, key in zip(slots, keys, strict=True):
         if slot in guarded or (modified is not None and modified[slot] > index):
@@ -62,21 +62,21 @@ def check_keys(keyspace: Keyspace, slots: Sequence[int], keys: Sequence[bytes], 
 
 
 class Query(msgspec.Struct, array_like=True, tag=True):
-    """A question to a group; the names of the subclasses are part of the format."""
+    """The base class of REDRAFT FETCH queries.  The names of subclasses are part of the wire format."""
 
     def read(self, keyspace: Keyspace, index: int) -> Any:
-        """Return the answer; raises ConflictError."""
+        """Answer the query from a keyspace as of `index`, or raise ConflictError."""
         raise NotImplementedError
 
     def execute(self, ctx: Context, index: int) -> Any:
-        """Return the answer to a request.  A query that needs more than the keyspace has only this method."""
+        """Answer the query for a FETCH request.  Queries that need more than the keyspace override this."""
         return self.read(ctx.keyspace, index)
 
 
 class Records(Query):
-    """The records of `keys`, also expired ones, on the condition that `checked` pass `check_key`.
+    """A query for the records of `keys`, even if expired, which also checks `checked` for conflicts.
 
-    Of large records only the first are returned.
+    If the records are large, the answer covers only a prefix of `keys`.
     """
 
     keys: Sequence[bytes]
@@ -94,7 +94,7 @@ class Records(Query):
 
 
 class HasChanged(Query):
-    """Whether a key has changed since a client's WATCH."""
+    """A query that asks whether a key has changed after the log index at which a client watched it."""
 
     key: bytes
     since: int
@@ -104,7 +104,7 @@ class HasChanged(Query):
 
 
 class KeyUse(Query):
-    """The idle time and the frequency of a key; nodes know this query from `RELEASE_0_4` on."""
+    """A query for a key's idle time and access frequency.  Nodes support it since release 0.4."""
 
     key: bytes
 
@@ -112,7 +112,7 @@ class KeyUse(Query):
         return self.look_up(ctx.usage) if ctx.usage is not None else (0, None)
 
     def look_up(self, usage: Usage) -> tuple[int | None, int | None]:
-        """Return what a node knows."""
+        """Return the key's idle seconds and access frequency according to one node's statistics."""
         return usage.idle_seconds(self.key), usage.frequency(self.key)
 
 
@@ -120,7 +120,10 @@ class _MemberQuery(Query):
     key: bytes
     record: bytes
     is_own: bool
-    """Whether the reader has locked the key.  If it has lost the lock, it can't commit."""
+    """Whether the reader has locked the key, so that no conflict check is needed.
+
+    A reader that has lost its lock can't commit anyway.
+    """
 
     def members(self, keyspace: Keyspace, index: int) -> MemberMap:
         slot = key_slot(self.key)
@@ -132,7 +135,7 @@ class _MemberQuery(Query):
 
 
 class MemberValues(_MemberQuery):
-    """`MemberMap.get_many`."""
+    """A query for the values of named members of a collection (`MemberMap.get_many`)."""
 
     names: Sequence[bytes]
 
@@ -141,7 +144,7 @@ class MemberValues(_MemberQuery):
 
 
 class MemberRange(_MemberQuery):
-    """`MemberMap.range`."""
+    """A query for the members of a collection within a range of names (`MemberMap.range`)."""
 
     bounds: Bounds
     offset: int
@@ -154,7 +157,7 @@ class MemberRange(_MemberQuery):
 
 
 class MemberCount(_MemberQuery):
-    """`MemberMap.count`."""
+    """A query for the number of a collection's members within a range of names (`MemberMap.count`)."""
 
     bounds: Bounds
 
@@ -163,16 +166,17 @@ class MemberCount(_MemberQuery):
 
 
 class WholeKeyspace(Query):
-    """The reply to DBSIZE, KEYS, RANDOMKEY or SCAN, for a reader that has locked all keys."""
+    """A query that runs DBSIZE, KEYS, RANDOMKEY or SCAN for a reader that has locked all keys."""
 
     words: list[bytes]
     clock_ms: int
-    """The reader's time, or NOW."""
+    """The time at which key expiry is evaluated, or NOW for the group's current time."""
 
     def execute(self, ctx: Context, _index: int) -> bytes:
-        """Return the reply; it needs a clock, so only a request can ask for it."""
+        """Run the whole-keyspace command.  It needs a clock, so it can't be answered by a local `read`."""
         keyspace = ctx.keyspace
-        votes, keyspace.transactions = keyspace.transactions, GroupVotes()  # or SCAN stops at the own locks
+        # Hide the locks, or SCAN would stop at those that the reader itself holds.
+        votes, keyspace.transactions = keyspace.transactions, GroupVotes()
         now_ms, name = ctx.now_ms, self.words[0].lower()
         prefix = prefix_of(split_database(self.words)[0])
         if self.clock_ms != NOW:
@@ -180,7 +184,8 @@ class WholeKeyspace(Query):
         try:
             with ctx.whole_replies():
                 reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
-            if name == b"keys" and keyspace.expiring_count:  # expiry is paused while keys are locked
+            # Expiry is paused while keys are locked, so expired keys must be filtered out here.
+            if name == b"keys" and keyspace.expiring_count:
                 return bulk_array([key for key in split_request(reply) if _is_alive(ctx, prefix + key)])
             if name == b"randomkey" and reply not in NIL and not _is_alive(ctx, prefix + payload(reply)):
                 return NIL[ctx.proto]
@@ -207,7 +212,7 @@ _ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] 
 
 
 class Answer(msgspec.Struct, array_like=True):
-    """What a group has found as of `index`, and its time."""
+    """A group's reply to REDRAFT FETCH: the query's result as of `index`, and the group's clock."""
 
     index: int
     clock_ms: int
@@ -222,21 +227,19 @@ _decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
 
 
 def encode_fetch(index: int, query: Query) -> bytes:
-    """Return the request."""
     return encode_request([b"REDRAFT", NAME, b"%d" % index, msgspec.msgpack.encode(query)])
 
 
 INDEX_REQUEST: Final = encode_fetch(NOW, Records((), ()))
-"""Asks for nothing but `Answer.index`."""
+"""An empty REDRAFT FETCH request, used to learn a group's current log index and clock."""
 
 
 def decode_answer(reply: bytes) -> Answer:
-    """Read the reply."""
     return _decode_answer(memoryview(reply)[reply.index(b"\n") + 1 : -2])
 
 
 def fetch(ctx: Context, words: list[bytes]) -> bytes:
-    """Execute the request."""
+    """Execute a REDRAFT FETCH, and return the encoded `Answer`, or CHANGED after a conflict."""
     assert not ctx.write, "the answer is not the same on every replica"
     index, query = int(words[2]), _decode_query(words[3])
     if index == NOW:

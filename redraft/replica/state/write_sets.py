@@ -1,15 +1,16 @@
-"""Write sets: what scripts have changed in one group, as records and members.
+"""Encodes and applies write sets: the records and members that scripts have changed in one group.
 
     REDRAFT WRITESET index[:time] keys writes [events [expired]]   -> OK; or CHANGED, and nothing is written
 
-`keys`, `writes` and `events` are lists in MessagePack.  The keys are all that the scripts have read or
-written: none may have changed after `index`.  In a transaction over several groups there are none, as its
-vote has checked them.  No replica runs Lua, so replicas can't differ by their interpreters.  `expired` is
-the number of expired hash fields that the scripts have removed.
+`keys`, `writes` and `events` are MessagePack lists.  `keys` names every key that the scripts read or wrote,
+none of which may have changed after `index`.  It is empty in a cross-group transaction, whose vote has
+already checked the keys.  `expired` is the number of expired hash fields that the scripts removed.
 
-From release 0.3 on, scripts that began without a read round add a `time`: the entry's may not be later.
+Since release 0.3, scripts that started without a linearizable read add `time`.  The write set is rejected if
+its entry's time is later.
 
-The usual case has a version in C (`native/engine/write_sets.c`).
+Replicas never run Lua, so different interpreters can't make them diverge.  The common case is also
+implemented in C (`native/engine/write_sets.c`).
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ NAME: Final = b"WRITESET"
 
 
 class KeyWrite(msgspec.Struct, array_like=True, gc=False):
-    """The new state of a key."""
+    """The change that a write set makes to one key."""
 
     key: bytes
     record: bytes | None
-    """None: it is deleted."""
+    """The key's new record, or None to delete the key."""
     names: Sequence[bytes] = ()
     values: Sequence[bytes | None] = ()
-    """The changed members of its collection; None: deleted."""
+    """The new value of each collection member in `names`, or None to delete that member."""
     is_new: bool = False
-    """Whether these are all members of a new collection, to which the group gives an id."""
+    """Whether `names` and `values` form a whole new collection, to which the group assigns an id."""
 
 
 _decode_keys: Final = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -57,7 +58,6 @@ def encode_write_set(
     *,
     expired_fields: int = 0,
 ) -> bytes:
-    """Return the request."""
     encode = msgspec.msgpack.encode
     lists = (keys, writes, events, expired_fields)[: 4 if expired_fields else 3 if events else 2]
     condition = b"%d" % index if latest_ms is None else b"%d:%d" % (index, latest_ms)
@@ -65,17 +65,17 @@ def encode_write_set(
 
 
 def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
-    """Return the keys that the request checks."""
+    """Return the keys that a REDRAFT WRITESET request checks for conflicts."""
     return _decode_keys(words[3])
 
 
 def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
-    """Return what the request writes."""
+    """Decode the writes in a REDRAFT WRITESET request."""
     return _decode_writes(words[4])
 
 
 def write_set(ctx: Context, words: list[bytes]) -> bytes:
-    """Execute the request."""
+    """Apply a REDRAFT WRITESET request, or return CHANGED without writing if its conditions fail."""
     keyspace, (index, _, latest_ms) = ctx.keyspace, words[2].partition(b":")
     if latest_ms and ctx.now_ms > int(latest_ms):
         return CHANGED
@@ -99,7 +99,8 @@ def write_set(ctx: Context, words: list[bytes]) -> bytes:
 
 def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: bytes) -> None:
     deadline_ms = deadline_of(record)
-    if deadline_ms is not None and deadline_ms <= keyspace.now_ms:  # no record would refer to new members
+    # The key has already expired, so storing its members would leak them.
+    if deadline_ms is not None and deadline_ms <= keyspace.now_ms:
         keyspace.remove(slot, write.key)
         return
     if write.is_new:

@@ -1,4 +1,4 @@
-"""Keys that a slot migration has imported, until the group accepts or refuses the slots.
+"""Stores the keys that a slot migration sends to its target, until the target accepts or refuses them.
 
 An import is a list of operations, executed in order:
 
@@ -10,11 +10,11 @@ An import is a list of operations, executed in order:
     ["x", slot, id]                      delete a collection
     ["e", slot]                          delete everything in a slot
 
-Deadlines in an import are Unix times, as the clocks of the two groups may have different offsets.
+Expiry times in an import are Unix times, because the two groups' clocks may have different offsets.
 
-The record of a collection and its members may come in different imports; they are consistent when the copy is
-complete.  Imported keys count in `Keyspace.data_bytes` only.  Their deadlines are in the expiry queue, but
-paused.
+A collection's record and its members may arrive in different imports, and are consistent only when the copy
+is complete.  Imported keys count towards `Keyspace.data_bytes`, but not towards the key counts.  They are
+entered in the expiry queue, but expiry is paused for their slots.
 """
 
 from __future__ import annotations
@@ -48,13 +48,12 @@ _decoder: Final = msgspec.msgpack.Decoder(list[list[Any]])
 
 
 def encode_operations(operations: Iterable[Operation]) -> bytes:
-    """Return operations as an import contains them."""
     return _encoder.encode(list(operations))
 
 
 def decode_operations(blob: bytes, slots: Iterable[int], version: int) -> list[list[Any]]:
-    """Read the operations of an import; raises ValueError if one is invalid or for a slot not in `slots`."""
-    operations = _decoder.decode(blob)  # raises a ValueError
+    """Decode an import's operations.  Raises ValueError if any is invalid or outside `slots`."""
+    operations = _decoder.decode(blob)  # A decoding error is a ValueError too.
     allowed = frozenset(slots)
     for operation in operations:
         if (
@@ -68,12 +67,12 @@ def decode_operations(blob: bytes, slots: Iterable[int], version: int) -> list[l
 
 
 def replaced_keys(blob: bytes) -> list[bytes]:
-    """Return the keys whose old records an import looks up."""
+    """Return the keys that an import overwrites or deletes, whose old records it will read."""
     return [each[2] for each in _decoder.decode(blob) if each[0] in {"k", "d"}]
 
 
 def shift_deadlines(operations: Iterable[Operation], by_ms: int) -> Iterable[Operation]:
-    """Return the operations with other deadlines: from a group's time to Unix time, or back."""
+    """Shift the expiry times in import operations, to convert between group time and Unix time."""
     return map(partial(_shift_deadline, by_ms), operations) if by_ms else operations
 
 
@@ -86,7 +85,7 @@ def _shift_deadline(by_ms: int, operation: Operation) -> Operation:
 
 
 def key_by_key(operations: Iterable[Operation]) -> Iterator[Operation]:
-    """Yield operations that do the same, and that release 0.2 knows."""
+    """Yield the operations with bulk inserts expanded into single keys, as release 0.2 requires."""
     for operation in operations:
         if operation[0] == "n":
             yield from (("k", operation[1], *each) for each in zip(operation[2], operation[3], strict=True))
@@ -102,7 +101,6 @@ def item_count(operation: Operation) -> int:
 def apply_operations(
     keyspace: Keyspace, incoming: IncomingMigration, operations: Iterable[Operation]
 ) -> None:
-    """Execute the operations of an import."""
     for kind, run in groupby(operations, itemgetter(0)):
         if kind == "e":
             _empty(keyspace, incoming, sorted({each[1] for each in run}))
@@ -137,7 +135,7 @@ def drop_imported(keyspace: Keyspace, incoming: IncomingMigration) -> None:
 
 
 def imported_counts(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[int, int, int]:
-    """Return the number of imported keys, of those with a deadline, and their bytes."""
+    """Return the (key count, expiring key count, size in bytes) of what a migration has imported."""
     counts = incoming.counts
     keys = sum(map(keyspace.engine.slot_size, counts))
     expiring, size = map(sum, zip(*counts.values(), strict=True)) if counts else (0, 0)
@@ -145,7 +143,7 @@ def imported_counts(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[in
 
 
 def adopt_keys(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[int, int, int]:
-    """Count the imported keys as the group's own; return what `imported_counts` does."""
+    """Add imported keys to the group's key counts, and return their (count, expiring count, bytes)."""
     keys, expiring, size = imported_counts(keyspace, incoming)
     keyspace.key_count += keys
     keyspace.expiring_count += expiring
@@ -201,7 +199,7 @@ def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: 
 
 
 def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]) -> None:
-    """Delete the imported keys of slots."""
+    """Delete everything that a migration has imported into the given slots."""
     keyspace.data_bytes -= sum([incoming.counts.pop(slot, (0, 0))[1] for slot in slots])
     keyspace.expiry_queue.drop_slots(slots)
     keyspace.databases.drop_slots(slots)

@@ -1,22 +1,22 @@
-"""The commands of a slot migration.  The source group's leader sends them; clients cannot.
+"""The internal commands with which the source group's leader migrates slots to a target group.
 
-In the log of the group that gives the slots away (the source):
+In the source's log:
 
     REDRAFT MOVE BEGIN id slots target attempt -> OK         starts the migration; a higher attempt unfreezes
-    REDRAFT MOVE FREEZE id attempt -> clock | LOCKED         the slots are not served any more
-    REDRAFT MOVE RELEASE id [keys expiring bytes] -> OK      after acceptance: the slots are given up
-    REDRAFT MOVE UNFREEZE id -> OK                           after refusal: the slots are served again
+    REDRAFT MOVE FREEZE id attempt -> clock | LOCKED         stops serving the slots
+    REDRAFT MOVE RELEASE id [keys expiring bytes] -> OK      drops the slots, which the target has accepted
+    REDRAFT MOVE UNFREEZE id -> OK                           serves the slots again after a refusal
 
-In the log of the group that gets the slots (the target):
+In the target's log:
 
     REDRAFT MOVE IMPORT id slots attempt number operations [progress] -> OK
                                                                     number 1 of a higher attempt starts over
-    REDRAFT MOVE RESUME id attempt -> progress                      number 1 of a higher attempt that goes on
+    REDRAFT MOVE RESUME id attempt -> progress                      counts as number 1, but keeps the keys
     REDRAFT MOVE ACCEPT id attempt count blob -> ACCEPTED | REFUSED count: imports of this attempt
     REDRAFT MOVE REFUSE id -> ACCEPTED | REFUSED
-    REDRAFT MOVE FORGET id -> OK                                    nobody needs the decision any more
+    REDRAFT MOVE FORGET id -> OK                                    the decision is no longer needed
 
-In both:
+In both groups:
 
     REDRAFT MOVE OVER id -> OK                               all migrations with lower ids are over
     REDRAFT MOVE STATUS id -> the group's view, as msgpack   a read
@@ -26,20 +26,21 @@ Only `redraft recover` writes these, with the semantics of release 0.4:
     REDRAFT MOVE DROP 0 slots -> OK                          another group has a newer copy of the slots
     REDRAFT MOVE TAKE 0 slots -> OK                          no group has the slots: they begin empty here
 
-Repeating a command has no effect and returns the same reply.  A command that does not fit the state changes
-nothing and returns one of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack
-array with the source's clock and its `collections_made`, both as of its FREEZE or later.
+The commands are idempotent.  A command that is invalid in the current state changes nothing and returns one
+of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack array with the source's
+clock and its `collections_made`, both as of FREEZE or later.
 
-RESUME and `progress` need the semantics of release 0.3.  The target keeps the `progress` of the last import
-(`redraft.replica.state.migration.slot_copy`).  Without one, RESUME starts over and returns an empty string.
+RESUME and `progress` need the semantics of release 0.3.  The target stores the `progress` of the last import
+(`redraft.replica.state.migration.slot_copy`).  If it has none, RESUME starts over and returns an empty
+string.
 
-Why two groups never serve the same slot:
+Two groups never serve the same slot, for these reasons:
 
-- The target's log decides once: the first entry that accepts or refuses counts.
-- The target accepts only a complete copy of the current attempt, and the source is frozen before it is asked
-  to.
-- The source unfreezes only after the target's refusal, or for a new attempt.  A new attempt has claimed the
-  target first, by an import or RESUME, so the old attempt's imports and ACCEPT do not fit any more.
+- The target decides once: the first entry in its log that accepts or refuses is final.
+- The target accepts only a complete copy from the current attempt, and the source freezes before it sends
+  ACCEPT.
+- The source unfreezes only after the target has refused, or for a new attempt.  A new attempt first registers
+  at the target with IMPORT or RESUME, so the target rejects the old attempt's IMPORT and ACCEPT.
 """
 
 from __future__ import annotations
@@ -76,38 +77,42 @@ ACCEPTED: Final = simple(b"ACCEPTED")
 REFUSED: Final = simple(b"REFUSED")
 
 LOCKED: Final = simple(b"LOCKED")
-"""To FREEZE: a transaction over several groups concerns the slots; the next try may succeed."""
+"""The reply to FREEZE while a cross-group transaction involves the slots.  A retry may succeed."""
 
 GAP: Final = b"MOVE gap"
-"""Out of order: another attempt or import number is expected, or another step has to come first."""
+"""The error for a migration step that is out of order, or has the wrong attempt or import number."""
 DECIDED: Final = b"MOVE decided"
-"""The target has already decided about the migration, or it is over."""
+"""The error for a step of a migration that the target has already accepted, refused or closed."""
 UNFIT: Final = b"MOVE refused: the slots are not this group's, or are on another way"
 MALFORMED: Final = b"MOVE malformed"
 
 
 class SourceState(msgspec.Struct, array_like=True, frozen=True):
-    """What the source sends with an ACCEPT."""
+    """The source group's clock and last collection id, which it sends to the target with ACCEPT."""
 
     clock_ms: int
     collections_made: int
 
 
 class MigrationStatus(msgspec.Struct, frozen=True):
-    """What a group knows about a migration."""
+    """A group's view of a slot migration, as returned by REDRAFT MOVE STATUS."""
 
     phase: str
-    """Source: copying, frozen; target: importing, accepted, refused; both: closed, unknown."""
+    """The migration's phase in this group.
+
+    It is copying or frozen at the source; importing, accepted or refused at the target; and closed or unknown
+    at either.
+    """
     attempt: int = 0
     number: int = 0
     keys: int = 0
     expiring: int = 0
     bytes: int = 0
-    """Counts of the imported keys, at the target; RELEASE needs them."""
+    """The size of the keys that the target has imported.  RELEASE needs it, with the two key counts."""
 
 
 def migrate(ctx: Context, args: list[bytes]) -> bytes:
-    """REDRAFT MOVE subcommand id [argument ...]."""
+    """Execute `REDRAFT MOVE subcommand id [argument ...]`."""
     words_min, words_max, handler = _SUBCOMMANDS.get(args[2], (0, 0, None))
     if handler is None or not words_min <= len(args) <= words_max:
         raise CommandError(MALFORMED)
@@ -115,7 +120,7 @@ def migrate(ctx: Context, args: list[bytes]) -> bytes:
     try:
         number = int(args[3])
         return handler(ctx, number, args[4:])
-    except ValueError:  # handlers parse their arguments before they write
+    except ValueError:  # Handlers parse their arguments before they write, so nothing has changed.
         raise CommandError(MALFORMED) from None
 
 
@@ -189,7 +194,7 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     operations, progress = decode_operations(args[3], slots, ctx.semantics), b"".join(args[4:])
     if len(args) > 4 and ctx.semantics < RELEASE_0_3:
         raise CommandError(MALFORMED)
-    if ctx.deny_oom and operations:  # an empty one frees memory
+    if ctx.deny_oom and operations:  # An empty import is allowed, because starting over frees memory.
         raise CommandError(OVER_MEMORY)
     keyspace = ctx.keyspace
     ownership = _ownership(keyspace)
@@ -211,7 +216,8 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     elif attempt != known.attempt or count > known.number + 1:
         raise CommandError(GAP)
     elif count == 1 and known.progress:
-        raise CommandError(GAP)  # another leader has taken this attempt, and kept the keys
+        # Another leader has used this attempt number to resume the copy, and kept the imported keys.
+        raise CommandError(GAP)
     if count == known.number + 1:
         apply_operations(keyspace, known, shift_deadlines(operations, ctx.clock_offset_ms))
         known.number, known.progress = count, progress
@@ -293,7 +299,8 @@ def _drop(ctx: Context, _number: int, args: list[bytes]) -> bytes:
     keyspace, slots = ctx.keyspace, _recovered_slots(ctx, args)
     for transaction_id, vote in list(keyspace.transactions.votes.items()):
         if vote.phase is not Phase.COMMITTED and not slots.isdisjoint(vote.slots):
-            keyspace.transactions.remove(transaction_id)  # Its COMMIT would write to another group's slot.
+            # Committing this transaction would write to a slot that another group owns.
+            keyspace.transactions.remove(transaction_id)
             keyspace.keys_unlocked(vote.slots)
     ownership = _ownership(keyspace)
     keyspace.drop_slots(sorted(slots))
@@ -320,7 +327,6 @@ def _status(ctx: Context, number: int, _args: list[bytes]) -> bytes:
 
 
 def migration_status(keyspace: Keyspace, number: int) -> MigrationStatus:
-    """Return what a group knows about a migration."""
     ownership = keyspace.ownership
     if ownership is None:
         return MigrationStatus("unknown")
@@ -340,7 +346,7 @@ def migration_status(keyspace: Keyspace, number: int) -> MigrationStatus:
 
 
 def _ownership(keyspace: Keyspace) -> SlotOwnership:
-    """Return the state to change; for a group without migrations so far a new one, which is not set yet."""
+    """Return the group's slot ownership, or a new record that is not yet installed if it has none."""
     return keyspace.ownership if keyspace.ownership is not None else SlotOwnership(keyspace.slots)
 
 
@@ -359,4 +365,4 @@ _SUBCOMMANDS: Final[dict[bytes, tuple[int, int, Callable[[Context, int, list[byt
     b"TAKE": (5, 5, _take),
     b"STATUS": (4, 4, _status),
 }
-"""Minimum and maximum number of words, and the handler, by name."""
+"""Maps each REDRAFT MOVE subcommand to its minimum and maximum argument count and its handler."""

@@ -1,15 +1,14 @@
-"""Copies the keys of migrating slots in bounded steps, while commands continue.
+"""Copies the keys of migrating slots in bounded steps, while the group continues to serve them.
 
-Every key and member that exists from the start of the copy to its end is copied.  The tracker records what is
-written meanwhile: it tracks a slot from the moment the copier starts with it.  What was written before that
-the copier finds itself.
+Every key and member that exists throughout the copy is copied.  Once the copier starts on a slot, the
+`WriteTracker` records further writes to that slot.
 
-Invariants: nothing that was read is kept from one step to the next, so the `Cursor` is all the state, and any
-replica can go on from it, whatever its engine.  No key at or after the cursor has been sent, by the copier or
-by the tracker: the target stores the copier's keys without looking for old ones.
+No data is kept between steps.  The `Cursor` is the copier's entire state, so any replica can resume from it,
+whatever its engine.  Neither the copier nor the tracker has sent any key at or after the cursor, so the
+target can insert the copier's keys without looking for old records.
 
-Each step takes a short time, however much there is to copy.  It does not wait for a disk: it ends at a read
-that would, and names what threads should fetch for the next steps.
+Each step is short, however much there is to copy.  A step that must not block ends at the first read that
+needs the disk, and reports what background threads should fetch for the next steps.
 """
 
 from __future__ import annotations
@@ -31,30 +30,30 @@ from redraft.storage.keyspace.keyspace import Keyspace
 
 READ_KEYS_MIN: Final = 16
 READ_KEYS_MAX: Final = 500
-"""Keys read at once.  Those that a step does not use are read again, so fewer are read after that."""
+"""The most keys that the copier reads at once.  It reads fewer after a step has left some unused."""
 STEP_SLOTS_MAX: Final = 4096
-"""Slots, which may all be empty, that one step starts."""
+"""The most slots that one copy step may start, which bounds the time spent on empty slots."""
 AHEAD_BYTES: Final = 4 << 20
 AHEAD_SLOTS: Final = 256
-"""After a miss, the keys of the next slots are fetched with it, up to these limits."""
+"""The maximum number of upcoming slots whose keys the copier prefetches after a cache miss."""
 
 T = TypeVar("T")
 
 
 class Cursor(msgspec.Struct, array_like=True):
-    """Where a pass through the slots is."""
+    """The position of the copier in its pass over the migrating slots."""
 
     waiting: list[tuple[int, int]]
-    """The ranges of slots that are not started yet."""
+    """The inclusive ranges of slots that the copier has not started yet."""
     slot: int = -1
     low: bytes | None = None
-    """The `scan_name` from which on the keys of `slot` are not copied yet; None if all are."""
+    """The `scan_name` at which copying the current slot's keys resumes, or None if all are copied."""
     collection: tuple[bytes, int, bytes] | None = None
-    """(key, id, name): the collection being copied, and the member name to continue from."""
+    """The (key, id, next member name) of a partly copied collection, or None."""
 
 
 class SlotCopier:
-    """One pass through the slots of a migration."""
+    """Makes one pass over a migration's slots, and turns their keys into import operations."""
 
     __slots__ = ("_keyspace", "_may_wait", "_read_keys", "_tracker", "cursor", "missed")
 
@@ -64,21 +63,19 @@ class SlotCopier:
         self.cursor = cursor
         self._may_wait = True
         self.missed: NotCachedError | None = None
-        """What the last step has lacked, and more that the next ones will read."""
+        """The cache miss that ended the last step, extended with the pages to read ahead, or None."""
         self._read_keys = READ_KEYS_MAX
         tracker.skip_from(cursor.slot, cursor.low)
 
     @property
     def finished(self) -> bool:
-        """Whether everything has been copied."""
         cursor = self.cursor
         return not cursor.waiting and cursor.low is None and cursor.collection is None
 
     def step(self, keys_max: int, bytes_max: int, *, may_wait: bool = True) -> list[Operation]:
-        """Return operations for the next keys and members.
+        """Return import operations for at most `keys_max` keys and members, and about `bytes_max` bytes.
 
-        They contain at most `keys_max` keys and members and about `bytes_max` bytes.  There may be none
-        although the copy is not finished.
+        The result may be empty even though the copy is not finished.
         """
         self._tracker.note_read()
         self.missed, self._may_wait = None, may_wait
@@ -107,7 +104,7 @@ class SlotCopier:
             cursor.low = b""
 
     def _copy_keys(self, low: bytes, operations: list[Operation], budget: Budget) -> None:
-        """Copy keys up to the first collection that does not fit, which stays open."""
+        """Copy the slot's next keys.  A collection that exceeds the budget is left in the cursor."""
         cursor = self.cursor
         keys_max = min(self._read_keys, budget.keys)
         read = partial(self._keyspace.engine.scan_records, cursor.slot, low, keys_max, budget.bytes)
@@ -132,7 +129,7 @@ class SlotCopier:
     def _take_with_members(
         self, found: list[tuple[bytes, bytes]], operations: list[Operation], budget: Budget
     ) -> int:
-        """Add operations for the members of the first keys; return how many of the keys fit."""
+        """Copy the members of the `found` keys until the budget runs out, and return the keys covered."""
         for count, (key, record) in enumerate(found, start=1):
             budget.take(len(key) + len(record))
             if number := collection_id(record):
@@ -144,7 +141,7 @@ class SlotCopier:
         return len(found)
 
     def _continue_collection(self, operations: list[Operation], budget: Budget) -> None:
-        """Continue with a collection, unless its key has changed: then the tracker knows."""
+        """Resume copying a collection, unless its key was replaced, which the write tracker handles."""
         cursor = self.cursor
         assert cursor.collection is not None
         key, number, _low = cursor.collection
@@ -165,7 +162,7 @@ class SlotCopier:
             cursor.collection = (key, number, copied[1]) if copied[1] is not None else None
 
     def _try(self, read: Callable[[], T], budget: Budget) -> T | None:
-        """Make a read; None, and the end of the step, if it would have to wait."""
+        """Return the result of `read`, or end the step and return None if the data must be fetched first."""
         engine = self._keyspace.engine
         if not isinstance(engine, DiskEngine):
             return read()

@@ -1,17 +1,17 @@
-"""The copy of a migration's slots, as a series of imports that any leader of the source can continue.
+"""Copies a migration's slots as a series of imports, which any leader of the source can resume.
 
-Each import has keys that the copier found and keys that were written since, and says how far the copy is with
-it (`Progress`).  The target keeps that of the last import with the imported keys, in the same entry.
+Each import contains keys from the copier's pass, keys that were written after being copied, and the
+`Progress` of the copy.  The target stores the progress atomically with the imported keys.
 
-Invariant: in a slot before the cursor, a key or member that no entry after `Progress.index` has changed is in
-the target as it is in the source.  The target has no key at or after the cursor.
+Before the cursor, every key or member that hasn't changed after `Progress.index` is identical in the source
+and the target.  The target has no key at or after the cursor.  A new leader therefore resumes at the cursor,
+and resends what has changed after that index:
 
-So the next leader goes on at the cursor, and sends again what was changed after that index:
-
-- If its history reaches back to the index, these are single keys and members.  It does unless the node has
-  just started or installed a snapshot: written keys get half of each import, so the index is recent.
-- Otherwise it empties and copies again each slot that has changed since, which every replica knows
-  (`Keyspace.modified`).
+- If its write history reaches back to the index, it resends individual keys and members.  Rewritten keys get
+  half of each import, which keeps the index recent, so this is the usual case unless the node has just
+  started or installed a snapshot.
+- Otherwise it empties and recopies each slot that has changed since the index.  Every replica knows those
+  slots (`Keyspace.modified`).
 """
 
 from __future__ import annotations
@@ -28,17 +28,20 @@ from redraft.topology.slots import ranges_of, slots_in
 
 
 class Progress(msgspec.Struct, array_like=True, frozen=True):
-    """How far a copy is after an import; the target does not look into it."""
+    """The point from which a slot copy can resume after an import.  The target stores it as opaque bytes."""
 
     index: int
-    """In the source's log."""
+    """The index in the source's log through which all changes to already copied keys have been sent."""
     cursor: Cursor
     clock_offset_ms: int
-    """That of the source, by which the deadlines were sent."""
+    """The source group's clock offset, which was used to convert the copied expiry times."""
 
 
 class SlotCopy:
-    """One leader's part of a copy; the source must have applied all that earlier leaders can have sent."""
+    """The part of a slot copy that one leader performs.
+
+    The replica must first have applied every entry whose effects an earlier leader may have sent.
+    """
 
     def __init__(self, keyspace: Keyspace, history: WriteHistory, progress: Progress | None = None) -> None:
         self._keyspace = keyspace
@@ -46,7 +49,7 @@ class SlotCopy:
         self._tracker = tracker = history.tracker = WriteTracker(keyspace)
         cursor = progress.cursor if progress is not None else Cursor(ranges_of(history.slots))
         self._outdated: list[int] = []
-        """Slots that the next import empties."""
+        """The slots whose copy is stale, and which the next import empties at the target."""
         if progress is not None:
             tracker.slots.update(history.slots - slots_in(cursor.waiting))
             if history.forgotten_index <= progress.index:
@@ -55,7 +58,7 @@ class SlotCopy:
                 cursor = self._repeat_changed_slots(cursor, progress.index)
         self.repeated_slots = len(self._outdated)
         self.keys = keyspace.count(tracker.slots - ({cursor.slot} if cursor.low is not None else set()))
-        """About how many have been copied once."""
+        """The approximate number of keys that the initial pass has copied."""
         self.total_keys = keyspace.count(history.slots)
         self._copier = SlotCopier(keyspace, tracker, cursor)
 
@@ -67,29 +70,29 @@ class SlotCopy:
         return msgspec.structs.replace(cursor, waiting=waiting) if cursor.slot in started else Cursor(waiting)
 
     def close(self) -> None:
-        """Stop copying; the history goes on."""
+        """Stop copying.  The replica's write history continues to record."""
         if self._history.tracker is self._tracker:
             self._history.tracker = None
 
     @property
     def has_passed(self) -> bool:
-        """Whether everything has been copied once."""
+        """Whether the initial pass over all migrating slots is complete."""
         return self._copier.finished
 
     @property
     def changed(self) -> int:
-        """About how many keys and members have to be sent again; 0 if and only if none have."""
+        """The estimated number of keys and members to resend, which is 0 exactly when none are left."""
         return self._tracker.remaining
 
     @property
     def collections_made(self) -> int:
-        """The source's last collection id, after which the target has to continue."""
+        """The source's highest collection id.  The target must allocate new ids above it."""
         return self._keyspace.collections_made
 
     def step(
         self, keys_max: int, bytes_max: int, *, only_changed: bool = False, may_wait: bool = True
     ) -> list[Operation]:
-        """Return the operations of the next import, within about these limits; there may be none."""
+        """Return the operations of the next import, possibly none, roughly within the given limits."""
         assert self._keyspace.tracker is self._history, "a write may have been missed"
         operations: list[Operation] = [("e", slot) for slot in self._outdated]
         self._outdated = []
@@ -103,12 +106,12 @@ class SlotCopy:
         return operations + copied
 
     def take_missed(self) -> NotCachedError | None:
-        """Return what has to be fetched from the disk before a step that may not wait gets further."""
+        """Return and clear the cache miss that must be fetched before the copy can advance, or None."""
         missed, self._copier.missed = self._copier.missed, None
         return missed
 
     def progress(self, clock_offset_ms: int) -> bytes:
-        """Return how far the copy is with the operations so far."""
+        """Return the encoded `Progress` that covers all operations returned so far."""
         assert not self._outdated
         return msgspec.msgpack.encode(
             Progress(self._tracker.sent_index, self._copier.cursor, clock_offset_ms)
@@ -116,5 +119,5 @@ class SlotCopy:
 
 
 def decode_progress(encoded: bytes) -> Progress | None:
-    """Read what `SlotCopy.progress` returned; None for b"", which a target has before the first keys."""
+    """Decode a slot copy's `Progress`, or return None if the target has not stored any yet."""
     return msgspec.msgpack.decode(encoded, type=Progress) if encoded else None

@@ -1,10 +1,8 @@
-"""The recent writes to the slots of a migration, as every replica of the source group remembers them.
+"""A bounded history of recent writes to migrating slots, kept by every replica of the source group.
 
-A leader that takes a copy over learns from them what the target lacks
-(`redraft.replica.state.migration.slot_copy`).  They are names, not values, and memory of one node, not
-replicated state.
-
-Invariant: it has every change of these slots by an entry after `forgotten_index`, in order.
+A new leader that resumes the copy uses the history to find what the target is missing
+(`redraft.replica.state.migration.slot_copy`).  The history contains every change to those slots after the
+entry `forgotten_index`, in order.  It stores names without values, and is not replicated state.
 """
 
 from __future__ import annotations
@@ -19,17 +17,17 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 
 HISTORY_BYTES_MAX: Final = 32 * MIB
-"""The memory of one history: about 150,000 writes, which last for some seconds at any rate."""
+"""The memory limit of a write history.  It holds about 150,000 writes, which is at least a few seconds."""
 CHANGE_BYTES: Final = 176
 NAME_BYTES: Final = 48
-"""The memory of a change, and of each name in it, besides the bytes of the names."""
+"""The estimated memory overhead of each key or member name in the write history."""
 
 _Change = tuple[int, int, Callable[..., None], tuple[Any, ...]]
-"""The entry's index, the bytes of memory, and a method of `WriteTracker` with its arguments."""
+"""A recorded write, as (log index, bytes of memory, `WriteTracker` method, arguments)."""
 
 
 class WriteHistory:
-    """Implements `redraft.storage.keyspace.observers.WriteObserver`."""
+    """A `WriteObserver` that remembers which keys and members of migrating slots were recently written."""
 
     __slots__ = ("_bytes", "_changes", "_keyspace", "forgotten_index", "migration_id", "slots", "tracker")
 
@@ -41,19 +39,18 @@ class WriteHistory:
         self.slots = frozenset(slots)
         self.forgotten_index = applied_index
         self.tracker: WriteTracker | None = None
-        """That of the copy, while this node makes it; it is told each change."""
+        """The tracker that receives every change while this node is copying the slots, or None."""
         self._changes: deque[_Change] = deque()
         self._bytes = 0
 
     def replay(self, tracker: WriteTracker, index: int) -> None:
-        """Tell a tracker the changes by the entries after one, which must not be forgotten."""
+        """Feed a tracker all changes after `index`, which must not be below `forgotten_index`."""
         assert index >= self.forgotten_index
         for changed, _size, method, arguments in self._changes:
             if changed > index:
                 method(tracker, changed, *arguments)
 
     def on_write(self, journal: Journal) -> None:
-        """See `WriteObserver.on_write`."""
         slots = self.slots
         for target, name, _old in journal:
             if type(target) is int:
@@ -65,26 +62,21 @@ class WriteHistory:
                 self._add(size, WriteTracker.members_written, target.slot, target.id, names)
 
     def on_key_deleted(self, slot: int, key: bytes) -> None:
-        """See `WriteObserver.on_key_deleted`."""
         if slot in self.slots:
             self._add(len(key) + NAME_BYTES, WriteTracker.key_written, slot, key)
 
     def on_fields_expired(self, _slot: int, _key: bytes, _fields: list[bytes], journal: Journal, /) -> None:
-        """See `WriteObserver.on_fields_expired`."""
         self.on_write(journal)
 
     def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
-        """See `WriteObserver.on_collection_replaced`."""
         if slot in self.slots:
             self._add(0, WriteTracker.collection_replaced, slot, number, size)
 
     def on_collection_dropped(self, slot: int, number: int) -> None:
-        """See `WriteObserver.on_collection_dropped`."""
         if slot in self.slots:
             self._add(0, WriteTracker.collection_dropped, slot, number)
 
     def on_slot_emptied(self, slot: int) -> None:
-        """See `WriteObserver.on_slot_emptied`."""
         if slot in self.slots:
             self._add(0, WriteTracker.slot_emptied, slot)
 
@@ -100,7 +92,7 @@ class WriteHistory:
 
 
 def observe(keyspace: Keyspace, migration_id: int, slots: Iterable[int], applied_index: int) -> WriteHistory:
-    """Return a replica's history of a migration; it begins now unless there is one."""
+    """Return a replica's write history for a migration, starting a new history if there is none."""
     history = keyspace.tracker
     if not isinstance(history, WriteHistory) or history.migration_id != migration_id:
         history = keyspace.tracker = WriteHistory(keyspace, migration_id, slots, applied_index)

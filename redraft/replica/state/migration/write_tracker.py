@@ -1,14 +1,12 @@
-"""Records writes to migrating slots, so that they are copied again.
+"""Tracks writes to migrating slots, so that the changed keys and members are copied again.
 
-The copier (`redraft.replica.state.migration.slot_copier`) copies a slot in pieces while commands continue.
-From the moment it starts with a slot, the tracker records which keys and members are written there.  `take`
-returns them as operations (`redraft.replica.state.migration.imported_keys`) with their current values.
-Applying the operations of both in order gives the current contents, once the copier has finished and the
-tracker is empty.
+`slot_copier` copies a slot incrementally while commands continue.  Once it starts on a slot, the tracker
+records which keys and members are written there, and `take` returns their current values as import operations
+(`imported_keys`).  When the copier has finished and the tracker is empty, their operations together, applied
+in order, reproduce the slots' current contents.
 
-The tracker is memory of the copying leader, not replicated state.  It hears of writes from the replica's
-history (`redraft.replica.state.migration.write_history`), each with the index of its entry.  `remaining` is 0
-if and only if nothing is left to take.
+The tracker exists only on the copying leader, and is not replicated.  It receives each write, with its log
+index, from `write_history`.  `remaining` is 0 if and only if nothing is left to send.
 """
 
 from __future__ import annotations
@@ -22,13 +20,13 @@ from redraft.storage.engine.interface import MemberMap, scan_name
 from redraft.storage.keyspace.keyspace import Keyspace
 
 MEMBER_BATCH_MAX: Final = 64
-"""Written members that are read at once, if they are small."""
+"""The maximum number of changed members to read at once.  Fewer are read if they are large."""
 COLLECTION_COST: Final = 4
-"""Cost of opening a collection, in keys: a disk engine searches for it."""
+"""The cost of opening a collection, measured in keys, because a disk engine has to seek to it."""
 
 
 class Budget:
-    """Limits the keys, members and bytes that one step may take; a step takes at least one."""
+    """The keys (or members) and bytes that a copy step may still use.  The last item may overdraw it."""
 
     __slots__ = ("bytes", "keys")
 
@@ -38,21 +36,20 @@ class Budget:
 
     @property
     def spent(self) -> bool:
-        """Whether the limit is reached."""
         return self.keys <= 0 or self.bytes <= 0
 
     def take(self, size: int, keys: int = 1) -> None:
-        """Count what was taken."""
+        """Charge `size` bytes and `keys` keys or members to the budget."""
         self.keys -= keys
         self.bytes -= size
 
     def end(self) -> None:
-        """End the step."""
+        """Exhaust the budget, so that the current copy step ends."""
         self.keys = 0
 
 
 class _FullCopy:
-    """A collection that has to be copied completely."""
+    """The progress of recopying a collection whose whole contents were replaced."""
 
     __slots__ = ("left", "low")
 
@@ -64,13 +61,13 @@ class _FullCopy:
 
 
 class _SlotChanges:
-    """What was written in one slot."""
+    """The writes to one migrating slot that have not been sent to the target yet."""
 
     __slots__ = ("dropped", "emptied", "full_copies", "index", "keys", "members")
 
     def __init__(self, index: int, *, emptied: bool = False) -> None:
         self.index = index
-        """The entry that made the first of these changes, or an earlier one."""
+        """A lower bound on the log index of the slot's oldest unsent change."""
         self.emptied = emptied
         self.dropped: list[int] = []
         self.keys: dict[bytes, None] = {}
@@ -87,46 +84,49 @@ class _SlotChanges:
 
 
 class WriteTracker:
-    """What one copy has to send again."""
+    """The keys and members that a slot copy must resend because they have changed."""
 
     __slots__ = ("_changes", "_keyspace", "_last_copied_id", "_unread", "remaining", "slots")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self.slots: set[int] = set()
-        """Those in which writes are recorded."""
+        """The slots whose writes are tracked, which are those that the copier has started."""
         self._changes: OrderedDict[int, _SlotChanges] = OrderedDict()
-        """By slot, in the order of their `index`."""
+        """Maps slots to their unsent changes, ordered by the index of their oldest change."""
         self._last_copied_id = keyspace.collections_made
-        """The highest collection id of which anything can have been copied."""
+        """The highest id of any collection that may have been sent to the target, even in part."""
         self._unread = (-1, b"")
         self.remaining = 0
         """The estimated number of keys and members to copy again."""
 
     def note_read(self) -> None:
-        """Record that keys are read for copying now."""
+        """Note that keys are about to be copied, so any existing collection may now reach the target."""
         self._last_copied_id = self._keyspace.collections_made
 
     def skip_from(self, slot: int, low: bytes | None) -> None:
-        """Leave the keys of a slot from a `scan_name` on to the copier; None: no keys."""
+        """Ignore the keys of `slot` from scan position `low` on, which the copier has yet to reach.
+
+        If `low` is None, no keys are ignored.
+        """
         self._unread = (slot, low) if low is not None else (-1, b"")
 
     @property
     def sent_index(self) -> int:
-        """The last entry of which, and of all before it, every change has been taken."""
+        """The log index through which `take` has returned every tracked change."""
         return next(iter(self._changes.values())).index - 1 if self.remaining else self._keyspace.index
 
     # ---- recording ----
 
     def key_written(self, index: int, slot: int, key: bytes) -> None:
-        """A key was stored or deleted."""
+        """Record that a key was stored or deleted."""
         if slot in self.slots:
             keys = self._changes_of(index, slot).keys
             self.remaining += key not in keys
             keys[key] = None
 
     def members_written(self, index: int, slot: int, number: int, names: Iterable[bytes]) -> None:
-        """Members were stored or deleted."""
+        """Record that members of the collection with id `number` were stored or deleted."""
         if slot in self.slots:
             written = self._changes_of(index, slot).members.setdefault(number, {})
             before = len(written)
@@ -134,7 +134,7 @@ class WriteTracker:
             self.remaining += len(written) - before
 
     def collection_replaced(self, index: int, slot: int, number: int, size: int) -> None:
-        """A collection has new contents, of `size` members."""
+        """Record that a collection's whole contents were replaced by `size` members."""
         if slot in self.slots:
             changes = self._changes_of(index, slot)
             self._drop_full_copy(changes, number)
@@ -142,7 +142,6 @@ class WriteTracker:
             self.remaining += max(1, size)
 
     def collection_dropped(self, index: int, slot: int, number: int) -> None:
-        """A collection was deleted."""
         if slot in self.slots:
             changes = self._changes_of(index, slot)
             self.remaining -= len(changes.members.pop(number, ()))
@@ -152,7 +151,6 @@ class WriteTracker:
                 self.remaining += 1
 
     def slot_emptied(self, index: int, slot: int) -> None:
-        """All keys of a slot were deleted."""
         if slot in self.slots:
             changes = self._changes_of(index, slot)
             self.remaining += 1 - len(changes)
@@ -172,10 +170,10 @@ class WriteTracker:
     # ---- copying again ----
 
     def take(self, keys_max: int, bytes_max: int) -> list[Operation]:
-        """Return operations for some of the recorded writes, and forget these.
+        """Remove some of the recorded writes, and return import operations for them.
 
-        They contain at most `keys_max` keys and members and about `bytes_max` bytes.  There may be none
-        although some writes are left.
+        The operations cover at most `keys_max` keys and members and about `bytes_max` bytes.  The result may
+        be empty even though writes remain.
         """
         self.note_read()
         budget = Budget(keys_max, bytes_max)
@@ -229,7 +227,7 @@ class WriteTracker:
             batch = [names.popitem()[0] for _ in range(min(len(names), batch_size, budget.keys))]
             for name, value in zip(batch, members.get_many(batch), strict=True):
                 if budget.bytes <= 0:
-                    names[name] = None  # over the limit: left for the next step
+                    names[name] = None  # The byte limit is reached, so this member is left for the next step.
                     continue
                 budget.take(len(name) + len(value or b""))
                 self.remaining -= 1
@@ -265,9 +263,9 @@ class WriteTracker:
 def copy_members(
     members: MemberMap, low: bytes, operations: list[Operation], budget: Budget
 ) -> tuple[int, bytes | None]:
-    """Add an operation for the members from `low` on.
+    """Append an import operation for a collection's members from the name `low` on, within the budget.
 
-    Returns their number and the name to continue from, None after the last one.
+    Return the number of members copied and the name to resume from, which is None at the end.
     """
     items, next_low = members.scan(low, budget.keys, budget.bytes)
     for name, value in items:
