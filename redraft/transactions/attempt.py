@@ -1,14 +1,14 @@
-"""One try to commit a workspace: optimistic, or with keys locked beforehand.
+"""One attempt to commit a workspace's buffered writes, optimistically or under locks taken beforehand.
 
-    only reads           the groups confirm that the keys have not changed, or that the locks have held
+    only reads           the groups confirm that the keys are unchanged, or that the locks were held
     writes, one group    one entry, which checks the keys (`redraft.replica.state.write_sets`)
     anything else        an atomic commit (`redraft.transactions.commit`) that watches the unlocked keys
 
-A write set can't fail once all groups have voted yes, and its keys stay locked until it is stored.  So the
-clients of a batch are answered then.
+Once all groups have voted yes, a write set can't fail, and its keys stay locked until it is stored.  Clients
+can therefore be answered before COMMIT.
 
-ConflictError means that nothing was written.  AbortError has the reply for the clients, which may say that
-the outcome is not known.
+ConflictError means that nothing was written.  AbortError carries the reply for the clients, which may say
+that the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ from redraft.transactions.workspace import Workspace
 
 
 class UnconfirmedError(Exception):
-    """A read has found that an unconfirmed view is not current any more.  The next try needs no locks."""
+    """An attempt skipped its initial linearizable read, and its view proved stale.  Retry without locks."""
 
 
 class OvertakenError(Exception):
-    """A write set was not sent, as other requests of this node on its keys would be executed before it."""
+    """A write set was not sent, because this node's other requests would change its keys first."""
 
     def __init__(self, group: int, keys: list[bytes]) -> None:
         self.group, self.keys = group, keys
 
 
 class Attempt:
-    """Ends by `release`, also after `commit`."""
+    """One attempt to commit a workspace.  The caller must always call `release`, even after `commit`."""
 
     def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
         self._steps = steps
@@ -53,17 +53,17 @@ class Attempt:
         self._retries = retries
         self._locks: Commit | None = None
         self.decided: Commit | None = None
-        """A commit that can't fail any more, and for whose end `release` waits."""
+        """A transaction that has all its yes votes and that `release` must still commit, or None."""
         self.slot_map = steps.node.group_of_slot
 
     def lock(self, keys: Collection[bytes] | None) -> None:
-        """Wait for the locks of some keys; None: of all."""
+        """Lock `keys`, or the whole keyspace if `keys` is None, waiting for other holders if necessary."""
         commit = Commit(self._steps, self._retries, self._latch)
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
     def release(self, *, may_delay: bool = False) -> None:
-        """Unlock the keys.  After that, a new try reads what this one has written."""
+        """Finish any decided commit and release all locks.  Later attempts see this attempt's writes."""
         if self.decided is not None:
             self.decided.finish(delays=may_delay)
         elif self._locks is not None:
@@ -73,13 +73,14 @@ class Attempt:
     def commit(
         self, workspace: Workspace, author: int = 0, *, may_wait: bool = False, answers_early: bool = False
     ) -> None:
-        """Store the writes if all that was read is still so; `author` is as in `Request`.
+        """Store a workspace's writes, provided that nothing it read has changed.
 
-        With `may_wait` it raises OvertakenError instead of sending an entry that is likely to fail.  With
-        `answers_early` it may return before the groups have executed COMMIT.
+        `author` is the connection id for CLIENT TRACKING, or 0.  With `may_wait`, raise OvertakenError
+        instead of sending an entry that is likely to fail.  With `answers_early`, the call may return before
+        the groups have executed COMMIT.
         """
         reads, writes, locks = workspace.reads, workspace.write_sets(), self._locks
-        workspace.close()  # or this node would copy the trees that it shares when it applies the writes
+        workspace.close()  # Stop sharing the replica's trees, or applying the writes would have to copy them.
         views = {group: view for group, view in reads.views.items() if view.records}
         is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))
         latest_ms = {
@@ -97,11 +98,12 @@ class Attempt:
             reads.validate()
             if locks is not None:
                 locks.unlock()
-            # Reads remove expired keys and have events.  That need not be atomic.
+            # Even reads can remove expired keys and produce events, but those effects needn't be atomic.
             keys = {group: [write.key for write in own] for group, own in writes.items()}
             self._store(workspace, writes, keys, author)
         else:
-            if latest_ms and self._steps.node.semantics < RELEASE_0_4:  # Older votes don't check the time.
+            # Before release 0.4, PREPARE can't check the time.
+            if latest_ms and self._steps.node.semantics < RELEASE_0_4:
                 _confirm(reads)
                 latest_ms = {}
             commit = locks or Commit(self._steps, self._retries, self._latch)
@@ -114,7 +116,7 @@ class Attempt:
 
     def _is_overtaken(self, group: int, keys: list[bytes]) -> bool:
         latches = self._steps.node.latches
-        if self._latch.keys:  # It has waited already.
+        if self._latch.keys:  # An attempt that holds a latch has already waited for the node's other writes.
             return False
         return latches.is_written(set(keys), (group,)) or bool(latches.by_key and latches.holder(keys))
 
@@ -125,7 +127,7 @@ class Attempt:
         checked: Mapping[int, Sequence[bytes]],
         author: int,
     ) -> None:
-        """Let each group store its writes by itself, unless one of its `checked` keys has changed."""
+        """Send each group its write set independently, conditional on its `checked` keys being unchanged."""
         reads, requests = workspace.reads, {}
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
@@ -164,7 +166,7 @@ def _locks(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
 
 
 def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) -> Branches:
-    """Return branches that name the written keys, and watch those that were read without a lock."""
+    """Build each group's branches, which store the writes and watch the keys read without a lock."""
     reads = workspace.reads
     branches: dict[int, list[Branch]] = {}
     if workspace.engine.is_cleared:

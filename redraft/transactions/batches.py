@@ -1,10 +1,10 @@
-"""Gathers the commands of many clients into batches, which cost little more than one command.
+"""Gathers the commands of many clients into batches, which cost little more than a single command.
 
-A queue has one batch under way, and what comes meanwhile makes the next one.  When that leaves is decided by
-`redraft.node.requests.batch_delay`.  Lookups, divided writes, commands on a workspace and scripts all use
-this.
+Each queue normally has one batch in flight, and commands that arrive in the meantime form the next batch.
+`redraft.node.requests.batch_delay` decides when that batch starts.  Cross-group reads and writes, workspace
+commands and scripts all use these queues.
 
-Must not know: what the commands are, and how a batch is executed.
+This module doesn't know what the commands are or how a batch is executed.
 """
 
 from __future__ import annotations
@@ -18,17 +18,20 @@ from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, Bat
 
 BATCH_CLIENTS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 256 * 1024
-"""A batch that has reached one of these limits leaves at once."""
+"""The size at which a batch starts immediately, as it also does at BATCH_CLIENTS_MAX clients."""
 BUSY_MS_MAX: Final = 500.0
-"""How long a batch keeps the next one waiting; with much less, busy keys make ever smaller batches."""
+"""The longest that a batch waits for its predecessor.
+
+With a much shorter limit, contended keys would produce ever smaller batches.
+"""
 
 _Item = TypeVar("_Item")
 Done = Callable[[int], None]
-"""Lets the queue's next batch go; takes the number of clients that are about to be answered."""
+"""A callback that lets a queue start its next batch, given the number of clients about to be answered."""
 
 
 class RunningBatch(Generic[_Item]):
-    """A batch that has left its queue; it is the batch's `Done`."""
+    """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
     __slots__ = ("_clients", "_queue")
 
@@ -37,18 +40,19 @@ class RunningBatch(Generic[_Item]):
         self._clients = 0
 
     def take_waiting(self) -> list[_Item]:
-        """Return the commands that wait in the queue; they belong to this batch now."""
+        """Move the commands that are waiting in the queue into this batch, and return them."""
         queue = self._queue
         items, self._clients = queue.items, self._clients + queue.clients
         queue.items, queue.clients, queue.size = [], 0, 0
         return items
 
     def __call__(self, answered: int) -> None:
-        """Let the queue's next batch go.  Only the first call counts."""
+        """Allow the queue's next batch to start.  Repeated calls have no effect."""
         queue = self._queue
         if queue.running is self:
             queue.running = None
-            queue.delay.answered(min(answered, self._clients))  # one may have sent many commands
+            # One client may have sent many of the commands.
+            queue.delay.answered(min(answered, self._clients))
             if queue.items:
                 queue.delay.retry_soon()
 
@@ -77,10 +81,10 @@ class _Queue(Generic[_Item]):
 
 
 class Batches(Generic[_Item]):
-    """The queues of one kind of batch, by name."""
+    """A set of named queues whose batches are all executed by the same function."""
 
     def __init__(self, node: NodeApi, execute: Execute[_Item]) -> None:
-        """`execute` runs as a task for each batch."""
+        """Create the queues.  `execute` will run in a new task for each batch."""
         self._scheduler = node.scheduler
         self._execute = partial(node.scheduler.spawn, execute, may_write=True)
         self._window = BatchWindow(node.timers, node.now_ms, WRITE_CLIENTS_MAX)
@@ -103,7 +107,7 @@ class Batches(Generic[_Item]):
             queue.delay.retry_soon()
 
     def _watch(self, name: Hashable) -> None:
-        """Start the batch behind a slow one, and forget a queue that is not in use."""
+        """Start a batch that has waited too long for its predecessor, or remove the queue if it is idle."""
         queue = self.queues[name]
         left_ms = queue.started_ms + BUSY_MS_MAX - self._scheduler.now_ms()
         if left_ms > 0:

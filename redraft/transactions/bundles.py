@@ -1,13 +1,17 @@
-"""Executes a request whose keys are in several groups as one transaction, for as long as that goes well.
+"""Runs a request with many cross-group commands as one transaction, and splits it up if that fails.
 
-The request is a bundle of the fast path, or a part of one client's pipeline.  Its commands and folded
-transactions need not be atomic together.  They only share a try, so that Python never looks at any of them.
-If that try has had no effect, the request *falls apart*:
+The request is a fast-path bundle of many clients' commands, or part of one client's pipeline.  Its commands
+and MULTI blocks needn't be atomic together.  They share an attempt only so that no Python code runs per
+command: one native call divides them by group, and another merges the replies
+(`redraft.accel.request_division`).  A failed attempt has no effect, so the request can then *fall apart*:
 
-    a bundle            into a transaction for each client, which inherits the tries and the time so far
-    a client's request  into its commands, which are sent in order like those that a group has refused
-
-A client's request falls apart only when it can't be part of a batch, or has failed.
+- A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
+  This happens after a locked, changed or migrating key or a group's error, and before the first attempt if
+  the cluster's groups can't all share a batch (`coordinator`).
+- A client's request becomes individual commands, which are sent in order like commands that a group has
+  refused (`redraft.server.execution.redirects`).  This happens only if the request has failed or can't be
+  batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
+  return stored values (LPOP, GETDEL), or it could take an element from a blocked client.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ _TAKING_VALUES: Final = frozenset(row.name for row in COMMANDS if row.returns_va
 
 
 class BundleTransaction(Transaction):
-    """A transaction that has a request in place of `commands`."""
+    """A transaction that carries an unparsed request instead of a list of `commands`."""
 
     __slots__ = ("_request", "clients", "count")
 
@@ -42,16 +46,17 @@ class BundleTransaction(Transaction):
         self.clients, self.count = request.connections, request.count
 
     def make_plan(self) -> Plan | None:
-        """Divide the request by `slot_map`, or return None if it has to fall apart.
+        """Divide the request among groups by `slot_map`, or return None if it must be split up instead.
 
-        A transaction drops the replies that exceed its budget, but a pipeline must get every value it takes.
+        Pipelines that pop values are split up: a transaction drops replies that exceed its budget, which
+        would lose those values.
         """
         plan = plan_requests(self._request.data, self._request.proto, self.slot_map)
         has_pipelines = self.count > self.clients
         return None if plan and has_pipelines and _takes_values(plan, self._request.data) else plan
 
     def by_client(self) -> Sequence[Transaction]:
-        """Return a transaction for each client.  These are answered instead of this one."""
+        """Split the bundle into one transaction per client, to be answered in the bundle's place."""
         if self.clients == 1:
             return [self]
         return list(map(self._continue_with, self._request.partition(bool)[1]))
@@ -68,7 +73,7 @@ class BundleTransaction(Transaction):
         return part
 
     def fall_apart(self) -> None:
-        """Go on with each client, or with each command of the only client."""
+        """Restart a bundle as one transaction per client, or a single client's request command by command."""
         if self.clients == 1:
             refuse_all([self._request], self._node.clients.refused)
         else:
@@ -77,12 +82,12 @@ class BundleTransaction(Transaction):
 
 
 def _takes_values(plan: Plan, data: bytes) -> bool:
-    """Whether a write may reply with stored values, as SET does with the option GET."""
+    """Return whether any of the writes may return stored values, as LPOP and SET with GET do."""
     return not _TAKING_VALUES.isdisjoint(plan.names) or (b"set" in plan.names and b"\nget\r" in data.lower())
 
 
 def _answer(node: NodeApi, request: Request, outcome: Outcome) -> None:
-    """Pass the outcome on, unless it is a failure that may concern only one of the commands."""
+    """Answer a request, or retry its commands separately if just one of them may have caused a failure."""
     if isinstance(outcome, Executed):
         request.complete(outcome.replies)
     elif request.count > 1 and (outcome.reply.startswith(_WITHOUT_EFFECT) or not request.write):

@@ -1,22 +1,23 @@
-"""One try at an atomic commit over several groups, under an id of its own.
+"""One attempt at an atomic commit across groups.  Each attempt has its own transaction id.
 
-The groups' logs decide (`redraft.replica.state.group_transactions`).  A try takes one of three ways:
+The outcome is decided in the groups' logs (`redraft.replica.state.group_transactions`).  An attempt makes one
+of three sequences of calls:
 
     vote, commit          the groups lock the keys as they vote
     lock, vote, commit    the writes depend on what is read under the locks
     lock, unlock          only reads; no group votes, so no lock depends on another group
 
-If the replies are known after `vote`, the clients get them then, and `finish` takes the place of `commit`.
+If the replies are known after `vote`, the clients are answered then, and `finish` replaces `commit`.
 
-A try that waits for locked keys goes through the groups in the order of their ids, so no two can wait for
-each other.  It locks nothing while one of its groups has no leader.  Locks without a vote are leases: they
-are renewed, and given up as soon as the try waits for a group without a leader.
+An attempt that waits for locks visits the groups in id order, which prevents deadlock.  It locks nothing
+while one of its groups has no leader.  Locks without a vote are leases, which are renewed periodically and
+given up as soon as the attempt waits for a leaderless group.
 
-Always true: COMMIT is sent only when all groups have voted yes, and ABORT only when one never will.  If that
-stays unknown, the groups' leaders take over (`redraft.transactions.recovery`).
+COMMIT is sent only when all groups have voted yes, and ABORT only when some group never will.  If the votes
+remain unknown, the groups' leaders finish the transaction (`redraft.transactions.recovery`).
 
-The methods raise ConflictError if nothing was executed, and AbortError with the reply for the clients.  In
-both cases the try has ended.
+The methods raise ConflictError if nothing was executed, or AbortError with the reply for the clients.  Either
+exception ends the attempt.
 """
 
 from __future__ import annotations
@@ -70,31 +71,34 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, ReservedError, Retries
 
 NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
-"""Instead of a reply: the group has executed the step."""
+"""The error that means a group executed a step, but the reply was too large to forward."""
 FORGET_MS: Final = 100.0
-"""How often groups are told which transactions they may forget."""
+"""The interval at which a coordinator tells groups to forget its finished transactions."""
 VOTE_APPLIED_MS_MAX: Final = 1.0
-"""A prediction waits this long for the node's replicas to apply the votes."""
+"""How long the coordinator waits for its own replicas to apply the votes, in order to predict replies.
+
+A leader sends the coordinator its commit index together with the vote, so the wait is normally short.
+"""
 _ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
 NOT_UPGRADED: Final = b"-ERR unknown subcommand"
-"""From a group whose leader has not heard yet that all nodes know transactions over several groups."""
+"""The error from a group whose leader doesn't know yet that all nodes support cross-group transactions."""
 _LOST: Final = (b"-TIMEOUT", NOT_FORWARDED)
-"""Instead of a reply: the group may have executed the step."""
+"""The error prefixes that mean a step's reply was lost, although the group may have executed the step."""
 
 Branches = Mapping[int, Sequence[Branch]]
-"""By group, a branch for each client."""
+"""Maps each group to its parts of a transaction, with one branch per client."""
 Replies = Mapping[int, Sequence[bytes]]
-"""By group, the reply to each request that it has executed."""
+"""Maps each group to the replies to the requests that it executed."""
 
 
 def _ignore(_answer: Answer) -> None:
-    """If the step is lost, the group's leader finds that out (`redraft.transactions.recovery`)."""
+    """Discard a step's reply.  If the step was lost, the leader's transaction recovery will notice."""
 
 
 class Steps:
-    """Sends the steps of a node's transactions to the groups' logs.
+    """Sends the protocol steps of a node's transactions to the groups' logs.
 
-    A step that unlocks keys is taken by a full disk too, and FORGET is repeated until it arrives.
+    Steps that end a transaction are logged even on a full disk, and FORGET is retried until it succeeds.
     """
 
     def __init__(self, node: NodeApi) -> None:
@@ -102,7 +106,7 @@ class Steps:
         self.lock_waits = LockWaits(node, self.send)
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
-        """The tries that may have locks."""
+        """The ids of this node's transaction attempts that may hold locks."""
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
         self._forgotten_ms = 0.0
@@ -114,7 +118,7 @@ class Steps:
         then: Callable[[Answer], None] = _ignore,
         has_priority: bool = False,
     ) -> None:
-        """Send a step, given as its name and its arguments; `then` gets the answer."""
+        """Send a group a protocol step, given as its name and arguments, and pass the answer to `then`."""
         data = encode_request([b"REDRAFT", NAME, *words])
         if words[0] in _ENDING_STEPS:
             then = partial(self._unless_full, group, data, then)
@@ -124,24 +128,25 @@ class Steps:
         self._submit(step)
 
     def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
-        if answer.reply in (MISCONF, FENCED):  # The reserve is used only now, as it shares no batch.
+        # The log's disk reserve is only a fallback, because such requests can't join ordinary batches.
+        if answer.reply in (MISCONF, FENCED):
             self._submit(Question(group, data, then, write=True, uses_reserve=True))
         else:
             then(answer)
 
     def send_all(self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False) -> Round:
-        """Send a step to each of some groups."""
+        """Send each group its step in parallel, and return a `Round` that collects the replies."""
         replies = Round(steps)
         for group, words in steps.items():
             self.send(group, words, partial(replies.take, group), has_priority)
         return replies
 
     def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
-        """Send the same step to some groups, and return their replies."""
+        """Send one step to all of `groups`, wait, and return each group's reply."""
         return self.send_all(dict.fromkeys(groups, words)).result()
 
     def forget(self, groups: Iterable[int], *transactions: bytes) -> None:
-        """Let groups forget transactions about which nobody will ask any more."""
+        """Queue FORGET for finished transactions whose votes no node will ask for again."""
         node = self.node
         for group in groups:
             if not self._to_forget:
@@ -160,7 +165,7 @@ class Steps:
 
 
 class Commit:
-    """One try.  Its methods wait, so it runs in a task."""
+    """One attempt at an atomic commit across groups.  Its methods block, so it must be used in a task."""
 
     def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
         self._steps = steps
@@ -173,19 +178,19 @@ class Commit:
         self._leased: list[int] = []
         """The groups that have executed LOCK."""
         self._claimed: set[int] = set()
-        """Those in whose queues it has waited."""
+        """The groups in whose lock queues this attempt may still have a place."""
         self._keeper: Task | None = None
-        """The task that renews the leases, until it gives them up."""
+        """The task that renews the lock leases, or None if there are none or it has given them up."""
         self._is_voting = self._has_waited = False
         self.until_ms = math.inf
-        """When it stops waiting for keys at the latest, on the request clock."""
+        """The time on the request clock at which the attempt stops waiting for locks."""
         self.locked: set[int] = set()
-        """The groups that have given it their locks in order."""
+        """The groups that have granted their locks so far, when the attempt locks them one by one."""
 
     # ---- locks without a vote ----
 
     def lock(self, branches: Branches) -> Replies:
-        """Wait for the locks of branches that only read; return their replies."""
+        """Lock the keys of read-only branches, waiting if necessary, and return the branches' replies."""
         self._begin(branches, in_order=True)
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
@@ -200,8 +205,9 @@ class Commit:
         return {group: decode_replies(reply) for group, reply in replies.items()}
 
     def unlock(self) -> None:
-        """End a try that has only read; raises ConflictError unless all its locks have held."""
-        if self._node.semantics < RELEASE_0_3:  # only a vote can say so
+        """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
+        # Older releases lack UNLOCK, so only a vote can confirm the locks.
+        if self._node.semantics < RELEASE_0_3:
             self.vote({})
             self.commit()
             return
@@ -213,11 +219,12 @@ class Commit:
             self._raise(refused)
 
     def release(self) -> None:
-        """End a try that has asked for no vote; it may have ended already."""
+        """Abort an attempt that has not asked for votes.  Do nothing if the attempt has already ended."""
         if self._id in self._steps.active:
             assert not self._is_voting
             self._end_aborted(())
-            self._steps.forget(self._leased, self._word)  # A leader that has ended a lock keeps a no.
+            # A group whose leader ended the lease has recorded a no vote, which must be forgotten.
+            self._steps.forget(self._leased, self._word)
 
     def _keep_leases(self, owner: Task) -> None:
         """Renew the leases, and give them up if their owner waits for a group without a leader."""
@@ -241,16 +248,17 @@ class Commit:
         frees_reads: bool = False,
         latest_ms: Mapping[int, int] | None = None,
     ) -> set[int]:
-        """Get a yes of all groups, and return the positions of the branches that are left out.
+        """Obtain a yes vote from every group, and return the positions of the branches that were left out.
 
-        Without `in_order` no key is waited for.  After `lock`, `frees_reads` unlocks the keys that the
-        branches don't name; they must not name one that is not locked yet.  A group votes no if its clock has
-        passed its time in `latest_ms`.
+        Locked keys are waited for only with `in_order`.  After `lock`, `frees_reads` unlocks the keys that
+        the branches don't name, and the branches must then name only keys that are already locked.  A group
+        refuses if its clock has passed its time in `latest_ms`.
         """
         leased, mode = self._leased, ALL if in_order or self._leased else SOME
         if not leased:
             self._begin(branches, in_order=in_order)
-        elif self._keeper is None:  # Its ABORT may arrive after a yes, and would undo it.
+        # The leases were given up with ABORT, which could arrive after a yes vote and undo it.
+        elif self._keeper is None:
             self.release()
             raise LockedError(error(NO_LEADER))
         if self._has_waited and len(branches) > 1:
@@ -285,14 +293,14 @@ class Commit:
         return set(map(int, self._left_out))
 
     def _settle(self, votes: dict[int, bytes]) -> None:
-        """Ask for lost votes; abort unless all are yes then."""
+        """Ask groups for votes whose replies were lost.  Abort and raise unless all votes turn out yes."""
         was_lost = False
         while True:
             refused = {group: vote for group, vote in votes.items() if not is_yes(vote)}
             lost = [group for group, vote in refused.items() if vote.startswith(_LOST)]
             if len(lost) < len(refused) or len(votes) < len(self._branches):
                 self._end_aborted(votes.keys() - refused.keys() | set(lost))
-                if NO in refused.values() and not (lost or was_lost):  # no PREPARE is under way
+                if NO in refused.values() and not (lost or was_lost):  # No PREPARE is still in flight.
                     self._steps.forget(self._branches, self._word)
                 self._raise({group: refused[group] for group in refused.keys() - lost} or refused)
             if not lost:
@@ -301,20 +309,26 @@ class Commit:
             was_lost = True
             answers = self._steps.ask_all(lost, b"ASK", self._word)
             votes |= {group: answer for group, answer in answers.items() if is_yes(answer)}
-            if not {NO, REFUSED}.isdisjoint(answers.values()):  # REFUSED: it is gone, so it keeps no yes
+            # REFUSED means that the group no longer exists, so it holds no yes vote.
+            if not {NO, REFUSED}.isdisjoint(answers.values()):
                 self._end_aborted(votes)
-                raise AbortError(error(NO_QUORUM))  # others may have committed and forgotten it meanwhile
+                # The outcome is unknown: recovery may have committed and forgotten the transaction meanwhile.
+                raise AbortError(error(NO_QUORUM))
 
     # ---- after the votes ----
 
     @property
     def may_answer_early(self) -> bool:
-        """Whether nothing has to come before the replies: an invalidation, or the hold of a woken client."""
+        """Whether clients may be answered before COMMIT.
+
+        They may not if cache invalidations, or the notice that gives a woken client priority, must precede
+        the replies.
+        """
         slots = (slot for own in self._branches.values() for branch in own for slot in branch.slots)
         return not (self._node.change_feed.is_listening or self._node.reservations.has_waiters(slots))
 
     def predict(self) -> Replies | None:
-        """Return the replies that `commit` would, if they are certain and the clients may have them now."""
+        """Return the replies that COMMIT will give, or None if they are uncertain or can't be sent yet."""
         node, voted, replies = self._node, self._steps.lock_waits.voted, {}
         if not (
             node.semantics >= RELEASE_0_4
@@ -335,18 +349,19 @@ class Commit:
             if (own := local_reads.predicted_replies(replica, vote, left_out)) is None:
                 return None
             replies[group] = own
-        return replies if self.may_answer_early else None  # It may have changed during a wait.
+        # A listener or a blocked client may have appeared during the wait.
+        return replies if self.may_answer_early else None
 
     @property
     def may_be_delayed(self) -> bool:
-        """Whether COMMIT may wait for the node's next write."""
+        """Whether COMMIT may be held back briefly to share a log entry with the node's next write."""
         return self._latch.is_unwanted and self._node.now_ms() >= self._node.latches.paused_until_ms
 
     def finish(self, *, delays: bool = True) -> None:
-        """Commit a transaction whose clients have their replies."""
+        """Commit a transaction whose clients have already been answered."""
         if delays and self._latch.keys and self.may_be_delayed:
             self._node.latches.wait_for_write()
-        with suppress(AbortError):  # The groups' leaders take over.
+        with suppress(AbortError):  # The groups' leaders will finish the transaction.
             self.commit()
 
     def commit(self) -> Replies:
@@ -368,17 +383,20 @@ class Commit:
         return {group: decode_replies(reply) for group, reply in replies.items()}
 
     def _wait_for_groups(self, *, pauses: bool) -> None:
-        """Before a step is repeated: after the request's time the groups' leaders take over."""
+        """Optionally pause before resending a step.  After the request timeout, raise AbortError instead.
+
+        The groups' leaders then finish the transaction.
+        """
         if self._retries.waited_ms > self._node.config.request_timeout_ms:
             self._steps.active.remove(self._id)
             raise AbortError(error(NO_QUORUM))
         if pauses:
             sleep()
 
-    # ---- what both have in common ----
+    # ---- shared by locks and votes ----
 
     def _begin(self, branches: Branches, *, in_order: bool) -> None:
-        """Wait, without any lock, until the try can succeed."""
+        """Wait, holding no locks, until no leaderless group stands in the attempt's way."""
         if 0 in branches:
             raise AbortError(error(SLOT_UNSERVED))
         node, self._branches = self._node, branches
@@ -391,14 +409,15 @@ class Commit:
             if node.group_of_slot is not slot_map:
                 raise LockedError(obstacle)
         if len(branches) > 1 and any(own[0].whole_slots for own in branches.values()):
-            # All keys are at stake, and a leader does not know at once that it has lost its quorum.
+            # Check every quorum with a read before locking all keys, because a leader doesn't notice
+            # immediately that it has lost its quorum.
             replies = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
             if failed := {group: each for group, each in replies.items() if each[:1] != b"$"}:
                 self._raise(failed)
         self._steps.active.add(self._id)
 
     def _latch_keys(self, branches: Branches) -> None:
-        """Let this node's other requests wait for the keys, rather than be refused."""
+        """Latch the keys, so that this node's other requests wait locally instead of being refused."""
         keys = [key for own in branches.values() for branch in own for key in branch.keys]
         self._latch.take(keys)
 
@@ -416,7 +435,7 @@ class Commit:
         return self._steps.send_all(steps, self._retries.has_priority).result()
 
     def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
-        """Ask one group after the other, waiting for locked keys; stop at the first that locks nothing."""
+        """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""
         replies: dict[int, bytes] = {}
         until_ms = self.until_ms
         for group in sorted(steps):
@@ -434,7 +453,7 @@ class Commit:
         return replies
 
     def _wait_for_turn(self, group: int, until_ms: float) -> bool:
-        """Wait in a group's queue for locked keys; return False to give up."""
+        """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
         waits, branches = self._steps.lock_waits, self._branches[group]
         slots, keys = locks_of(branches)
         while (
@@ -443,7 +462,8 @@ class Commit:
             and waits.owns(group, slots)
             and not waits.stalled_by(group, slots, keys)
         ):
-            # A try that has waited before may have been refused a shared lock in its turn.
+            # Only the first wait counts on a shared lock, because a later wait may mean that sharing was
+            # refused.
             shares = self._is_voting and group not in self._claimed and all(map(may_share, branches))
             if self._is_voting and not shares:
                 waits.note_busy(keys)
@@ -465,7 +485,7 @@ class Commit:
         self._latch.release()
 
     def _raise(self, refused: Mapping[int, bytes]) -> NoReturn:
-        """Raise what follows from replies by which nothing was executed; a lasting cause counts first."""
+        """Raise the exception that matches the groups' refusals.  Errors take precedence over conflicts."""
         replies = [refused[group] for group in sorted(refused)]
         for reply in replies:
             if reply.startswith(b"-TIMEOUT"):

@@ -1,11 +1,11 @@
-"""The one way to execute commands over several groups.  It chooses the way of each try, and retries.
+"""The entry point for cross-group commands, which chooses a strategy for each attempt and retries.
 
-    the command table can divide them, and they only read    `redraft.transactions.reads`
-    it can divide them, and they write                       `redraft.transactions.writes`
-    anything else, and scripts                               `redraft.transactions.optimistic`
+    reads that the command table can divide by group     `redraft.transactions.reads`
+    writes that the command table can divide by group    `redraft.transactions.writes`
+    anything else, and scripts                           `redraft.transactions.optimistic`
 
-Always true: a transaction gets exactly one outcome, and a try that is repeated has had no effect.
-Must not know: connections, pipelines, the front end.
+A transaction gets exactly one outcome, and an attempt is retried only if it had no effect.  This module knows
+nothing of connections or pipelines.
 """
 
 from __future__ import annotations
@@ -39,11 +39,14 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction, WatchedKey
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
-"""A batch has a branch for each client in each of its groups, if only an empty one."""
+"""The most groups that a cluster may have for commands on different sets of groups to share a batch.
+
+The limit exists because a batch has a branch for every client in each of its groups, even if it is empty.
+"""
 
 
 class Coordinator:
-    """Executes the transactions of a node's clients.  Implements `node.runtime.context.Transactions`."""
+    """Executes the cross-group transactions of a node's clients (`node.runtime.context.Transactions`)."""
 
     def __init__(self, node: NodeApi) -> None:
         self.node = node
@@ -64,7 +67,7 @@ class Coordinator:
         self._has_one_quorum = False
         node.transactions = self
 
-    # ---- what clients ask for ----
+    # ---- client requests ----
 
     def execute(
         self,
@@ -75,10 +78,11 @@ class Coordinator:
         has_priority: bool = False,
         is_wanted: Callable[[], bool] | None = None,
     ) -> None:
-        """Execute commands as one transaction, if no watched key has changed; `then` may be called at once.
+        """Execute commands as one transaction unless a watched key has changed, and pass `then` the outcome.
 
-        A blocking command does not block.  With `has_priority` it may take an element that is reserved for
-        a blocked client.  It is refused if `is_wanted` returns False just before it would be executed.
+        `then` may be called before this method returns.  Blocking commands don't block.  With `has_priority`,
+        the commands may take elements that are reserved for blocked clients.  The transaction is refused if
+        `is_wanted` returns False just before execution.
         """
         self.start(Transaction(self.node, self.start, commands, then, watched, has_priority, is_wanted))
 
@@ -91,31 +95,32 @@ class Coordinator:
         has_priority: bool,
         is_wanted: Callable[[], bool],
     ) -> None:
-        """Try a write of one group once, on the condition that other keys don't exist; it waits for no lock.
+        """Try a single-group write once, without waiting for locks, provided that no key in `absent` exists.
 
-        It reads nothing before, so the workers of a queue don't conflict with its producers.  The outcome is
-        `Refused` if a key is reserved, and `WatchedKeyChanged` if it exists, is locked or has no leader.
+        Nothing is read beforehand, so a queue's consumers don't conflict with its producers.  The outcome is
+        `Refused` if a key is reserved, and `WatchedKeyChanged` if an `absent` key exists, a key is locked, or
+        a group has no leader.
         """
         write = Transaction(self.node, self.start, [command], then, (), has_priority, is_wanted)
         write.absent = tuple(absent)
         self.start(write)
 
     def read_keyspace(self, command: ClientCommand, then: Then) -> None:
-        """Execute DBSIZE or KEYS outside MULTI, which need not be of one instant."""
+        """Execute DBSIZE or KEYS outside MULTI, where they needn't see a snapshot of all groups."""
         transaction = Transaction(self.node, self.start, [command], then)
         transaction.is_loose = True
         self.start(transaction)
 
     def submit(self, request: Request) -> None:
-        """Execute a bundle or a pipeline with keys in several groups; its commands all read or all write."""
+        """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
         bundle = BundleTransaction(self.node, self.start, request)
         for each in [bundle] if self._has_one_quorum else bundle.by_client():
             self.start(each)
 
-    # ---- tries ----
+    # ---- attempts ----
 
     def start(self, transaction: Transaction) -> None:
-        """Begin the next try, by the current map of slots."""
+        """Start a transaction's next attempt, using the current slot map."""
         if transaction.writes and transaction.size > TRANSACTION_BYTES_MAX:
             transaction.then(Failed(error(TRANSACTION_TOO_LARGE)))
         elif transaction.writes:
@@ -130,7 +135,8 @@ class Coordinator:
         if (write.is_wanted is not None and not write.absent) or (
             write.slot_map is not self.node.group_of_slot and not writes.divide_write(self.node, write)
         ):
-            if write.absent:  # its keys have migrated apart, and a workspace knows no condition
+            # The write's keys have migrated to different groups, and a workspace can't check `absent`.
+            if write.absent:
                 write.then(WatchedKeyChanged())
             else:
                 self._start_on_workspace(write)
@@ -161,7 +167,8 @@ class Coordinator:
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
         elif plan is None or any(each.row.has_patterns for each in read.commands):
-            self._start_on_workspace(read)  # also for SORT, as only keys with a name can be watched
+            # SORT with patterns needs a workspace too, because only named keys can be watched.
+            self._start_on_workspace(read)
         elif node.semantics >= RELEASE_0_2 and (
             read.waits_for_locks or any(each.row.all_groups for each in read.commands)
         ):
@@ -180,7 +187,7 @@ class Coordinator:
             read.then(outcome)
 
     def _start_on_workspace(self, transaction: Transaction) -> None:
-        if isinstance(transaction, BundleTransaction):  # A workspace takes only single transactions.
+        if isinstance(transaction, BundleTransaction):  # A workspace can't execute a bundle.
             transaction.fall_apart()
         elif self.node.semantics < RELEASE_0_2:
             transaction.then(Failed(error(CROSSSLOT)))
@@ -192,21 +199,23 @@ class Coordinator:
     # ---- batches ----
 
     def new_batches(self, execute: Execute[Any]) -> Batches[Any]:
-        """Return the queues for a kind of batch, each of which is executed in a task."""
+        """Create and register a set of batch queues, whose batches `execute` runs in tasks."""
         self.batches.append(Batches(self.node, execute))
         return self.batches[-1]
 
     def _quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
-        """Return what commands have in common that may share a batch with one that needs these groups.
+        """Return the queue key for commands on `groups`.  Commands with equal keys may share a batch.
 
-        A batch waits for all its groups, and groups with the same voters lose their quorums together.
+        A batch waits for all its groups, so commands normally share only if they need the same groups.  If
+        all groups have the same voters they lose their quorums together, and the key is None for every
+        command.
         """
         return None if self._has_one_quorum else frozenset(groups)
 
     # ---- the node ----
 
     def review(self) -> None:
-        """Finish abandoned transactions, and see whether all groups may share their batches."""
+        """Recover abandoned transactions, and recheck whether commands on any groups may share a batch."""
         self.recovery.search()
         groups = self.node.groups
         self._has_one_quorum = (
@@ -215,11 +224,11 @@ class Coordinator:
 
     @property
     def idle(self) -> bool:
-        """Whether it neither serves clients nor finishes an abandoned transaction."""
+        """Whether the coordinator is neither serving clients nor recovering an abandoned transaction."""
         return self.drained and not self.recovery.active
 
     @property
     def drained(self) -> bool:
-        """Whether no client's commands wait here, and none has locks."""
+        """Whether no client commands are queued for a batch, and no attempt of this node holds locks."""
         waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
         return not (self.steps.active or any(waiting))

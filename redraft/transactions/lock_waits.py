@@ -1,7 +1,11 @@
-"""What a node knows of locked keys, and its transactions that wait for some.
+"""Lets a node's transactions wait for locked keys, and tracks which keys and groups are contended.
 
-A waiting transaction has a place in the group's queue (CLAIM), which expires unless it is renewed.  This
-node's replica shows when its turn has come; without a replica the group is asked.
+A waiting transaction holds a place in the group's lock queue (CLAIM), which expires unless it is renewed.
+The local replica shows when its turn has come.  A node without a replica polls the group instead.
+
+A coordinator may keep keys locked a little longer to save log entries, by delaying COMMIT or by sending its
+next PREPARE directly behind it.  It does neither while a group is *contended* (`are_contended`), or while it
+records changes for a listener.  These rules affect only speed and fairness.
 """
 
 from __future__ import annotations
@@ -24,53 +28,62 @@ from redraft.storage.keyspace.group_votes import NOBODY, TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
 PATIENT_MS: Final = 400.0
-"""How long a transaction that has locked some groups waits for the keys of others before it releases all."""
+"""How long a transaction with locks in some groups waits for the rest before it releases them all."""
 RENEW_MS: Final = 300.0
-"""How often a transaction renews its place in the queue for locked keys, or its locks."""
+"""The interval at which a transaction renews its lock leases, or its place in a lock queue."""
 ASK_MS: Final = 40.0
-"""The same at a node without a replica of the group, which learns in this way that its turn has come."""
+"""The interval at which a node without a replica polls a group's lock queue for a transaction's turn."""
 BUSY_MS: Final = 200.0
-"""Tries are not optimistic for one or two such periods after a write has waited for one of their keys."""
+"""The period for which a key that a write waited for counts as busy, and is locked from the first attempt.
+
+The key stays busy for between one and two of these periods.
+"""
 BUSY_KEYS_MAX: Final = 4096
 CONTENDED_MS: Final = 200
-"""A group counts as contended for this long after a command has met one of its locks."""
+"""How long a group counts as contended after a command or blocked stream reader has hit one of its locks."""
 BREAK_EVERY_MS: Final = 500
 BREAK_MS: Final = 25
-"""All groups regularly count as contended for this long, because expiry and eviction skip locked slots."""
+"""The time in every BREAK_EVERY_MS during which all groups count as contended.
+
+Expiry and eviction skip locked slots, so back-to-back transactions must leave regular gaps for them.
+"""
 
 Keys = Collection[bytes] | None
-"""None: all keys of the slots."""
+"""The keys that a lock covers, or None for all keys in its slots."""
 
 
 class LockWaits:
-    """Tells why keys are refused, and lets a node's transactions wait for them."""
+    """Lets a node's transactions wait for locks, and explains why a group refuses a command's keys."""
 
     def __init__(self, node: NodeApi, send_step: Callable[..., None]) -> None:
         self._node = node
         self._send_step = send_step
         self._released: defaultdict[int, Event[None]] = defaultdict(Event)
-        """A group's event is notified when the turn of a waiting transaction may have come."""
+        """Maps each group to an event that is notified when a waiting transaction's turn may have come."""
         self._releases: dict[int, int] = {}
-        """The number of releases that each group had counted at its last notification."""
+        """Maps each group to its count of lock releases when its waiters were last notified."""
         self._busy: set[bytes] = set()
-        """The keys that writes have waited for in this period or the last one."""
+        """The keys that writes have waited for in the current or the previous period of BUSY_MS."""
         self._newly_busy: set[bytes] = set()
         self._contends_at_ms: dict[int, float] = {}
-        """When this node may send each group its next CONTEND."""
+        """Maps each group to the earliest time at which this node may send it another CONTEND."""
         self._expires_at_ms: dict[int, float] = {}
-        """When each group's expired keys may next be removed between two transactions."""
+        """Maps each group to the earliest time at which a lock release may trigger key expiry again."""
         self.voted: Event[None] = Event()
-        """This is notified when a replica has applied a yes for this node."""
+        """The event notified when a local replica applies a yes vote for one of this node's transactions."""
 
     def contend(self, group: int) -> None:
-        """Tell a group's coordinators that a command waits for locked keys."""
+        """Tell all coordinators, through a group's log, that a command is waiting for its locked keys."""
         node = self._node
         if node.semantics >= RELEASE_0_4 and node.now_ms() >= self._contends_at_ms.get(group, 0):
             self._contends_at_ms[group] = node.now_ms() + CONTENDED_MS / 2
             self._send_step(group, [b"CONTEND", b"%d" % CONTENDED_MS])
 
     def are_contended(self, groups: Iterable[int]) -> bool:
-        """Whether others may be waiting for locks in one of these groups."""
+        """Return whether any transaction or command may be waiting for locks in one of `groups`.
+
+        A group of which this node has no replica always counts as contended.
+        """
         node = self._node
         for replica in map(node.replicas.get, groups):
             if (
@@ -82,11 +95,14 @@ class LockWaits:
         return node.semantics < RELEASE_0_4 or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
 
     def are_busy(self, keys: Iterable[bytes]) -> bool:
-        """Whether one of these keys was just waited for: a try that does not wait would be in vain."""
+        """Return whether a write recently waited for any of `keys`, so an optimistic attempt would fail."""
         return bool(self._busy) and not self._busy.isdisjoint(keys)
 
     def note_busy(self, keys: Keys) -> None:
-        """A write has had to wait for these keys.  Reads don't count: they would keep each other waiting."""
+        """Record that a write had to wait for the locks on `keys`.
+
+        Reads aren't recorded, because they would then lock the keys and keep each other waiting.
+        """
         if keys and len(self._busy) + len(keys) <= BUSY_KEYS_MAX:
             if not self._busy:
                 self._node.scheduler.call_later(self._end_period, BUSY_MS - self._node.now_ms() % BUSY_MS)
@@ -99,20 +115,24 @@ class LockWaits:
             self._node.scheduler.call_later(self._end_period, BUSY_MS)
 
     def is_locked(self, group: int, slots: Collection[int], keys: Keys) -> bool:
-        """Whether a transaction has locked any of these keys; without a replica any key may be locked."""
+        """Return whether a transaction has locked any of `keys`.  Without a local replica, assume so."""
         replica = self._node.replicas.get(group)
         if replica is None:
             return self._node.semantics >= RELEASE_0_2
         return replica.transactions.locks(slots, keys)
 
     def stalled_by(self, group: int, slots: Collection[int], keys: Keys) -> int:
-        """Return a group without a leader whose vote keeps some of these keys locked; 0 if none is known."""
+        """Return a leaderless group whose unknown vote keeps any of `keys` locked, or 0 if none is known."""
         replica = self._node.replicas.get(group)
         votes = replica.transactions.holders(slots, keys) if replica is not None else ()
         return next((each for vote in votes for each in vote.groups if not self._node.has_leader(each)), 0)
 
     def cause(self, group: int, slots: Collection[int], keys: Keys, locked: bytes = SLOT_LOCKED) -> bytes:
-        """Return the error for a command whose keys a group has refused for too long."""
+        """Return the error for a command whose keys a group has refused for too long.
+
+        The error names any leaderless group that keeps the keys locked, but only if this node has a replica
+        of the keys' group.
+        """
         if stalled_by := self.stalled_by(group, slots, keys):
             return error(locked_for_group(stalled_by))
         replica = self._node.replicas.get(group)
@@ -123,27 +143,30 @@ class LockWaits:
         return error(SLOT_MIGRATING if is_migrating else locked)
 
     def owns(self, group: int, slots: Iterable[int]) -> bool:
-        """Whether these slots belong to a group, as far as this node knows."""
+        """Return whether this node's slot map assigns all of `slots` to `group`."""
         group_of_slot = self._node.group_of_slot
         return all(group_of_slot[slot] == group for slot in slots)
 
     def keep_free(self, group: int, slots: Iterable[int]) -> None:
-        """Let no transaction lock these slots for a moment, as other commands have waited for them."""
-        if wanted := set(slots):  # a refused command may have none
+        """Ask a group to bar new locks on `slots` briefly, so that waiting commands can run."""
+        if wanted := set(slots):  # A refused command may have no slots.
             self._send_step(group, [b"KEEPFREE", encode_ranges(ranges_of(wanted))])
-            if self._node.role.is_standby:  # The group's clock stands still.
+            # A standby's group clock stands still, so KEEPFREE would never expire by itself.
+            if self._node.role.is_standby:
                 end = [b"UNCLAIM", TransactionId(NOBODY, min(wanted), len(wanted)).encode()]
                 self._node.scheduler.call_later(lambda: self._send_step(group, end), KEPT_FREE_MS)
 
     def wait_for_turn(
         self, group: int, transaction_id: TransactionId, slots: Collection[int], keys: Keys, *, shares: bool
     ) -> bool:
-        """Queue a transaction.  Return True in its turn, and False when its place has to be renewed.
+        """Wait in a group's lock queue.  Return True at the transaction's turn, or False to renew its place.
 
-        One that `shares` its locks need only be the next, as it may get its keys while they are locked.
+        A transaction that `shares` its locks only has to be next in the queue, even if the keys are still
+        locked.
         """
         node, released, is_granted = self._node, self._released[group], False
-        needs_answer = group not in node.replicas  # It may take longer than ASK_MS, and must not be missed.
+        # Without a replica, only CLAIM's reply reveals the turn, and it may take longer than ASK_MS.
+        needs_answer = group not in node.replicas
 
         def claimed(answer: Answer) -> None:
             nonlocal is_granted, needs_answer
@@ -169,7 +192,10 @@ class LockWaits:
         return is_granted
 
     def applied(self, replica: Replica) -> Sequence[int]:
-        """Wake the transactions whose turn it is now; return the followers at which commands may wait."""
+        """Wake waiting transactions after a replica has applied entries.
+
+        Return the followers that need the new commit index at once, because they wait for a lock or a vote.
+        """
         group, votes = replica.group.group_id, replica.transactions
         has_locked = bool(votes.new_votes)
         peers = self._take_new_votes(replica) if has_locked else []
@@ -177,7 +203,8 @@ class LockWaits:
             self._releases[group] = votes.releases
             if not has_locked and replica.leads and self._node.now_ms() >= self._expires_at_ms.get(group, 0):
                 self._expires_at_ms[group] = self._node.now_ms() + BREAK_MS
-                self._node.expire_keys(group)  # At the next tick, the slots may be locked again.
+                # Expire keys now, because the slots may be locked again by the next tick.
+                self._node.expire_keys(group)
             if group in self._released:
                 self._released[group].notify()
             if (votes.claims or replica.await_unlock) and replica.leads:
@@ -189,10 +216,10 @@ class LockWaits:
         return peers
 
     def _take_new_votes(self, replica: Replica) -> list[int]:
-        """Serve those who wait for new votes or their keys; return the followers that predict replies."""
+        """Notify local waiters of newly applied votes, and return the followers that will predict replies."""
         node, votes = self._node, replica.transactions
         new, votes.new_votes = votes.new_votes, {}
-        # Coordinators know of blocked pops, but not of stream readers.
+        # Coordinators know about blocked pops, but must be told about blocked stream readers.
         if replica.wait_queue and replica.wait_queue.waits_in(
             votes.locked.difference(node.reservations.waited_slots)
         ):

@@ -1,8 +1,9 @@
-"""Makes a lull in the transactions over several groups, for reads of all groups that keep meeting them.
+"""Briefly pauses cross-group transactions, for reads of all groups that keep conflicting with them.
 
-The node queues for all slots of one group after another, but never locks them.  Earlier transactions finish,
-later ones wait behind it, and other commands go on.  A lull guarantees nothing: the reads still have to check
-for conflicts.  If the node dies, its places in the queues expire.
+To create such a *lull*, the node joins each group's lock queue for all slots, but never takes the locks.
+Earlier transactions finish, later ones queue behind the node, and ordinary commands are unaffected.  A lull
+is only best effort, so the reads must still check for conflicts.  If the node dies, its places in the queues
+expire.
 """
 
 from __future__ import annotations
@@ -27,16 +28,17 @@ class _Reader(Struct):
 
 
 class Lulls:
-    """The reads of a node that wait at the same time share one lull."""
+    """Pauses cross-group transactions for a node's reads.  Concurrent reads share one pause."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._node, self._steps = coordinator.node, coordinator.steps
         self._batches = coordinator.new_batches(self._make_lull)
 
     def send(self, send: Callable[[dict[int, int]], Round], needs_ms: float, until_ms: float) -> Round | None:
-        """Call `send` in a lull, with each group's log index.  Return None if none begins by `until_ms`.
+        """Call `send` with each group's log index while cross-group transactions are paused.
 
-        The lull ends when the groups have answered, or have had the request for about `needs_ms`.
+        Return its result, or None if no pause begins by `until_ms`.  The pause ends when the groups have
+        answered, or about `needs_ms` after they received the request.
         """
         reader = _Reader(min(needs_ms, CLAIM_MS / 2))
         self._batches.add(None, [reader])
@@ -48,7 +50,7 @@ class Lulls:
         node, steps = self._node, self._steps
         name = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
         groups = {group.group_id: group.slots for group in node.groups if group.slots}
-        for group in sorted(groups):  # Transactions wait in the same order, so there is no deadlock.
+        for group in sorted(groups):  # Transactions also queue in order of group id, so there is no deadlock.
             steps.lock_waits.wait_for_turn(group, name, slots_in(groups[group]), None, shares=False)
         asked_ms = node.now_ms()
         replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()

@@ -1,17 +1,20 @@
-"""Read, run, validate, commit: a batch of jobs that run in order on one workspace.
+"""Runs a batch of jobs on one workspace with optimistic concurrency control: read, run, validate, commit.
 
-A job is a script, or commands that combine keys of several groups.  The jobs of a batch are committed
-together, so those of one node do not conflict with each other, however hot their key.  After a conflict with
-anybody else all are run again, at last with their keys locked.  A job that is aborted gets its error, and the
-others are run again without it.
+A job is a script, or a transaction whose commands combine keys from several groups.  The jobs of a batch run
+in order and commit together, so they never conflict with each other, however hot their keys are.  After a
+conflict with another client, all of them run again, eventually with their keys locked.  A batch locks from
+the start if a write recently had to wait for its keys.  If a job aborts, it gets its error and the others run
+again without it.
 
-If this node's other clients are about to write a key that the jobs have read, the commit would fail.  So it
-is not sent: the batch latches its keys, lets those writes end, and runs again without locks.
+If this node's other clients are about to write a key that the jobs have read, the commit would fail and is
+not sent.  Instead, the batch latches its keys (`redraft.node.requests.latches`), waits for those writes, and
+runs again without locks.
 
-A job that looks at what an earlier one has pushed for a blocked client is left for the next commit.
+A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
+commit.
 
-Always true: no reply and no message of a job leaves before the commit, not even a script's error: it may have
-read what was never so at one instant.
+No reply or published message is sent before the commit.  That includes a script's errors, because the script
+may have read an inconsistent state.
 """
 
 from __future__ import annotations
@@ -62,11 +65,11 @@ _KEYS: Final = attrgetter("keys")
 _UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
 
 CountWorkspace = Callable[[Workspace], None]
-"""Takes a workspace that was committed, for the statistics."""
+"""A callback that adds a committed workspace to the node's statistics."""
 
 
 class Host:
-    """Runs jobs on a workspace, one after the other; a subclass knows scripts."""
+    """Runs a batch's transactions on a workspace, one at a time.  A subclass adds support for scripts."""
 
     def __init__(self, workspace: Workspace, is_over_memory: bool) -> None:
         self._workspace = workspace
@@ -74,7 +77,10 @@ class Host:
         self.reply_bytes = 0
 
     def run(self, job: Any, _now_ms: float) -> Outcome:
-        """Return the outcome that a job has if the workspace is committed; raises what that does."""
+        """Run a job, and return the outcome that it will have if the workspace commits.
+
+        The workspace's exceptions propagate.
+        """
         if _is_unwanted(job):
             return _UNWANTED
         return self._run_commands(job.commands, job.watched)
@@ -101,7 +107,7 @@ class Host:
         return reply
 
     def close(self) -> None:
-        """No more jobs follow."""
+        """Release any resources after the last job has run."""
 
 
 def _is_unwanted(job: Transaction) -> bool:
@@ -113,19 +119,22 @@ def _may_grow(command: object) -> bool:
 
 
 class Batch:
-    """Runs transactions that all write or all read, and all have priority or none.
+    """Runs and commits transactions that agree in whether they write and whether they have priority.
 
-    A subclass runs scripts.  Its jobs have `keys`, `author` and `is_wanted`, as a `Transaction` does.
+    A subclass runs scripts, whose jobs have `keys`, `author` and `is_wanted` just like a `Transaction`.
     """
 
     too_large = error(KEYS_TOO_LARGE)
     member_bytes = 4
-    """What a member needs in a write set besides its own bytes."""
+    """The overhead that each written collection member counts toward the transaction size limit."""
     optimistic_tries = WORKSPACE_WRITE_TRIES
     has_priority = False
     _delays_commit = False
     expects_writes = False
-    """Whether the first try may do without a read round (`redraft.transactions.read_set`)."""
+    """Whether the batch is likely to write, so its first attempt may skip the initial linearizable read.
+
+    See `redraft.transactions.read_set`.
+    """
 
     def __init__(
         self, steps: Steps, count: CountWorkspace, jobs: list[Any], running: RunningBatch[Any]
@@ -139,7 +148,7 @@ class Batch:
         self._latch = Latch(node.latches, node.scheduler)
         self._failures: dict[int, bytes] = {}
 
-    # ---- what differs for scripts ----
+    # ---- overridden for scripts ----
 
     def _prepare(self) -> None:
         first = self._jobs[0]
@@ -154,14 +163,14 @@ class Batch:
         for job, outcome in zip(jobs, outcomes, strict=True):
             job.then(outcome)
 
-    # ---- the tries ----
+    # ---- attempts ----
 
     def run(self) -> None:
-        """Run until all jobs are answered.
+        """Run the batch until all its jobs are answered.
 
-        A batch with keys in several groups latches them, and lets this node's earlier writes end.  Then only
-        another node can make it fail.  Jobs that come meanwhile join it, so the workers of a queue fall into
-        step and share each round.
+        A batch with keys in several groups first latches the keys and waits for this node's earlier writes,
+        so that only another node can make it fail.  Jobs that arrive during the wait join the batch, which
+        lets a queue's workers fall into step and share each round of replication.
         """
         node, keys = self._node, _keys_of(self._jobs)
         groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
@@ -180,14 +189,16 @@ class Batch:
             self._running(0)
 
     def _commit_first_jobs(self) -> None:
-        """Repeat the tries of one commit, which takes as many jobs as it can."""
+        """Commit as many of the leading jobs as fit into one commit, retrying after conflicts."""
         self._retries = retries = Retries(self._node, self.optimistic_tries, self.has_priority)
         if self._steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, self._jobs))):
             retries.skip_optimistic_tries()
         self._cut = self._jobs_max
-        """The number of jobs that this commit may have, for the sake of blocked clients."""
-        seed = random.getrandbits(63)  # All tries share it, so that random keys are those that were locked.
-        to_lock: dict[bytes, None] | None = {}  # The keys have a fixed order.  None stands for all keys.
+        """The most jobs that this commit may include without overtaking a blocked client."""
+        # All attempts share the seed, so that a retry picks the same random keys that were locked for it.
+        seed = random.getrandbits(63)
+        # A dict keeps the keys in a deterministic order.  None means all keys.
+        to_lock: dict[bytes, None] | None = {}
         may_wait, has_ended = True, False
         while self._jobs and not has_ended:
             if to_lock is not None and retries.waits_for_locks:
@@ -205,10 +216,11 @@ class Batch:
                 may_wait = False
                 self._latch.acquire(overtaken.keys)
                 self._latch.settle((overtaken.group,), self._node.has_leader)
-                continue  # The next try keeps the latch.
+                continue  # The next attempt keeps the latch.
             except ConflictError as conflict:
                 attempt.release()
-                if may_wait and self._node.latches.holder(reads.wanted):  # It has met a lock of this node.
+                # The conflict is with one of this node's own transactions.
+                if may_wait and self._node.latches.holder(reads.wanted):
                     may_wait = False
                     self._latch.acquire(reads.wanted)
                     continue
@@ -231,7 +243,7 @@ class Batch:
         )
 
     def _conflict(self, conflict: ConflictError) -> None:
-        """End the jobs that get no further try, and return when the next one is due."""
+        """Answer the jobs that won't be retried after a conflict, and wait until the next attempt is due."""
         for job in list(filter(_is_unwanted, self._jobs)):
             self._answer(self._jobs.index(job), [_UNWANTED])
         if (outcome := self._retries.give_up(conflict)) is not None:
@@ -240,11 +252,14 @@ class Batch:
             sleep()
 
     def _try(self, attempt: Attempt, workspace: Workspace, *, may_wait: bool) -> bool:
-        """Run the first jobs and commit them.  Return False if they have to run again, with fewer jobs."""
+        """Run the leading jobs and commit them.
+
+        Return False if the attempt must be redone with fewer jobs.
+        """
         reads = workspace.reads
         if reads.locked is None or reads.locked:
             attempt.lock(reads.locked)
-        # The known keys go into the commit even if they are not used, so their size is limited.
+        # Prefetched keys become part of the commit even if they go unused, so their total size is limited.
         keys = _keys_of(self._jobs[: self._jobs_max])
         del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
         reads.prefetch(keys)
@@ -262,7 +277,8 @@ class Batch:
             author = self._jobs[0].author if len(outcomes) == 1 else 0
             attempt.commit(workspace, author, may_wait=may_wait, answers_early=True)
         except AbortError as failure:
-            if failure.reply == self.too_large and len(outcomes) > 1:  # Find out whose fault it is.
+            # Retry the jobs one by one to find out which is too large.
+            if failure.reply == self.too_large and len(outcomes) > 1:
                 self._jobs_max = 1
                 return False
             outcomes = [outcome_of_error(failure.reply)] * len(outcomes)
@@ -274,7 +290,10 @@ class Batch:
         return True
 
     def _run_jobs(self, host: Host, workspace: Workspace, outcomes: list[Outcome]) -> None:
-        """Add the outcome of each job, until the batch is large, has taken long or has seen a push."""
+        """Run jobs and append their outcomes, until the batch reaches its size or time limit.
+
+        Also stop after a job that has seen an element that was pushed for a blocked client.
+        """
         task, now_ms = current_task(), self._node.now_ms
         began_ms = time_ms = now_ms()
         try:
@@ -294,7 +313,7 @@ class Batch:
                     time_ms = now_ms()
         except (AbortError, AllKeysNeededError, ConflictError, MemoryError, CorruptionError, OSError):
             raise
-        except Exception as bug:  # As in `redraft.replica.state.execute`, it must not stop the node.
+        except Exception as bug:  # As in `redraft.replica.state.execute`, a bug must not crash the node.
             log.exception("internal error in a command on a workspace:")
             raise AbortError(error(INTERNAL_ERROR)) from bug
         finally:

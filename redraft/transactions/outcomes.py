@@ -1,4 +1,4 @@
-"""How a transaction ends; `reply` is what the client of a single command gets."""
+"""The possible outcomes of a transaction.  Each has the `reply` that a single command would get."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ from redraft.storage.keyspace.budget import EXCEEDED
 
 
 class Executed(Struct, gc=False):
-    """All commands were executed; a reply may be a command's own error."""
+    """The outcome in which all commands were executed, although individual replies may be errors."""
 
     replies: list[bytes]
 
     @property
     def reply(self) -> bytes:
-        """That of the only command."""
+        """The reply to a transaction that consists of a single command."""
         return self.replies[0]
 
 
 class Refused(Struct, gc=False):
-    """Nothing was executed, as keys were locked, changing or migrating for all of the request's time."""
+    """The outcome in which nothing was executed, because keys stayed locked, changing or migrating."""
 
     reply: bytes
 
 
 class Failed(Struct, gc=False):
-    """A limit was exceeded, or a group has failed; the error says whether the outcome is known."""
+    """The outcome of an exceeded limit or a group failure.  The error says whether anything may have run."""
 
     reply: bytes
 
 
 class WatchedKeyChanged(Struct, gc=False):
-    """Nothing was executed."""
+    """The outcome in which nothing was executed, because a watched key changed or a precondition failed."""
 
     @property
     def reply(self) -> bytes:
-        """Only EXEC has this outcome, and its reply depends on the protocol."""
+        """Not available: only EXEC reports a changed watched key, and its null depends on the protocol."""
         raise AssertionError("a single command watches nothing")
 
 
@@ -49,7 +49,7 @@ Then = Callable[[Outcome], None]
 
 
 def lacks_room(reply: bytes) -> bool:
-    """Whether an error says that nothing was executed, because of `maxmemory` or the request's budget."""
+    """Return whether an error means that nothing ran because of `maxmemory` or the request budget."""
     return reply == error(OVER_MEMORY) or EXCEEDED in reply
 
 
@@ -61,5 +61,5 @@ def reply_to_failed_exec(outcome: Outcome, proto: int) -> bytes:
 
 
 def outcome_of_error(reply: bytes) -> Refused | Failed:
-    """Return the outcome of a transaction that has ended with an error."""
+    """Return `Refused` for a -TRYAGAIN error, and `Failed` for any other error."""
     return Refused(reply) if reply.startswith(b"-TRYAGAIN") else Failed(reply)

@@ -1,8 +1,9 @@
-"""Divides commands among their groups, as the command table says, and merges the replies.
+"""Divides commands among groups according to the command table, and merges the groups' replies.
 
-MGET, MSET, DEL and the like are divided by key.  DBSIZE, FLUSHALL and the like concern all slots of every
-group.  A command whose keys are all in one group goes there as it is.  Other commands combine their keys:
-no group can execute them, so they run on a workspace (`redraft.transactions.optimistic`).
+Commands such as MGET, MSET and DEL are divided by key.  Commands such as DBSIZE and FLUSHALL cover all slots
+of every group.  A command whose keys are all in one group is sent there unchanged, and so is a SORT whose
+patterns begin with the hash tag of the sorted key.  Other commands need all their keys in one place, so they
+run on a workspace (`redraft.transactions.optimistic`).
 
 `redraft.accel.request_division` does the work for all commands whose keys are at fixed positions.
 """
@@ -30,7 +31,7 @@ from redraft.topology.slots import SLOTS, ranges_of
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 TOGETHER_MAX: Final = 64
-"""The most scripts, or requests with keys in several groups, of one pipeline that are executed together."""
+"""The maximum number of scripts or cross-group requests from one pipeline that are executed together."""
 
 _WAYS: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
 RULES: Final = {
@@ -43,18 +44,18 @@ SHORT_WRITES: Final = frozenset(
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
     if row.kind is CommandKind.WRITE and (row.divides_by_key or not row.may_be_slow) and not row.no_multi
 )
-"""These commands may share a transaction with those of other clients."""
+"""The names of the write commands that are cheap enough to share a transaction with other clients."""
 LIGHT_READS: Final = frozenset(
     row.name
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
     if row.kind is CommandKind.READ and (row.divides_by_key or row.cost.is_light) and not row.no_multi
 )
-"""These commands may share a lookup with those of other clients."""
+"""The names of the read commands that are cheap enough to share a batched lookup with other clients."""
 _PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
 
 
 class ClientCommand:
-    """A known command as a client sent it, and the protocol of its reply."""
+    """A client's parsed command, with its command table row and the RESP version of its reply."""
 
     __slots__ = ("proto", "request", "row", "words")
 
@@ -66,13 +67,13 @@ class ClientCommand:
 
     @property
     def keys(self) -> list[bytes]:
-        """The keys of the request, or none if it has the wrong number of words."""
+        """The command's keys, or an empty list if it has the wrong number of arguments."""
         row, words = self.row, self.words
         return [words[at] for at in row.key_positions(words)] if row.accepts(len(words)) else []
 
 
 def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | None:
-    """Return what the groups have to do for requests and folded transactions, if RULES can divide them."""
+    """Divide encoded commands and MULTI blocks among groups, or return None if RULES can't divide them."""
     if (division := divide(data, RULES, slot_map)) is None:
         return None
     shares, recipe, shapes = division
@@ -83,7 +84,7 @@ def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | No
 
 
 def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Plan | None:
-    """Return what the groups have to do for the commands of a transaction; None if one can't be divided."""
+    """Divide a transaction's commands among groups, or return None if any command can't be divided."""
     if len(protos := set(map(_PROTO, commands))) == 1 and (
         plan := plan_requests(b"".join(map(_REQUEST, commands)), protos.pop(), slot_map)
     ):
@@ -91,7 +92,8 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
     branches: dict[int, Branch] = {}
     recipe: Recipe = []
     resp3: dict[int, list[int]] = {}
-    whole: dict[int, list[tuple[int, int]]] = {}  # the slots of the groups that are needed entirely
+    # This maps each group whose slots are all needed to its slot ranges.
+    whole: dict[int, list[tuple[int, int]]] = {}
     for command in commands:
         if command.row.all_groups:
             plan = _divide_by_slot(command.row, command.words, slot_map, whole)
@@ -114,9 +116,9 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
 
 
 def _for_one_group(command: ClientCommand, slot_map: Sequence[int]) -> Plan | None:
-    """Return the plan of a command that is invalid or has no rule; None if it needs several groups."""
+    """Plan a command that is invalid or not in RULES for one group, or return None if it needs several."""
     words, keys = command.words, command.keys
-    # Any group can reply to an invalid request, but it has to lock something.
+    # Any group can reply to an invalid request, but its branch must lock at least one slot.
     slots = slots_of_keys(keys) or [next((slot for slot, group in enumerate(slot_map) if group), 0)]
     group, *others = set(map(slot_map.__getitem__, slots))
     if others or reads_other_slots(words):
@@ -129,11 +131,14 @@ def _for_one_group(command: ClientCommand, slot_map: Sequence[int]) -> Plan | No
 def _divide_by_slot(
     row: Command, words: list[bytes], slot_map: Sequence[int], whole: dict[int, list[tuple[int, int]]]
 ) -> Plan:
-    """Only a transaction's first such command lists the slots of a group, and adds them to `whole`."""
+    """Divide a whole-keyspace command among groups.
+
+    Only the first such command of a transaction lists a group's slots, and records them in `whole`.
+    """
     if row.merge is Merge.BY_CURSOR:
         try:
             groups = {slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]: None}
-        except CommandError:  # the group will say so
+        except CommandError:  # The group will report the invalid cursor.
             groups = {slot_map[0]: None}
     else:
         groups = dict.fromkeys(slot_map)
@@ -151,7 +156,7 @@ def _divide_by_slot(
 
 
 class Plan:
-    """What each group has to do for several commands that are executed together."""
+    """The division of some commands into one branch per group, with a recipe for merging the replies."""
 
     __slots__ = ("by_group", "names", "proto", "recipe", "shapes")
 
@@ -164,20 +169,20 @@ class Plan:
     ) -> None:
         self.by_group, self.recipe = by_group, recipe
         self.shapes = shapes
-        """The commands' names, with their numbers of words."""
+        """The (name, argument count including the name) pairs of the planned commands."""
         self.names = dict(shapes).keys()
         self.proto = proto
-        """The protocol of all replies.  It is 0 if they differ, or if RULES could not divide a command."""
+        """The RESP version of all replies, or 0 if the versions differ or RULES couldn't divide a command."""
 
     def exec_request(self, group: int, watched: Sequence[tuple[bytes, int]], *, is_counted: bool) -> bytes:
-        """Return the EXEC for a group; `is_counted`: whether its keys are hits and misses."""
+        """Encode a group's branch as an EXEC.  With `is_counted`, it counts keyspace hits and misses."""
         branch = self.by_group[group]
         resp3 = set(branch.resp3)
         segments = [(1, 3 if at in resp3 else 2, request) for at, request in enumerate(branch.requests)]
         return encode_request(encode_exec(segments, watched, () if is_counted else range(len(segments))))
 
     def branch(self, group: int, watched: Sequence[tuple[bytes, int]] = ()) -> Branch:
-        """Return what a group has to do in a transaction; `watched` has keys, and the indexes since when."""
+        """Return a group's branch, extended with `watched`, which has (key, log index at WATCH) pairs."""
         own, keys = self.by_group.get(group) or Branch([], [], []), [key for key, _ in watched]
         return replace(
             own, slots=own.slots + slots_of_keys(keys), keys=own.keys + keys, watched=tuple(watched)
@@ -187,10 +192,10 @@ class Plan:
         """Return the reply to each of a group's requests, given its reply to `exec_request`."""
         if len(self.by_group[group].requests) == 1:
             return iter((reply[reply.index(b"\n") + 1 :],))
-        return iter(split_request(reply))  # An array of bulk strings reads like a request.
+        return iter(split_request(reply))  # An array of bulk strings has the same encoding as a request.
 
     def merge(self, following: Following) -> list[bytes]:
-        """Return the reply to each command, and take those of the groups for that."""
+        """Build each command's reply, consuming the groups' replies from the iterators in `following`."""
         return merge(self.recipe, following)
 
 

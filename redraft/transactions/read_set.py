@@ -1,15 +1,15 @@
-"""What one try on a workspace reads: each group as of one index of its log.
+"""Tracks what one attempt on a workspace reads, and shows it each group as of a single log index.
 
-The first access to a group is a linearizable read, which gives that index and the group's time.  Later ones
-go to this node's replica, at the cost of a function call; without one, or if it would wait for the disk,
-each is a request to the group.  Any of them raises ConflictError if its key has changed since, and AbortError
-if the group does not answer.
+The first access to a group is a linearizable read, which returns that index and the group's time.  Later
+reads are function calls on the local replica.  If there is no replica, or it would wait for the disk, each
+read is a request to the group, so the keys known in advance are fetched together and count as read.  A read
+raises ConflictError if its key has changed since the index, and AbortError if the group doesn't answer.
 
-A try that is expected to write saves that read in each group that this node leads: it takes the applied state
-and the leader's clock.  Such a view is *unconfirmed*, as the node may have been deposed.  The rule: nothing
-that was read from it is answered until the group has found the keys unchanged since its index, by the entry
-that writes or votes, or by a linearizable read (`redraft.transactions.attempt`).  All of these also check the
-view's time: the clocks of a machine that was frozen have stood still.
+An attempt that is expected to write skips the linearizable read in groups that this node leads, and uses the
+applied state and the leader's clock.  Such a view is *unconfirmed*, because the node may have been deposed.
+No client sees a result from it until the group has verified that the keys are unchanged, either in the entry
+that writes or votes, or in a linearizable read (`redraft.transactions.attempt`).  The view's time is verified
+too, to within SCRIPT_CLOCK_LAG_MS_MAX, because the clocks of a suspended machine stand still.
 """
 
 from __future__ import annotations
@@ -52,23 +52,23 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import WatchedKey
 
 GAPS_MAX: Final = 4
-"""How many ranges without members are remembered; a consumer group writes to two in turn."""
+"""The number of empty member ranges of streams to cache.  A consumer group writes to two ranges in turn."""
 
 
 class GroupView(Struct):
-    """A group as of one index."""
+    """An attempt's view of one group: a log index, the group's time, and the records read so far."""
 
     index: int
     clock_ms: int
     shift_ms: int
-    """Makes a time of the group one of the workspace: 0, unless groups differ in their clock offsets."""
+    """The amount added to convert group time to workspace time.  It is 0 unless clock offsets differ."""
     taken_ms: float | None = None
-    """For an unconfirmed view: this node's monotonic time when it was taken."""
+    """The monotonic time at which the view was taken without a linearizable read, or None if it had one."""
     records: dict[bytes, bytes | None] = field(default_factory=dict)
 
 
 class ReadSet:
-    """Implements `redraft.storage.engine.overlay.Source`."""
+    """A workspace's data source (`redraft.storage.engine.overlay.Source`), which records what is read."""
 
     def __init__(
         self,
@@ -81,15 +81,15 @@ class ReadSet:
         expects_writes: bool = False,
         has_priority: bool = False,
     ) -> None:
-        """`locked`: the keys that the attempt has locked, None for all.
+        """Start an empty read set for an attempt that has locked `locked`, or all keys if that is None.
 
-        `failures` has the errors of groups that did not answer: other attempts need not wait for them again.
-        `too_large` is the error for more than TRANSACTION_BYTES_MAX.  With `has_priority` it may read
-        reserved keys from this node's replicas.
+        `failures` holds the errors of unresponsive groups, so that later attempts needn't wait for them
+        again.  `too_large` is the error for exceeding TRANSACTION_BYTES_MAX.  `has_priority` allows reading
+        keys that are reserved for blocked clients from local replicas.
         """
         self._node = node
         self._replicas = node.replicas
-        """A replica may be dropped or replaced whenever the task waits, so it is looked up each time."""
+        """The node's replicas.  Each use looks a replica up again, since any wait may drop or replace it."""
         self._has_priority = has_priority
         self._failures = failures
         self._may_skip_round = expects_writes and locked is not None and not locked
@@ -99,21 +99,21 @@ class ReadSet:
         self.locked = locked
         self.views: dict[int, GroupView] = {}
         self.local_clocks: dict[int, tuple[int, int]] = {}
-        """For the views of groups with a replica on this node: the workspace's time there, and its offset."""
+        """Maps each viewed group with a local replica to its workspace time and the clock offset."""
         self.wanted: list[bytes] = []
-        """All keys that were asked for, also in vain."""
+        """All keys that the attempt has tried to read, including those that caused a conflict."""
         self.size = 0
-        """The bytes of the keys and records."""
+        """The total bytes of the keys and records that the attempt has read."""
         self.clock_offset_ms = 0
-        """Of the workspace's clock, which is that of the first group."""
+        """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
 
     def unlocked(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Return those of some keys that others may change."""
+        """Return those of `keys` that this attempt has not locked."""
         locked = self.locked
         return [] if locked is None else [key for key in keys if key not in locked]
 
     def prefetch(self, keys: Sequence[bytes]) -> None:
-        """Ask all groups at once for what would take a round trip for each of these keys."""
+        """Fetch the group views and non-local records for `keys`, in a single parallel round trip."""
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
         for key, slot in zip(keys, slots_of_keys(keys), strict=True):
             by_group[self.slot_map[slot]].append(key)
@@ -132,14 +132,17 @@ class ReadSet:
             self.views[group].records.update(zip(query.keys, records, strict=False))
 
     def view_of(self, slot: int) -> GroupView:
-        """Return the view of a slot's group."""
+        """Return the view of the group that owns a slot, creating the view on first use."""
         group = self.slot_map[slot]
         if group not in self.views and not self._view_as_leader(group):
             self.fetch({group: Records((), ())})
         return self.views[group]
 
     def slot_with_earliest_clock(self, keys: Sequence[bytes]) -> int:
-        """Return the slot whose time a command on these keys uses, so that none of them expires early."""
+        """Return the slot of the key whose group's clock is earliest.
+
+        A command on several keys uses that clock, so that none of the keys expires early.
+        """
 
         def time_ms(slot: int) -> int:
             view = self.view_of(slot)
@@ -148,7 +151,7 @@ class ReadSet:
         return min(set(slots_of_keys(keys)), key=time_ms)
 
     def _view_as_leader(self, group: int) -> bool:
-        """Take an unconfirmed view, if the rule allows it."""
+        """Try to view a group that this node leads without a linearizable read.  Return True on success."""
         if not self._may_skip_round or not group or group in self._failures:
             return False
         time = self._node.leader_time(group)
@@ -158,7 +161,7 @@ class ReadSet:
         return True
 
     def latest_clock_ms(self, view: GroupView) -> int | None:
-        """Return the time that the group of an unconfirmed view may have reached; None for another view."""
+        """Return the latest group time at which an unconfirmed view is valid, or None if it is confirmed."""
         if view.taken_ms is None:
             return None
         return view.clock_ms + int(self._node.now_ms() - view.taken_ms) + SCRIPT_CLOCK_LAG_MS_MAX
@@ -173,7 +176,7 @@ class ReadSet:
             self.local_clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
     def validate(self) -> None:
-        """Raise ConflictError unless all that was read is still so; then it was at one instant."""
+        """Raise ConflictError unless all keys read are unchanged, which proves that they form a snapshot."""
         self.fetch(
             {
                 group: Records((), keys)
@@ -183,7 +186,7 @@ class ReadSet:
         )
 
     def has_changed(self, watched: WatchedKey) -> bool:
-        """Whether a key that was read has changed since a client's WATCH."""
+        """Return whether a key has changed or migrated since WATCH.  The key must already have been read."""
         key, group, since = watched
         if self.slot_map[key_slot(key)] != group:
             return True
@@ -218,7 +221,7 @@ class ReadSet:
             return None
         if (
             local_reads.index_of(replica) > index
-        ):  # The record may be from another node, or from before a wait.
+        ):  # Recheck the key, whose record may have come from another node or from before a wait.
             self._read_members(MemberValues, key, ())
         return local_reads.table_of(replica)
 
@@ -231,7 +234,10 @@ class ReadSet:
         return list(self._read_members(MemberValues, key, names))
 
     def _stream_member(self, key: bytes, name: bytes) -> bytes | None:
-        """XREADGROUP adds pending entries in ascending order: one request shows that all of them are new."""
+        """Read one member of a remote stream, and cache the empty range after it if it is absent.
+
+        XREADGROUP adds pending entries in ascending order, so one request can show that all of them are new.
+        """
         if any(each == key and low <= name and (end is None or name < end) for each, low, end in self._gaps):
             return None
         following, value = next(iter(self.range(key, (name, None), 0, 1, reverse=False)), (None, None))
@@ -244,7 +250,7 @@ class ReadSet:
         self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
     ) -> list[Member]:
         found = self._read_members(MemberRange, key, bounds, offset, limit, reverse)
-        return list(map(tuple, found))  # a group answers with lists
+        return list(map(tuple, found))  # MessagePack turns the tuples of a remote reply into lists.
 
     def count(self, key: bytes, bounds: Bounds) -> int:
         return int(self._read_members(MemberCount, key, bounds))
@@ -264,7 +270,7 @@ class ReadSet:
         return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
 
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
-        """Ask groups, by linearizable reads."""
+        """Send each group its query as a linearizable read, and return the results in order."""
         views, requests = self.views, {}
         for group, query in queries.items():
             if not group or group in self._failures:

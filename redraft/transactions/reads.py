@@ -1,15 +1,16 @@
-"""Tries at divided reads: all replies are as of one instant.
+"""Executes reads that are divided among groups, so that all replies reflect a single instant.
 
-The node notes an index of each group's log, then asks the groups.  If no key has changed since its group's
-index, and none is locked, the replies together are the state at the moment when all indexes were known.  The
-index is that of the last entry which this node's replica has applied, so a read takes one round.
+The node notes a log index for each group, and then sends the reads.  If no key is locked or has changed since
+its group's index, the replies show the state at the moment when all indexes were known.  The index is the
+local replica's applied index, so a read takes one round trip, or two on a node without a replica.
 
-    look_up        light reads of many clients, in one request to each group, checked key by key
-    read           any reads: each group executes its subrequests as an EXEC that watches their keys
-    read_locked    if the keys keep changing, or all keys are read
+    look_up        cheap reads of many clients, in one request per group, checked key by key (since 0.4)
+    read           any reads: each group executes its part as an EXEC that watches the keys
+    read_locked    the fallback if the keys keep changing, or if all keys are read
     read_keyspace  DBSIZE and KEYS outside MULTI
 
-All but the first return the outcome, or raise what `redraft.transactions.commit` does.
+Each function makes one attempt.  All except `look_up` return the outcome, or raise ConflictError or
+AbortError as `redraft.transactions.commit` does.
 """
 
 from __future__ import annotations
@@ -39,14 +40,14 @@ if TYPE_CHECKING:
     from redraft.transactions.transaction import Transaction
 
 LOOKUP_TRIES: Final = 3
-"""The number of a read's optimistic tries that share a batch."""
+"""The number of optimistic attempts that a cross-group read makes in a shared batch before going alone."""
 
 CountLookups = Callable[[int, list[bytes]], None]
-"""Takes the number of keys that a lookup has found, and the other keys."""
+"""A callback that records keyspace statistics, given the number of hits and the keys that were missing."""
 
 
 def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: Done) -> None:
-    """Execute the reads of many clients; those with a changed or locked key try again."""
+    """Execute many clients' reads together, and retry only those that hit a changed or locked key."""
     keys: defaultdict[int, list[bytes]] = defaultdict(list)
     requests: defaultdict[int, list[bytes]] = defaultdict(list)
     known: dict[int, int] = {}
@@ -67,7 +68,8 @@ def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: 
     if not failures:
         _answer(count, batch, requests, dict(zip(keys, map(decode_found, replies), strict=True)))
         return
-    # A group is not available; or it is gone, or the error may concern one command only.
+    # An unavailable group fails the clients that need it.  If the group is gone, or the error may concern
+    # only one command, each client retries alone.
     for client in [client for each in batch for client in each.by_client()]:
         if (
             failures[0].startswith((REFUSED, *LIMIT_CODES))
@@ -93,7 +95,7 @@ def _answer(
                 count(len(branch.keys) - len(missed), missed)
             lookup.then(Executed(replies))
         elif any(len(each.replies) < len(requests[group]) for group, each in found.items()):
-            lookup.start_alone()  # The values are large.
+            lookup.start_alone()  # The batch's replies were cut short because the values are large.
         else:
             lookup.indexes = {group: each.index for group, each in found.items()}
             lookup.retry(ConflictError())
@@ -109,9 +111,10 @@ def _answer(
 
 
 def read(steps: Steps, transaction: Transaction) -> Executed:
-    """Read without locks; a group lets the read wait while its keys are locked.
+    """Make one attempt to read from several groups without locking, waiting for any existing locks.
 
-    Until all nodes know locks, counts of keys that keep changing are each group's at its own instant.
+    While some nodes don't support locks, commands such as EXISTS whose keys keep changing fall back to
+    counting in each group at a different instant.
     """
     plan = transaction.plan
     assert plan is not None
@@ -140,19 +143,19 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
 
 
 def _indexes(node: NodeApi, transaction: Transaction, keys: Mapping[int, list[bytes]]) -> dict[int, int]:
-    """Return an index of each group.  Every other try asks for them, as the replicas may be behind."""
+    """Return a log index for each group.  Every second attempt asks the groups, since replicas may lag."""
     indexes = {group: node.applied_index(group) for group in keys}
     if all(indexes.values()) and not transaction.conflicts % 2:
         return indexes
     requests = {group: encode_request([b"WATCH", *own]) for group, own in keys.items()}
     replies = send_all(node.submit, requests, reroutes=True).result()
     if node.group_of_slot is not transaction.slot_map or TRYAGAIN in replies.values():
-        raise ConflictError  # slots have migrated: the indexes may be of other groups
+        raise ConflictError  # Slots have migrated, so the indexes may belong to other groups.
     return {group: int(reply[1:-2]) for group, reply in _checked(replies).items()}
 
 
 def read_locked(steps: Steps, transaction: Transaction) -> Executed:
-    """Let each group execute its subrequests as it locks their keys."""
+    """Read under locks: each group executes its part of the reads as it locks their keys."""
     plan, commit = transaction.plan, Commit(steps, transaction)
     assert plan is not None
     replies = commit.lock({group: [branch] for group, branch in plan.by_group.items()})
@@ -161,12 +164,13 @@ def read_locked(steps: Steps, transaction: Transaction) -> Executed:
 
 
 def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
-    """See all of a transaction over several groups, or nothing of it.
+    """Execute DBSIZE or KEYS so that it sees each cross-group transaction either fully or not at all.
 
-    A group executes the command when none of its keys is locked.  Afterwards each is asked how many such
-    transactions it has executed.  If that is a number which was known before the read, any transaction that
-    one group has shown was prepared in all its groups before the read, so these have waited for it.  Writes
-    within one group are no conflict, or each DBSIZE would lock a busy cluster.
+    A group executes the command once none of its keys is locked.  Each group is then asked how many
+    cross-group transactions it has executed.  If the counts equal those known before the read, every
+    transaction visible in one group was prepared in all its groups before the read began, so the other groups
+    have waited for it.  Single-group writes don't count as conflicts, or every DBSIZE would end up locking a
+    busy cluster.
     """
     node, (command,) = steps.node, transaction.commands
     slot_map, slots = (
@@ -183,7 +187,8 @@ def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
 
     reply = merge_replies(command.row.name, list(ask(command.words).values()))
     commits = {group: int(count[1:-2]) for group, count in ask([COMMITS]).items()}
-    transaction.indexes = commits if node.group_of_slot is slot_map else {}  # else others may have replied
+    # If the slot map has changed, the counts may have come from other groups.
+    transaction.indexes = commits if node.group_of_slot is slot_map else {}
     _confirm(transaction.indexes, known)
     return Executed([reply])
 

@@ -1,9 +1,11 @@
-"""Finishes the transactions that their coordinators have abandoned; each leader sees to its own groups.
+"""Finishes transactions that their coordinators have abandoned.  Each leader checks its own groups.
 
-It asks all groups for their votes, which makes a no of a missing one, and sends COMMIT or ABORT accordingly.
-Several nodes may do so at once, and the coordinator may still be at work: all come to the same result.  A
-lock without a vote is simply ended.  So whichever step is lost, nothing stays locked while all groups have a
-quorum.
+Recovery asks all groups for their votes, which turns a missing vote into a no, and sends COMMIT or ABORT
+accordingly.  Several nodes may do this concurrently, even while the coordinator is still working, and all
+reach the same result.  A lock lease without a vote is simply ended.  Whichever message is lost, no key
+therefore stays locked as long as all groups have a quorum.
+
+Recovery needs no free disk space, because its steps may use the log's reserve.
 """
 
 from __future__ import annotations
@@ -19,14 +21,23 @@ from redraft.storage.keyspace.group_votes import CLAIM_MS, NOBODY, Claim, Phase,
 from redraft.transactions.commit import NOT_FORWARDED, Steps
 
 ABANDONED_MS: Final = 1000.0
-"""A transaction counts as abandoned after this time without a step, if its coordinator is silent too."""
+"""How long a transaction whose coordinator is silent may make no progress before it is recovered."""
 SLOW_MS: Final = 5000.0
-"""Likewise if it answers or is busy: a step of 64 MB may be on its way."""
+"""How long a transaction whose coordinator is alive may make no progress before it is recovered.
+
+The wait is long because a step of 64 MB may be in transit.
+"""
 KEPT_MS: Final = 10_000.0
-"""Likewise once it is committed: the coordinator may want the replies.  Its slots can't migrate before."""
+"""How long a group keeps a committed transaction's replies for a coordinator that is still alive.
+
+The transaction's slots can't migrate until it is forgotten.
+"""
 
 _Seen = dict[Hashable, tuple[Vote | Claim, float]]
-"""It has each vote or claim, and when this node first saw it.  A renewal replaces the vote or claim."""
+"""The observed votes and lock queue claims, each with the time when this node first saw it.
+
+A renewal replaces the vote or claim object, which resets its age.
+"""
 
 
 class Recovery:
@@ -40,7 +51,7 @@ class Recovery:
         self.abandoned_ms, self.slow_ms, self.kept_ms = ABANDONED_MS, SLOW_MS, KEPT_MS
 
     def search(self) -> None:
-        """Finish the transactions that groups led here keep for too long."""
+        """Start recovery for every stalled transaction in the groups that this node leads."""
         now_ms = self._node.now_ms()
         seen, self._seen = self._seen, {}
         for group, replica in list(self._node.awake_replicas.items()):
@@ -69,7 +80,10 @@ class Recovery:
         return now_ms - self._seen[place][1]
 
     def _end_old_claims(self, group: int, replica: Replica, seen: _Seen) -> None:
-        """Time out claims by this node's clock, as a standby's stands still.  Any entry ends reservations."""
+        """Expire lock queue claims by this node's clock, because a standby's group clock stands still.
+
+        UNCLAIM is sent even if no claim is old, since any new entry also ends key reservations.
+        """
         old = [
             name.encode()
             for name, claim in replica.transactions.claims.items()
@@ -90,14 +104,16 @@ class Recovery:
 
     def _finish(self, group: int, transaction_id: TransactionId, vote: Vote) -> None:
         steps, word = self._steps, transaction_id.encode()
-        if vote.phase is Phase.LOCKED:  # this question ends it, unless the group has voted meanwhile
+        if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
             steps.ask_all([group], b"ASK", word)
         elif NO in (votes := self._votes(word, vote.groups)):
             steps.ask_all(vote.groups, b"ABORT", word)
-        elif all(map(is_yes, votes)):  # else not all can be asked now: there will be another recovery
+        elif all(map(is_yes, votes)):  # If some votes are still unknown, a later search retries the recovery.
             replies = steps.ask_all(vote.groups, b"COMMIT", word, *left_out_by(votes)).values()
             if vote.phase is Phase.COMMITTED and all(map(_is_executed, replies)):
-                steps.forget(vote.groups, word)  # not earlier: the coordinator may want the replies
+                # FORGET waits for a later pass than the first COMMIT, since the coordinator may want the
+                # replies.
+                steps.forget(vote.groups, word)
         self.active.remove(transaction_id)
 
     def _votes(self, word: bytes, groups: list[int]) -> set[bytes]:

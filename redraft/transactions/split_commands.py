@@ -1,10 +1,10 @@
-"""Commands that are split over groups without a transaction, and how the groups' replies become one.
+"""Splits commands among groups without a transaction, and merges the groups' replies.
 
-    DEL key [key ...] and the like           by key, each key for the group that owns its slot
-    REDRAFT SLOTS ranges DBSIZE (and so on)  by slot: commands on the whole keyspace name the slots they mean
+    DEL key [key ...] and the like           by key: each key goes to the group that owns its slot
+    REDRAFT SLOTS ranges DBSIZE (and so on)  by slot: a whole-keyspace command names the slots to cover
 
-A group executes the second kind for exactly the slots it names, or refuses it.  So every slot is counted
-once, even while slots migrate.  The requests can be split again, and merging allows for it.
+A group executes REDRAFT SLOTS for exactly the named slots or refuses it, so every slot is counted once, even
+during a migration.  A part can be split again, and merged replies can be merged further.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.topology.slots import decode_ranges, encode_ranges, ranges_of
 
 GroupRequest = tuple[int, bytes]
-"""A group, and a command for it."""
+"""A (group id, encoded command) pair."""
 
 SPLIT_BY_KEY = frozenset(row.name for row in COMMANDS if row.divides_by_key and row.merge is Merge.SUM)
-"""Commands that can be executed for each key by itself: the reply is the sum."""
+"""The names of the commands that can be executed key by key, and whose replies are then summed."""
 _MERGED_LIKE = {COMMITS: b"dbsize", SLOT_STATS: b"keys"}
-"""For requests that only nodes send."""
+"""Maps internal commands to the public commands whose replies are merged in the same way."""
 
 
 def split_by_key(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[GroupRequest]:
-    """Split a command of SPLIT_BY_KEY."""
+    """Split a command such as DEL or EXISTS into one command per group, with that group's keys."""
     keys: dict[int, list[bytes]] = {}
     for key in words[1:]:
         keys.setdefault(group_of_slot[key_slot(key)], [words[0]]).append(key)
@@ -40,12 +40,12 @@ def split_by_key(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[G
 
 
 def for_slots(ranges: Iterable[tuple[int, int]], words: Sequence[bytes]) -> bytes:
-    """Return a command on the whole keyspace as a request on these slots only."""
+    """Encode a whole-keyspace command as a REDRAFT SLOTS request that covers only the slot `ranges`."""
     return encode_request([b"REDRAFT", b"SLOTS", encode_ranges(ranges), *words])
 
 
 def split_by_slot(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[GroupRequest]:
-    """Split a request made by `for_slots`, by another map than it was made for."""
+    """Split a REDRAFT SLOTS request among the groups that own its slots in a newer slot map."""
     slots: dict[int, list[int]] = {}
     for first, last in decode_ranges(words[2]):
         for slot in range(first, last + 1):
@@ -54,15 +54,15 @@ def split_by_slot(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[
 
 
 def merge_replies(name: bytes, replies: Sequence[bytes]) -> bytes:
-    """Return the one reply to a command (`name` in lower case) of those of its groups, in any order."""
+    """Merge the groups' replies, in any order, into one reply to the command with the lowercase `name`."""
     row = COMMANDS_BY_NAME[_MERGED_LIKE.get(name, name)]
     return merge_errors(replies, write=row.kind is CommandKind.WRITE) or _MERGED[row.merge](replies)
 
 
 def merge_errors(replies: Sequence[bytes], *, write: bool) -> bytes | None:
-    """Return the error of a command that was split, None when all groups have executed it.
+    """Return the error for a command that was split among groups, or None if every group executed it.
 
-    It says "not executed" of a write only when no group has executed it, or may have done so.
+    A write's error says "not executed" only if it is certain that no group executed its part.
     """
     errors = [reply for reply in replies if reply.startswith(b"-")]
     if not errors:
@@ -78,7 +78,7 @@ def _sum(replies: Sequence[bytes]) -> bytes:
 
 
 def _concatenate(replies: Sequence[bytes]) -> bytes:
-    """Return one array with the items of several, without parsing them."""
+    """Concatenate RESP arrays into one array, without parsing their items."""
     count = 0
     bodies = [b""]
     for reply in replies:
@@ -90,7 +90,10 @@ def _concatenate(replies: Sequence[bytes]) -> bytes:
 
 
 def _any_key(replies: Sequence[bytes]) -> bytes:
-    """Return one of the keys.  RANDOMKEY is split only when slots have just migrated: then it is biased."""
+    """Pick one of the groups' RANDOMKEY replies, preferring a key to a null.
+
+    The choice is biased, but RANDOMKEY is split only just after slots have migrated.
+    """
     return random.choice([reply for reply in replies if reply not in NIL] or replies)
 
 

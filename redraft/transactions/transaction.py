@@ -1,8 +1,9 @@
-"""A client's commands on their way through the tries, and the one retry policy.
+"""The state of a client's transaction across its attempts, and the retry policy for all strategies.
 
-A try that meets other clients' work has no effect, and raises ConflictError.  The first tries lock nothing
-that they would have to wait for.  Later ones queue for their locks, so they succeed however busy the keys
-are.  The tries end when the request has waited for `leader_wait_ms`.
+An attempt that conflicts with another client has no effect, and raises ConflictError.  The first attempts are
+optimistic, and never wait for a lock.  Later attempts queue for their locks, so they succeed however busy the
+keys are.  Retries stop when the request has waited for `leader_wait_ms`, or when its commands have run for
+that long in total over at least SCRIPT_TRIES_MIN attempts.
 """
 
 from __future__ import annotations
@@ -25,29 +26,29 @@ from redraft.transactions.plan import ClientCommand, Plan, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
 
 READ_TRIES: Final = 6
-"""Optimistic tries of divided reads, which are cheap and need no entries."""
+"""The number of optimistic attempts for a read divided among groups, which needs no log entry."""
 WRITE_TRIES: Final = 2
-"""Optimistic tries of divided writes, and of DBSIZE and KEYS."""
+"""The number of optimistic attempts for a write divided among groups, and for DBSIZE and KEYS."""
 WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
 QUICK_TRIES_MAX: Final = 3
-"""This number of tries with locks follow each other at once; then there is one in each tick."""
+"""The number of locking attempts that are retried immediately.  Later retries wait for the next tick."""
 _KIND: Final = attrgetter("row.kind")
 
 
 class LockedError(ConflictError):
-    """A try has not got its locks, or has lost them; `reply` names the cause."""
+    """An attempt failed to acquire its locks, or lost them.  `reply` is the error that names the cause."""
 
     def __init__(self, reply: bytes = error(KEYS_KEPT_LOCKED)) -> None:
         self.reply = reply
 
 
 class ReservedError(LockedError):
-    """A key has an element for a blocked client, which goes first."""
+    """An attempt needed a key that is reserved for a blocked client, which has priority."""
 
 
 class Retries:
-    """Counts the tries of one request, or of a batch that is tried as a whole."""
+    """Tracks the attempts and elapsed time of a request, or of a batch that is retried as a whole."""
 
     __slots__ = ("_node", "_ran_ms", "_runs", "_since_ms", "conflicts", "has_priority", "optimistic_tries")
 
@@ -58,46 +59,52 @@ class Retries:
         self._runs = self.conflicts = 0
         self.optimistic_tries = optimistic_tries
         self.has_priority = has_priority
-        """Whether it may use keys that are reserved for blocked clients; only its first try is optimistic."""
+        """Whether the request may use keys reserved for blocked clients.
+
+        Such a request gets only one optimistic attempt.
+        """
 
     @property
     def waited_ms(self) -> float:
-        """The time of the request, without that in which its own commands ran."""
+        """The time since the request began, excluding the time spent running its own commands."""
         return self._node.request_clock_ms() - self._since_ms - self._ran_ms
 
     @property
     def is_late(self) -> bool:
-        """Whether nothing is waited for any more."""
+        """Whether the request has waited for longer than `leader_wait_ms`, and should give up."""
         return self.waited_ms > self._node.config.leader_wait_ms
 
     @property
     def waits_for_locks(self) -> bool:
-        """Whether the optimistic tries are over."""
+        """Whether the optimistic attempts are used up, so that the next attempt queues for its locks."""
         return self.conflicts >= self.optimistic_tries or (self.has_priority and self.conflicts > 0)
 
     @property
     def should_pause(self) -> bool:
-        """Whether the next try waits for a tick."""
+        """Whether so many attempts have failed that the next should wait for the node's next tick."""
         return self.conflicts > self.optimistic_tries + QUICK_TRIES_MAX
 
     def skip_optimistic_tries(self) -> None:
-        """They would be in vain."""
+        """Make the next attempt queue for its locks, because an optimistic attempt would probably fail."""
         self.conflicts = max(self.conflicts, self.optimistic_tries)
 
     def ran(self, duration_ms: float) -> None:
-        """A try has run commands.  A script that is stuck in Lua may lose its locks each time."""
+        """Record the time that an attempt spent running commands.
+
+        The total is limited, because a script that blocks inside Lua may lose its locks on every attempt.
+        """
         self._runs += 1
         self._ran_ms += duration_ms
 
     def wait_for_next(self, conflict: ConflictError) -> None:
-        """Count a conflict, and return when the next try is due; raises AbortError if none follows."""
+        """Count a conflict and wait until the next attempt is due, or raise AbortError if time is up."""
         if (outcome := self.give_up(conflict)) is not None:
             raise AbortError(outcome.reply)
         if self.should_pause:
             sleep()
 
     def give_up(self, conflict: ConflictError) -> Refused | Failed | None:
-        """Count a conflict; return the outcome if no other try follows."""
+        """Count a conflict.  Return the final outcome if time is up, or None if the caller should retry."""
         self.conflicts += 1
         if isinstance(conflict, ReservedError) and self.waited_ms > RESERVED_MS_MAX:
             self.has_priority = True
@@ -110,7 +117,7 @@ class Retries:
 
 
 class WatchedKey(NamedTuple):
-    """A key that the client watches: its group, and the index of that one's log since when it does."""
+    """A key that a client watches, with its group and that group's log index at the time of WATCH."""
 
     key: bytes
     group: int
@@ -118,7 +125,7 @@ class WatchedKey(NamedTuple):
 
 
 class Transaction(Retries):
-    """One command with keys in several groups, or those between MULTI and EXEC."""
+    """A single command or a MULTI block whose keys are in several groups."""
 
     __slots__ = (
         "absent", "branches", "commands", "counted", "indexes", "is_batched", "is_early", "is_loose",
@@ -126,11 +133,11 @@ class Transaction(Retries):
     )  # fmt: skip
 
     author = 0
-    """As in `redraft.replica.request.Request`."""
+    """The connection id with which CLIENT TRACKING recognizes a client's own writes, or 0."""
     branches: Mapping[int, Branch]
-    """What each group executes of a divided write."""
+    """Maps each group to its part of a write that has been divided among groups."""
     clients = count = 1
-    """A bundle has several clients, and requests that need not be atomic together."""
+    """The numbers of clients and of independent requests in the transaction.  Only bundles exceed 1."""
 
     def __init__(
         self,
@@ -144,46 +151,52 @@ class Transaction(Retries):
     ) -> None:
         Retries.__init__(self, node, 0, has_priority)
         self.start = start
-        """Begins the next try, by the current map of slots."""
+        """The callback that starts the transaction's next attempt with the current slot map."""
         self.commands = commands
         self.then = then
         self.watched = watched
         self.is_wanted = is_wanted
         self.absent: tuple[bytes, ...] = ()
-        """Keys that must not exist."""
+        """The keys that must not exist for the transaction to be executed."""
         self.writes = CommandKind.WRITE in map(_KIND, commands)
         self.size = sum(map(len, map(attrgetter("request"), commands)))
         self.plan: Plan | None = None
         self.is_early = False
-        """Whether it is a write that is answered after the votes."""
+        """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
         self.is_batched = True
-        """Whether the next try may share a batch."""
+        """Whether the next attempt may share a batch with other clients' transactions."""
         self.is_stuck: bool | None = None
-        """Whether its own keys were locked when its batch had waited for too long; None before that."""
+        """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
         self.is_loose = False
-        """Whether it is a DBSIZE or KEYS that need not be of one instant."""
+        """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()
-        """The map by which `plan` and `branches` were made."""
+        """The slot-to-group map from which `plan` and `branches` were computed."""
         self.indexes: Mapping[int, int] = {}
-        """What the groups have told the last try: a node without their replicas knows nothing newer."""
+        """Each group's log index (for DBSIZE and KEYS, its commit count) as seen by the last attempt.
+
+        A node without a replica has no newer value on which to base the next attempt.
+        """
         self.counted: frozenset[int] = frozenset()
-        """The groups that have counted its keys as hits and misses."""
+        """The groups that have already counted this read's keyspace hits and misses in an earlier attempt."""
 
     def make_plan(self) -> Plan | None:
-        """Divide the commands by `slot_map`."""
+        """Divide the commands among groups by `slot_map`, or return None if they can't be divided."""
         return make_plan(self.commands, self.slot_map)
 
     def by_client(self) -> Sequence[Transaction]:
-        """Return a transaction for each client.  These are answered instead of this one."""
+        """Return one transaction per client, to be answered in this one's place.
+
+        Only bundles have several.
+        """
         return [self]
 
     def start_alone(self) -> None:
-        """Begin the next try without other clients, one of whom may have made the last one fail."""
+        """Retry outside any batch, because another client may have caused the last attempt to fail."""
         self.is_batched = False
         self.start(self)
 
     def retry(self, conflict: ConflictError) -> None:
-        """Begin the next try after a conflict, if there is time."""
+        """Start the next attempt after a conflict, or deliver the final outcome if no retry is allowed."""
         if self.absent:
             is_reserved = isinstance(conflict, ReservedError)
             self.then(Refused(error(KEYS_KEPT_LOCKED)) if is_reserved else WatchedKeyChanged())
@@ -200,5 +213,5 @@ class Transaction(Retries):
 
     @property
     def keys(self) -> list[bytes]:
-        """The keys that are known beforehand."""
+        """The keys known before execution: the watched keys and those in the commands' arguments."""
         return [each.key for each in self.watched] + [key for each in self.commands for key in each.keys]

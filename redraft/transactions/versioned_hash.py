@@ -1,8 +1,8 @@
-"""Caches and changes a hash of the topology group, such as the function libraries or the search indexes.
+"""Caches and updates a hash stored in the topology group, such as the libraries or the search indexes.
 
-A counter beside the hash is its version.  One linearizable read of the counter shows whether the cache is
-current, and a change is applied only to the version that it was made from (`redraft.replica.stored_scripts`).
-Whatever waits here runs in a task and raises CommandError.
+A separate counter holds the hash's version.  One linearizable read of the counter shows whether the cache is
+current, and an update is a compare-and-set on the version (`redraft.replica.stored_scripts`).  Functions that
+wait must be called from a task, and raise CommandError on failure.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _Record = TypeVar("_Record")
 
 
 class GroupError(CommandError):
-    """The topology group has failed, and the client is not at fault."""
+    """A request to the topology group failed, through no fault of the client."""
 
 
 class VersionedHash(Generic[_Record]):
-    """Holds a node's copy of the records, which is at least as new as `version`."""
+    """A node's cache of a hash in the topology group.  The contents are at least as new as `version`."""
 
     def __init__(
         self,
@@ -42,7 +42,10 @@ class VersionedHash(Generic[_Record]):
         bytes_max: int,
         command: Callable[[int, dict[bytes, _Record], tuple[bytes, ...]], ScriptCommand],
     ) -> None:
-        """`command` makes a change from the version, the records to store and the names to delete."""
+        """Create an empty cache.
+
+        `command` builds an update from the expected version, the records to store and the names to delete.
+        """
         self._node, self._key, self._bytes_max, self._command = node, key, bytes_max, command
         self._decode = msgpack.Decoder(kind).decode
         self.version = 0
@@ -54,11 +57,11 @@ class VersionedHash(Generic[_Record]):
         return record is not None and int(payload(record)) > self.version
 
     def ask_version(self) -> Event[Answer]:
-        """Begin the read that `current` needs, so that other work can overlap it."""
+        """Start reading the hash's version for a later call of `current`, so that other work can overlap."""
         return _send_read(self._node, [b"GET", self._key + VERSION_SUFFIX])
 
     def current(self, asked: Event[Answer] | None = None) -> Mapping[bytes, _Record]:
-        """Return the records with all changes that were acknowledged before the version was asked for."""
+        """Return the hash's records, including every change acknowledged before the version read began."""
         reply = _reply(asked or self.ask_version())
         version = 0 if reply in NIL else int(payload(reply))
         if version > self.version:
@@ -86,18 +89,18 @@ class VersionedHash(Generic[_Record]):
         raise CommandError(f"TRYAGAIN Other changes of {subject} came first. Not executed")
 
     def _keep(self, version: int, records: dict[bytes, _Record]) -> None:
-        if version > self.version:  # Another task may have been faster.
+        if version > self.version:  # Another task may already have cached a newer version.
             self.version, self.cached = version, records
 
 
 def read(node: NodeApi, *commands: list[bytes]) -> list[bytes]:
-    """Return the topology group's replies to linearizable reads."""
+    """Execute commands as linearizable reads in the topology group, and return their replies."""
     sent = [_send_read(node, words) for words in commands]
     return list(map(_reply, sent))
 
 
 def write(node: NodeApi, command: ScriptCommand) -> bytes:
-    """Return the topology group's reply to a change."""
+    """Propose a change to the topology group, and return its reply.  An error reply raises GroupError."""
     return _reply(send(node.submit, TOPOLOGY_GROUP, topology_request(command), write=True))
 
 

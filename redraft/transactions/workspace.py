@@ -1,7 +1,11 @@
-"""The private workspace of some jobs: all keys of the cluster, with the jobs' own writes on top.
+"""Workspaces: private views of all keys in the cluster, overlaid with a batch's uncommitted writes.
 
-Commands run on it as they do on a replica: the frequent ones in C, the others by their handlers.  Nobody else
-sees the writes until they are committed, so dropping a workspace undoes everything.
+Commands run on a workspace as they do on a replica: the frequent ones in C, and the others in their Python
+handlers.  No other client sees the writes until they are committed, so discarding a workspace undoes
+everything.
+
+The commands in C work in any database and for any user.  For a large collection they need a local replica,
+whose tree the workspace shares copy-on-write.  With keyspace notifications on, all commands run in Python.
 """
 
 from __future__ import annotations
@@ -51,24 +55,27 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import WatchedKey
 
 DEFERRED_BYTES: Final = 400
-"""The memory of a deferred action itself."""
+"""The estimated memory overhead of an action that is deferred until the commit, such as a PUBLISH."""
 COUNTED_USES_MAX: Final = 256
-"""One commit raises the frequency of a key by at most this number of uses."""
+"""The maximum number of accesses to a key that one commit counts toward the key's LFU frequency."""
 NEW_IDS: Final = 1 << 62
-"""New collections have ids above this one, which no group reaches."""
+"""The base of the temporary ids of collections created in a workspace, far above any group's ids."""
 _WEIGHTS: Final = SlotWeights()
-"""All workspaces write to them, and nobody reads them."""
+"""A write-only dummy in which all workspaces record changes to slot sizes."""
 _MODIFIED: Final = SlotNumbers()
-"""C writes to `Keyspace.modified`, which no workspace reads."""
+"""A write-only dummy for `Keyspace.modified`, which the commands in C always update."""
 _TOUCHING: Final = frozenset(name for name, row in COMMANDS_BY_NAME.items() if not row.no_touch)
 
 Call = Callable[[int, list[bytes]], bytes]
-"""Takes the protocol and the words of a command, and returns its reply."""
+"""A function that executes a command, given its RESP version and arguments, and returns the reply."""
 Unchecked = tuple[dict[bytes, int], dict[bytes, int]]
 
 
 def unchecked(commands: Collection[Command]) -> Unchecked:
-    """Return commands for `Workspace.allow`: all ids by name, and of those that serve no blocked client."""
+    """Return two name-to-id maps for `Workspace.allow`: all of `commands`, and those that can't push.
+
+    The second map omits list and sorted set writes, which might supply a blocked client.
+    """
     ids = {command.name: COMMAND_IDS[command.name] for command in commands}
     return ids, {command.name: ids[command.name] for command in commands if not _may_push(command)}
 
@@ -78,34 +85,41 @@ def _may_push(command: Command) -> bool:
 
 
 class AllKeysNeededError(Exception):
-    """A command is about the whole keyspace, and not all keys are locked."""
+    """A command needs the whole keyspace, so the attempt must be repeated with all keys locked."""
 
 
 class Workspace:
-    """Methods raise what those of the `ReadSet` do; after that the workspace is of no use."""
+    """A private view of the cluster's keys, on which commands run with their writes buffered.
+
+    Methods may raise ConflictError or AbortError, after which the workspace is unusable.
+    """
 
     def __init__(self, node: NodeApi, reads: ReadSet, seed: int, member_bytes: int = WRITE_BYTES) -> None:
-        """For `member_bytes` see `OverlayEngine`.  It has to be closed."""
+        """Create a workspace, which the caller must close.
+
+        `member_bytes` is the overhead that each written member counts toward the size limit.
+        """
         self.reads = reads
         self.waited_slots = node.reservations.waited_slots
-        """The slots in which clients are blocked."""
+        """The slots that contain keys on which clients are blocked."""
         self._filling: set[bytes] = set()
         self._filled: set[bytes] = set()
-        """Lists and sorted sets in those slots that earlier jobs have created."""
+        """The lists and sorted sets that earlier jobs have created in slots where clients are blocked."""
         self.has_seen_push = False
-        """Whether a job has looked at one of them: a blocked client may have to come first."""
+        """Whether a job has read a key that an earlier job filled, and a blocked client should see first."""
         self._has_written = self._is_closed = False
         self.calls: defaultdict[tuple[bytes, bool | None], int] = defaultdict(int)
-        """How often scripts have called a command, by whether it has failed; None: it was rejected."""
+        """Counts scripts' calls by (command name, failed).  `failed` is None for a rejected call."""
         self._calls_in_c: dict[bytes, int] = {}
-        """Added to `calls` at the end."""
+        """Counts the commands executed in C by name.  `close` adds the counts to `calls`."""
         self.events: dict[int, list[KeyEvent]] = {}
-        """By group."""
+        """Maps each group to the keyspace events to publish with its writes."""
         self.deferred: list[Callable[[], None]] = []
         self._deferred_bytes = 0
 
         settings = node.config.entry_settings
-        in_c = NATIVE is not None and not settings.event_classes  # C finds no events here
+        # On a workspace, the commands in C don't produce keyspace events.
+        in_c = NATIVE is not None and not settings.event_classes
         self.engine = engine = (NativeOverlay if in_c else OverlayEngine)(reads, member_bytes)
         self._keyspace = keyspace = Keyspace(cast("Engine", engine), (0,), (0, 0, 0), _WEIGHTS)
         keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
@@ -126,7 +140,7 @@ class Workspace:
             self._overlay.uses, self._overlay.touching = self.usage.uses, _TOUCHING
 
     def close(self) -> None:
-        """Forget the writes; what was read and counted is kept."""
+        """Discard the buffered writes, but keep the read set and the statistics."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -138,45 +152,51 @@ class Workspace:
 
     @property
     def has_written(self) -> bool:
-        """Whether a write was executed; reads change keys too, by removing expired ones."""
+        """Whether a write command has run.  Reads can also change the workspace, by removing expired keys."""
         kinds = (COMMANDS_BY_NAME[name].kind for name in self._calls_in_c)
         return self._has_written or CommandKind.WRITE in kinds
 
     @property
     def random(self) -> SplitMix64:
-        """For commands and for the seeds of scripts."""
+        """The random number generator that serves the workspace's commands and seeds its scripts."""
         if self._overlay is not None:
             self._overlay.save()
         return self._context.random
 
     @property
     def size(self) -> int:
-        """The bytes that were read and written, about."""
+        """The approximate number of bytes that the workspace has read, written and deferred."""
         return self.engine.written_bytes + self.reads.size + self._deferred_bytes
 
     def after_commit(self, action: Callable[[], None], size: int) -> None:
-        """Defer an effect that is no write, and that keeps `size` bytes until then."""
+        """Defer a side effect, such as PUBLISH, until after the commit.
+
+        `size` is the bytes that it holds.
+        """
         self.deferred.append(action)
         self._deferred_bytes += size + DEFERRED_BYTES
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(self.reads.too_large)
 
     def shortcut(self, fallback: Call) -> Call:
-        """Return what a script calls: C executes what `allow` has named if it can, `fallback` the rest."""
+        """Return the function behind `redis.call`, which tries allowed commands in C before `fallback`."""
         if self._overlay is None:
             return fallback
         self._overlay.fallback = fallback
         return self._overlay.call
 
     def allow(self, commands: Unchecked, permits: tuple[Permit, ...] | None, database: int) -> None:
-        """Name what the running script may execute if its user's permits agree; None allows everything."""
+        """Set the commands that the running script may execute directly in C.
+
+        They are checked against the ACL `permits` of the script's user, unless `permits` is None.
+        """
         if self._overlay is not None:
             every, without_pushes = commands
             allowed = {} if self._filled else without_pushes if self.waited_slots else every
             self._overlay.allow(allowed, permits, prefix_of(database) if database else b"")
 
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
-        """Execute a command for groups; its number of words must be valid."""
+        """Execute a data command on the workspace and return its reply.  The caller must check its arity."""
         if self.waited_slots:
             self._note_waited_keys(command, words)
         self._has_written |= command.kind is CommandKind.WRITE
@@ -206,7 +226,7 @@ class Workspace:
             self._filling.update(key for key in keys if key_slot(key) in self.waited_slots)
 
     def end_job(self) -> None:
-        """A script or a transaction has ended."""
+        """After a script or transaction, note the keys that it created and that blocked clients may want."""
         engine = self.engine
         for key in self._filling:
             if engine.stored.get(key, b"") is None and engine.get(key_slot(key), key):
@@ -216,7 +236,7 @@ class Workspace:
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         ctx, keyspace = self._context, self._keyspace
         ctx.proto, ctx.in_script, budget = proto, in_script, keyspace.budget
-        # Other clients are served between the commands of a workspace, so each has all the steps.
+        # Other clients are served between a workspace's commands, so each command gets a full work budget.
         budget.steps_left, budget.member_steps = REQUEST_STEPS_MAX, command.cost.member_steps
         budget.counts_bytes = True
         assert command.handler is not None
@@ -248,11 +268,11 @@ class Workspace:
 
     @property
     def lookups(self) -> tuple[int, int]:
-        """The keys that reads have found, and not found; complete once it is closed."""
+        """The numbers of keyspace hits and misses, which are complete only once the workspace is closed."""
         return self._keyspace.hits, self._keyspace.misses
 
     def take_expired_fields(self) -> int:
-        """Return how many expired fields of hashes were removed, for one of the groups to count them."""
+        """Return and reset the number of expired hash fields removed, so that only one group counts them."""
         count, self._keyspace.expired_fields = self._keyspace.expired_fields, 0
         return count
 
@@ -262,7 +282,7 @@ class Workspace:
         self._context.clock_offset_ms = self.reads.clock_offset_ms
 
     def has_changed(self, watched: Sequence[WatchedKey]) -> bool:
-        """Whether a key that a client watches has changed or expired; if none has, the commit checks them."""
+        """Return whether a watched key has changed or expired.  If none has, the commit checks them again."""
         for each in watched:
             slot = key_slot(each.key)
             self._use_clock_of(slot)
@@ -277,9 +297,10 @@ class Workspace:
         return False
 
     def write_sets(self) -> dict[int, list[KeyWrite]]:
-        """Return the changes by group."""
+        """Return the workspace's buffered writes, as a list of changed keys for each group."""
         engine, size, slot_map, views = self.engine, 0, self.reads.slot_map, self.reads.views
-        if self._keyspace.changes is not None:  # fields have expired even if the last command has failed
+        # Even a failed command may have left events for expired fields.
+        if self._keyspace.changes is not None:
             self._take_events(self._keyspace.changes)
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(self.reads.too_large)
@@ -293,7 +314,7 @@ class Workspace:
                 stored = engine.stored[key]
                 if stored is not None and collection_id(stored) == number:
                     write.names, write.values = engine.member_changes(slot, number)
-                else:  # it is new, or was renamed
+                else:  # The collection is new or was renamed, so all its members must be sent.
                     count, member_bytes = collection_size(record)
                     if (size := size + count * engine.member_bytes + member_bytes) > TRANSACTION_BYTES_MAX:
                         raise AbortError(self.reads.too_large)
@@ -386,7 +407,7 @@ class Workspace:
         )
 
     def _scan(self, words: list[bytes]) -> bytes:
-        """New keys come with the last page."""
+        """Execute SCAN on the workspace.  Keys that the workspace created are returned with the last page."""
         engine = self.engine
         group = self.reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
         _count, _length, cursor, page = self._ask([group], words)[0].split(b"\r\n", 3)
@@ -416,10 +437,11 @@ class Workspace:
 
 
 class WorkspaceUsage:
-    """Implements `redraft.commands.context.Usage`.  Whoever executes a command adds its keys to `uses`.
+    """Tracks key accesses in a workspace for LRU and LFU (`redraft.commands.context.Usage`).
 
-    A script may be run again, so the nodes learn of its uses only after the commit.  Until then they are
-    added to what a node with a replica of the key knows.
+    The code that executes a command adds its keys to `uses`.  A script may be rerun, so the accesses are
+    reported only after the commit.  Until then, OBJECT combines them with the statistics of a node that has
+    the key.
     """
 
     __slots__ = ("_node", "_reads", "_seed", "uses")
@@ -429,16 +451,16 @@ class WorkspaceUsage:
         self.uses: Counter[bytes] = Counter()
 
     def idle_seconds(self, key: bytes) -> int | None:
-        """Return the reply to OBJECT IDLETIME."""
+        """Return a key's OBJECT IDLETIME, which is 0 if the workspace has accessed the key."""
         seconds = self._recorded(key)[0]
         return 0 if seconds and key in self.uses else seconds
 
     def frequency(self, key: bytes) -> int | None:
-        """Return the reply to OBJECT FREQ."""
+        """Return a key's OBJECT FREQ, including the workspace's uncommitted accesses."""
         counter, count, seed = self._recorded(key)[1], self.uses[key], self._seed
         if counter is None:
             return None
-        if self._reads.view_of(key_slot(key)).records.get(key) is None:  # Its first use has created it.
+        if self._reads.view_of(key_slot(key)).records.get(key) is None:  # The first access created the key.
             counter, count = COUNTER_NEW, count - 1
         for _ in range(min(count, COUNTED_USES_MAX)):
             counter, seed = count_use(counter, self._node.config.lfu_log_factor, seed)
@@ -453,7 +475,7 @@ class WorkspaceUsage:
         return seconds, frequency
 
     def record(self) -> None:
-        """Tell the node of the uses, after the commit."""
+        """Report the workspace's key accesses to the node.  Call this after the commit."""
         keys = list(self.uses)
         if self._node.config.maxmemory_policy.endswith("lfu"):
             keys = [key for key in keys for _ in range(min(self.uses[key], COUNTED_USES_MAX))]

@@ -1,15 +1,17 @@
-"""Tries at divided writes: each group executes its branch of a client's commands.
+"""Executes writes that are divided among groups, each of which executes its own branch of the commands.
 
-Short writes of many clients go through the protocol together, as a batch, in which a bundle has one branch.
-The groups leave out the branches whose keys are locked, and their clients join the next batch one by one.
-After their optimistic tries they make a batch that waits for its keys.  If that takes PATIENT_MS, those whose
-own keys are locked part from the others.
+Short writes from many clients share one transaction if they watch no keys.  Each client or bundle has its own
+branch in such a batch.  One locked key must not fail the whole batch, so groups leave out the branches whose
+keys are locked, and those clients individually join the next batch.  A write that has used up its optimistic
+attempts, or whose keys another write recently waited for, joins a batch that waits for its locks.  After
+PATIENT_MS, that batch separates the writes whose own keys are locked from the rest, so that a long-held lock
+delays only the writes that need it.
 
-Nothing comes between the writes of a batch.  So one that could see an element for which a client is blocked
-shares none with one that could push it.
+A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
+client is blocked therefore never shares a batch with a write that could push it.
 
-SET and MSET can't fail once all groups have voted yes, so they are answered then.  Until COMMIT their keys
-are locked: nobody can see that they are not written yet.
+SET and MSET can't fail once all groups have voted yes, so they are answered then.  Their keys stay locked
+until COMMIT, so no client can observe that they aren't written yet.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ _SEEING_ELEMENTS: Final = frozenset(
     for row in COMMANDS
     if row.group in {"list", "sorted-set", "stream", "generic"} and not row.only_adds
 )
-"""These commands may see or take an element for which a client is blocked."""
+"""The names of the commands that may see or remove an element for which a client is blocked."""
 _ON_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups)
 _WRITING_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups and "write" in row.flags)
 _CLIENTS: Final = attrgetter("clients")
@@ -60,9 +62,10 @@ _NOTHING: Final = Branch([], [], [])
 
 
 def divide_write(node: NodeApi, write: Transaction) -> bool:
-    """Set the branches by the current map of slots; return False if the commands need a workspace.
+    """Divide a write into branches by the current slot map, or return False if it needs a workspace.
 
-    So do those that read all keys and write only some, as they must not keep all locked until the votes.
+    A transaction that reads all keys but writes only some uses a workspace too, so that it doesn't keep the
+    whole keyspace locked while it waits for votes.
     """
     slot_map = write.slot_map = node.group_of_slot
     plan = write.plan = write.make_plan()
@@ -73,7 +76,7 @@ def divide_write(node: NodeApi, write: Transaction) -> bool:
     )
     if not _ON_ALL_KEYS.isdisjoint(plan.names) and _WRITING_ALL_KEYS.isdisjoint(plan.names):
         return False
-    # A listener's invalidations must precede the reply.
+    # If the node listens for changed keys, cache invalidations must precede the reply.
     write.is_early = not (can_fail or write.watched or node.change_feed.is_listening)
     branches = plan.by_group
     if write.watched:
@@ -91,17 +94,17 @@ def divide_write(node: NodeApi, write: Transaction) -> bool:
 
 
 def objection(write: Transaction) -> Outcome | None:
-    """Return the outcome of a divided write that no group needs to be asked for."""
+    """Return the outcome of a write that is bound to fail, or None if the groups must be asked."""
     if 0 in write.branches:
         return Failed(error(SLOT_UNSERVED))
     for key, group, _since in write.watched:
-        if write.slot_map[key_slot(key)] != group:  # a migration counts as a change
+        if write.slot_map[key_slot(key)] != group:  # A migration counts as a change of the watched key.
             return WatchedKeyChanged()
     return None
 
 
 def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | None:
-    """Return the name of the queue whose next batch a divided write joins; None if it goes alone."""
+    """Return the name of the batch queue for a divided write, or None if the write must run alone."""
     if write.absent:
         return write.absent, frozenset(write.branches), write.has_priority
     node, plan = steps.node, write.plan
@@ -119,7 +122,7 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
 
 
 def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
-    """Whether a command does anything but push in a slot where clients are blocked."""
+    """Return whether a planned command may see or remove elements in a slot where clients are blocked."""
     has_waiters = node.reservations.has_waiters
     return not _SEEING_ELEMENTS.isdisjoint(plan.names) and any(
         command.row.name in _SEEING_ELEMENTS and has_waiters(slots_of_keys(command.keys))
@@ -130,7 +133,10 @@ def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
 
 
 def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transaction] | None = None) -> None:
-    """Execute a single write in its turn, or a `running` batch with the writes that have come until then."""
+    """Execute a write or a batch of writes, after this node's earlier transactions on the same keys.
+
+    A `running` batch also picks up the writes that arrive during that wait.
+    """
     node, first = steps.node, batch[0]
     latch = Latch(node.latches, node.scheduler)
     latch.acquire(_keys_of(batch), follows_commit=not first.watched)
@@ -151,7 +157,7 @@ def _keys_of(batch: list[Transaction]) -> list[bytes]:
 
 
 def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> None:
-    """Execute writes as one transaction, in this order."""
+    """Execute a batch of writes as one transaction, in order, and answer or retry each of them."""
     if batch[0].absent and not (batch := _still_wanted(steps.node, batch)):
         done(0)
         return
@@ -173,7 +179,8 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
         is_overdue = steps.node.request_clock_ms() >= commit.until_ms
         clients = [client for each in batch for client in each.by_client()]
         for each in clients:
-            if len(clients) == len(batch) and isinstance(failure, LockedError):  # A group could lock nothing.
+            # A group could lock none of the branches, so the retry should wait for its locks.
+            if len(clients) == len(batch) and isinstance(failure, LockedError):
                 each.conflicts = max(each.conflicts, each.optimistic_tries - 1)
             if is_overdue:
                 each.is_stuck = any(
@@ -193,7 +200,8 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
             each.then(Executed(each.plan.merge(dict.fromkeys(groups, repeat(OK)))))
     unanswered = [each for each in committed if not each.is_early]
     if (replies := commit.predict() if unanswered else {}) is not None:
-        if latch.is_uncontended:  # Otherwise the groups are free of locks between two batches.
+        # Under contention the next batch waits for COMMIT, which leaves the keys unlocked in between.
+        if latch.is_uncontended:
             done(sum(map(_CLIENTS, committed)))
         if unanswered:
             _answer(committed, replies)
@@ -212,7 +220,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
 
 
 def _has_changed(node: NodeApi, watched: Sequence[WatchedKey]) -> bool:
-    """Whether this node's replicas show already that a vote would be CHANGED."""
+    """Return whether the local replicas already show that a watched key has changed, which saves a vote."""
     return any(
         group in node.replicas and local_reads.has_changed(node.replicas[group], key, since)
         for key, group, since in watched
@@ -220,9 +228,9 @@ def _has_changed(node: NodeApi, watched: Sequence[WatchedKey]) -> bool:
 
 
 def _still_wanted(node: NodeApi, batch: list[Transaction]) -> list[Transaction]:
-    """Return the writes whose clients are still there, and end the others.
+    """Return the conditional writes that their clients still want, and fail the others.
 
-    None waits for a leader: its client might leave meanwhile.
+    All of them fail if a group has no leader, because a client might disconnect during the wait.
     """
     wanted, has_leaders = [], all(map(node.has_leader, batch[0].branches))
     for each in batch:
@@ -238,7 +246,8 @@ def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, i
         write.retry(failure)
     elif isinstance(failure, ConflictError):
         write.then(WatchedKeyChanged())
-    elif lacks_room(failure.reply) and not is_alone:  # this write may need none
+    # Another write in the batch may be the one that exceeded the limit.
+    elif lacks_room(failure.reply) and not is_alone:
         write.start_alone()
     else:
         write.then(outcome_of_error(failure.reply))

@@ -1,1 +1,4 @@
-"""Lua as Redis offers it to scripts and functions; knows neither keys nor the cluster."""
+"""The Redis-compatible Lua environment for scripts and functions.
+
+Start with `interpreter`, and then `lua/main.lua`.  This package knows nothing of keys or the cluster.
+"""

@@ -1,17 +1,18 @@
-"""One Lua 5.1 state, with the sandbox of `lua/` in it; runs one program at a time.
+"""A Lua 5.1 state with the sandbox from `lua/`, which runs one script or function at a time.
 
-Only strings, numbers and booleans cross between Python and Lua: requests and replies are RESP on both sides.
-The callbacks are upvalues of the sandbox, and no exception enters Lua, so a script never holds a Python
-object.  A callback that fails returns nil instead; the sandbox then ends the script, and the exception is
-raised again here.
+Only strings, numbers and booleans cross between Python and Lua, and requests and replies cross as RESP.  The
+callbacks are upvalues of the sandbox and no exception enters Lua, so a script never holds a Python object.  A
+callback that fails returns nil instead.  The sandbox then ends the script, and the exception is re-raised
+here.
 
-The functions in C of `native/lua/` replace their twins in `lua/`, if lupa's build of Lua lets them be loaded.
+The C functions in `native/lua/` replace their Lua equivalents in `lua/` if lupa's build can load them.
 
-Lua reports a lack of memory by a long jump, which must not pass through Python's frames.  So the limit is
-checked before anything is handed to Lua, and the allocator only refuses at twice the limit.
+Lua reports allocation failure with a longjmp, which must not cross Python's frames.  The memory limit is
+therefore checked before any data is passed to Lua, and the allocator itself fails only at twice the limit.
 
-Lua's functions in C can't give way.  So the keepalive thread is told when Lua computes, and when a callback
-does: it excuses a long command, but lets other nodes take over from one that is stuck in Lua.
+Lua's built-in C functions can't yield, so a flag tells the keepalive thread whether Lua or a callback is
+running.  The thread keeps the node alive during a long command, but lets other nodes take over if the node is
+stuck inside Lua.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from redraft.transactions.scripting.programs import FLAGS, Program, sha1hex, wit
 OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 WORDS_MAX: Final = 1000
-"""More words than this are passed as one request, because Lua's stack is small."""
+"""The most arguments to pass on Lua's small stack.  Longer lists are passed as one RESP string."""
 LOG_LINE_BYTES_MAX: Final = 1024
 
 _IN_SCRIPT: Final = KeepaliveThread.in_script
@@ -46,7 +47,7 @@ log = logging.getLogger("redraft.scripts")
 
 
 class AbortError(Exception):
-    """Ends a script, whatever it catches; nothing that it has written may take effect."""
+    """Ends a script or transaction with an error `reply`.  A script can't catch it, and loses its writes."""
 
     def __init__(self, reply: bytes) -> None:
         super().__init__(reply)
@@ -54,21 +55,21 @@ class AbortError(Exception):
 
 
 class Host(Protocol):
-    """What a running script calls; any exception ends it."""
+    """The services that a running script can call.  Any exception from them ends the script."""
 
     @property
     def call(self) -> Callable[[int, list[bytes]], bytes]:
-        """Takes the protocol and the words of a command, and returns its reply."""
+        """A function that executes a command, given its RESP version and arguments, and returns the reply."""
 
     def is_allowed(self, words: list[bytes]) -> bytes:
-        """Return 1 or 0 as a reply: whether the script's user may execute a command; or an error."""
+        """Return a RESP 1 or 0 for whether the script's user may execute a command, or a RESP error."""
 
     def seed(self) -> int:
-        """Return 32 random bits."""
+        """Return 32 random bits with which to seed the script's `math.random`."""
 
 
 class Interpreter:
-    """Keeps the programs that it has compiled."""
+    """A sandboxed Lua state that caches the scripts and libraries that it has compiled."""
 
     _host: Host
     _execute: Callable[[int, list[bytes]], bytes]
@@ -99,8 +100,8 @@ class Interpreter:
             b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(
                 split_request(request) if request else list(words)
             ),
-            b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - each program has its own
-            b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - likewise
+            b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - the host changes per script
+            b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - the callback changes per script
             b"abort": self._abort,
             b"source": _source,
             b"sha1hex": sha1hex,
@@ -121,20 +122,23 @@ class Interpreter:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether it is worth keeping: dropping it is how old programs and garbage are freed."""
+        """Whether the interpreter is intact and small enough to keep.
+
+        Only discarding it frees old scripts.
+        """
         return not self._is_spoilt and self._memory_used() < IDLE_INTERPRETER_BYTES_MAX
 
     @property
     def memory_bytes(self) -> int:
-        """What Lua has allocated."""
+        """The total number of bytes that the Lua state has allocated."""
         return int(self._lua.get_memory_used(total=True))
 
     def close(self) -> None:
-        """Free the memory now: the callbacks make a cycle of references."""
+        """Free the Lua state immediately, by breaking the reference cycle through its callbacks."""
         del self._bridge, self._lua, self._memory_used, self._compile, self._load, self._run
 
     def compile(self, script: Program, checkpoint: Callable[[], None]) -> None:
-        """Compile a script; raises CommandError, AbortError."""
+        """Compile and cache a script.  Raises CommandError for invalid code, and AbortError at a limit."""
         code = without_shebang(script.source)
         self._checkpoint = checkpoint
         if complaint := self._enter(len(code), self._compile, (code, script.sha)):
@@ -142,7 +146,7 @@ class Interpreter:
         self._scripts.add(script.sha)
 
     def load_library(self, code: bytes, checkpoint: Callable[[], None]) -> tuple[FunctionRecord, ...]:
-        """Run the code of a library, and return what it registers; raises CommandError, AbortError."""
+        """Run a library's code, and return the functions it registers.  Raises CommandError or AbortError."""
         sha = sha1hex(code)
         self._checkpoint = checkpoint
         registered = self._enter(len(code), self._load, (without_shebang(code), sha))
@@ -156,17 +160,21 @@ class Interpreter:
         return tuple(sorted(functions, key=lambda each: each.name))
 
     def serve(self, host: Host, checkpoint: Callable[[], None]) -> None:
-        """Set what the next programs call; `checkpoint` comes about every millisecond while Lua computes."""
+        """Set the host for the next scripts.
+
+        `checkpoint` is called about every millisecond while Lua runs.
+        """
         self._host, self._execute, self._checkpoint = host, host.call, checkpoint
 
     def release(self) -> None:
-        """Forget the host, which may be large."""
+        """Drop the references to the last script's host, which may hold a lot of memory."""
         self._host = self._execute = self._checkpoint = cast("Any", None)
 
     def run(self, program: Program, words: list[bytes], key_count: int, proto: int, size: int) -> bytes:
-        """Return a program's reply; raises CommandError, AbortError.
+        """Run a script or function, and return its RESP reply.  Raises CommandError or AbortError.
 
-        `words` are its keys and then its other arguments; they have at most `size` bytes.
+        `words` contains the keys followed by the other arguments, and `size` is an upper bound on their
+        bytes.
         """
         sha, source, _flags, function = program
         if function is None:
@@ -182,13 +190,14 @@ class Interpreter:
         return self._enter(size, self._run, (sha, function, proto, key_count, False, *words))
 
     def _enter(self, size: int, function: Callable[..., _Result], arguments: tuple[object, ...]) -> _Result:
-        """Call a function in Lua, whose arguments have `size` bytes."""
+        """Call a Lua function with `size` bytes of arguments, and re-raise any callback's exception."""
         if self._memory_used() + size > self.memory_bytes_max:
             self._abort(None)
         _IN_SCRIPT[0] = 1
         try:
             result = function(*arguments)
-        except self._lua_error:  # the sandbox catches all but a lack of memory in its own code
+        # The sandbox catches every error except running out of memory in its own code.
+        except self._lua_error:
             self._is_spoilt = True
             raise self._failure or AbortError(error(OUT_OF_MEMORY)) from None
         finally:
@@ -220,7 +229,7 @@ class Interpreter:
         return guarded
 
     def _abort(self, reason: bytes | None) -> NoReturn:
-        """The script has met a limit; None: that on memory."""
+        """Abort the script because it has exceeded a limit.  A `reason` of None means the memory limit."""
         self._is_spoilt = True
         raise AbortError(error(b"ERR %b. Not executed" % reason if reason else OUT_OF_MEMORY))
 
@@ -238,7 +247,7 @@ def _log(level: int, message: bytes) -> None:
 
 
 def _pack_float(layout: bytes, digits: bytes) -> bytes:
-    """The number comes as text, since lupa would turn -0 into an integer."""
+    """Pack a float with `struct`.  The number arrives as text, since lupa would turn -0 into an integer."""
     try:
         return struct.pack(layout, float(digits))
     except OverflowError:

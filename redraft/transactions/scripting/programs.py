@@ -1,4 +1,4 @@
-"""The source of scripts and libraries: shebangs, flags, names, and the payload of FUNCTION DUMP."""
+"""Parses the shebang lines of scripts and libraries, and reads and writes FUNCTION DUMP payloads."""
 
 from __future__ import annotations
 
@@ -25,27 +25,26 @@ _LENGTH_32: Final = b"\x80"
 
 
 class Program(NamedTuple):
-    """A script, or a function of a library."""
+    """A runnable piece of Lua: either an EVAL script or one function of a library."""
 
     sha: bytes
     source: bytes
     flags: tuple[bytes, ...] | None
-    """None: a script without a shebang, of which nobody knows beforehand whether it writes."""
+    """The declared flags, or None for a script without a shebang, which may or may not write."""
     function: bytes | None = None
 
 
 def sha1hex(data: bytes) -> bytes:
-    """Return the name of a script."""
     return hashlib.sha1(data, usedforsecurity=False).hexdigest().encode()
 
 
 def without_shebang(source: bytes) -> bytes:
-    """Return the Lua code, with the same line numbers."""
+    """Return the source with its shebang line blanked, so that line numbers are preserved."""
     return source[source.index(b"\n") :] if source.startswith(b"#!") else source
 
 
 def parse_script(source: bytes) -> Program:
-    """Read a script's shebang, if it has one; raises CommandError."""
+    """Return a script with the flags from its shebang.  Raises CommandError if invalid or too large."""
     _check_size(source)
     if not source.startswith(b"#!"):
         return Program(sha1hex(source), source, None)
@@ -67,7 +66,7 @@ def parse_script(source: bytes) -> Program:
 
 
 def library_name(code: bytes) -> bytes:
-    """Read a library's shebang; raises CommandError."""
+    """Return the name in a library's shebang.  Raises CommandError if invalid or too large."""
     _check_size(code)
     if not code.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
@@ -105,12 +104,12 @@ def _shebang(source: bytes, complaint: str) -> list[bytes]:
 
 
 def dump_libraries(codes: Iterable[bytes]) -> bytes:
-    """Return a payload that Redis can restore too."""
+    """Encode libraries as a FUNCTION DUMP payload, which Redis can also restore."""
     return add_footer(b"".join(_LIBRARY_OPCODE + _LENGTH_32 + len(code).to_bytes(4) + code for code in codes))
 
 
 def dumped_libraries(payload: bytes) -> list[bytes]:
-    """Return the code of the libraries in a payload; raises CommandError."""
+    """Return the source of each library in a FUNCTION DUMP payload.  Raises CommandError if invalid."""
     contents = verify_footer(payload)
     if contents is None:
         raise CommandError("ERR DUMP payload version or checksum are wrong")

@@ -1,4 +1,4 @@
--- Numbers as big-endian bytes, for `cmsgpack` and `struct`.
+-- Converts numbers to and from big-endian bytes, for `cmsgpack` and `struct`.
 
 local shared = ...
 local byte, char, floor = string.byte, string.char, math.floor
@@ -17,7 +17,7 @@ end
 
 function binary.unpack_integer(data, is_signed)
   local high, low = is_signed and (byte(data) or 0) >= 128 and -1 or 0, 0
-  local low_bytes = math.min(#data, 4) -- each half is exact, so the sum is rounded once
+  local low_bytes = math.min(#data, 4) -- Each half is exact, so the sum is rounded only once.
   for at = 1, #data - low_bytes do high = high * 256 + byte(data, at) end
   for at = #data - low_bytes + 1, #data do low = low * 256 + byte(data, at) end
   return high * 256 ^ low_bytes + low

@@ -1,11 +1,11 @@
--- The library `bit`: operations on 32 bits, with signed results.  Lua 5.1 has only arithmetic for them.
+-- The `bit` library: 32-bit operations with signed results, emulated with Lua 5.1's arithmetic.
 
 local shared = ...
 
 local number, floor = shared.import("sandbox").number, math.floor
 
 local RANGE = 2 ^ 32
-local ROUNDING = 2 ^ 52 + 2 ^ 51 -- a sum with it has no fraction
+local ROUNDING = 2 ^ 52 + 2 ^ 51 -- Adding this constant rounds a double to an integer.
 
 local function unsigned(value, position, name)
   local bits = (number(value, position, name) + ROUNDING) % RANGE
@@ -14,7 +14,7 @@ end
 
 local function signed(bits) return bits >= RANGE / 2 and bits - RANGE or bits end
 
--- AND of two hex digits, at 16 * a + b.
+-- The bitwise AND of the hex digits a and b, at index 16 * a + b.
 local DIGIT_AND = { [0] = 0 }
 for at = 1, 255 do
   local a, b = floor(at / 16), at % 16

@@ -1,12 +1,12 @@
--- The part of Lua's standard library that scripts get.  What is not named here does not exist for them.
+-- The subset of Lua's standard library that scripts may use.  Anything not listed here is hidden.
 
 local shared = ...
 local sandbox, control = shared.import("sandbox"), shared.import("control")
 local targets, floor = sandbox.targets, math.floor
 local next, pairs, rawget, rawset, setmetatable, unpack = next, pairs, rawget, rawset, setmetatable, unpack
 
-local INDEX_MAX = 2 ^ 30 - 1 -- Lua 5.1 computes with indexes in a C int, and overlooks an overflow
-local PATTERN_REPEATS_MAX = 5000 -- its matcher recurses for each, without a limit
+local INDEX_MAX = 2 ^ 30 - 1 -- Lua 5.1 computes indexes in a C int, without checking for overflow.
+local PATTERN_REPEATS_MAX = 5000 -- Lua's pattern matcher recurses for each quantifier, without a limit.
 
 local function copy(library)
   local copied = {}
@@ -90,7 +90,7 @@ debug.setmetatable("", { __index = strings, __metatable = sandbox.read_only({ __
 ---- random numbers: lrand48 of POSIX, so that a seed gives the numbers that it gives in Redis ----
 
 local HALF, RANDOM_MAX = 2 ^ 24, 2 ^ 31 - 1
-local high, low -- the halves of the state; their products fit into a double
+local high, low -- The generator's state is kept in 24-bit halves, whose products are exact in a double.
 
 local function srand48(seed)
   local state = seed % 2 ^ 32 * 2 ^ 16 + 0x330E
@@ -124,7 +124,7 @@ globals.math = sandbox.read_only(maths)
 
 function globals.loadstring(code, name)
   code = sandbox.text(code, 1, "loadstring")
-  -- The parser does not protect the name from the collector: the very string must be on the stack.
+  -- The parser doesn't protect the chunk name from the collector, so that exact string must be on the stack.
   name = string.match(sandbox.text(name or code, 2, "loadstring"), "^%Z*")
   return sandbox.compile(code, name, shared.environment)
 end
@@ -138,7 +138,7 @@ function globals.load(read, name)
   return globals.loadstring(table.concat(pieces), name or "=(load)")
 end
 
--- Options that would outlast the script do nothing.
+-- Options whose effect would outlast the script are ignored.
 function globals.collectgarbage(option, size)
   if option == "stop" or option == "setpause" or option == "setstepmul" then return 0 end
   shared.host.checkpoint()

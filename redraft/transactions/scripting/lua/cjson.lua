@@ -1,17 +1,17 @@
--- The library `cjson`.  Strings are bytes, in any encoding.  A script's settings end with it.
+-- The `cjson` library.  Strings are bytes in any encoding, and settings last only until the script ends.
 
 local shared = ...
 local sandbox = shared.import("sandbox")
 local char, find, format, gsub = string.char, string.find, string.format, string.gsub
 local concat, floor, match, sub = table.concat, math.floor, string.match, string.sub
 
--- In Redis it is a null pointer.
+-- In Redis, `cjson.null` is a light userdata that holds a null pointer.
 local null = shared.native.null or newproxy()
 debug.setmetatable(null, { __tostring = function() return "userdata: (nil)" end, __metatable = false })
 
--- By the function that sets them.
+-- The default settings, keyed by the name of the function that changes them.
 local DEFAULTS = {
-  encode_sparse_array = { false, 2, 10 }, -- as an object?; from which ratio of holes; from which length
+  encode_sparse_array = { false, 2, 10 }, -- The values are lua-cjson's `convert`, `ratio` and `safe`.
   encode_max_depth = { 1000 },
   decode_max_depth = { 1000 },
   encode_number_precision = { 14 },
@@ -40,7 +40,7 @@ local function encode_number(number, settings)
   return format(settings == DEFAULTS and "%.14g" or "%." .. settings.encode_number_precision[1] .. "g", number)
 end
 
--- Returns 0 for a table that is an object.
+-- Return a table's length as a JSON array, or 0 if it must be encoded as an object.
 local function array_length(value, settings)
   local length, count = 0, 0
   for key in pairs(value) do
@@ -89,7 +89,7 @@ local function utf8(code)
   return char(256 - 2 * room + code) .. tail
 end
 
--- Returns the character of a \u escape, or of a surrogate pair, and the position after it.
+-- Return the UTF-8 for a \u escape or a surrogate pair, and the position after it.
 local function read_unicode(text, at)
   local code = tonumber(match(text, "^\\u(%x%x%x%x)", at) or "", 16)
   if code and (code < 0xD800 or code > 0xDFFF) then return utf8(code), at + 6 end
@@ -97,7 +97,7 @@ local function read_unicode(text, at)
   if code and code < 0xDC00 and low then return utf8(0x10000 + code % 1024 * 1024 + low % 1024), at + 12 end
 end
 
--- The readers return a token's kind, its position, the position after it, and its value.
+-- Each token reader returns the token's kind, its position, the position after it, and its value.
 local function read_string(text, start)
   local plain, after = match(text, '^([^%z"\\]*)"()', start + 1)
   if plain then return "T_STRING", start, after, plain end
@@ -139,7 +139,7 @@ end
 local function decode(text, settings)
   local kind, at, after, value = read_token(text, 1, settings)
 
-  -- Returns the value of the current token, and goes to the next one.
+  -- Return the value of the current token, and advance to the next token.
   local function take(is_expected, expected)
     if not is_expected then error("Expected " .. expected .. " but found " .. kind .. " at character " .. at) end
     local taken = value
@@ -191,7 +191,7 @@ local function read_setting(name, position, value)
   sandbox.bad_argument(1, name, "expected integer between " .. least .. " and " .. most)
 end
 
--- `owner.json_settings` is not set until one is changed.
+-- Create a cjson instance.  `owner.json_settings` stays unset until a setting is changed.
 local function library(owner)
   local cjson = { null = null, new = function() return library({}) end }
 

@@ -1,13 +1,13 @@
--- The library `cmsgpack`: MessagePack without the types bin and ext, which Redis does not know either.
+-- The `cmsgpack` library: MessagePack without the bin and ext types, which Redis doesn't support either.
 
 local shared = ...
 local sandbox, binary = shared.import("sandbox"), shared.import("binary")
 local char, pack_integer, unpack_integer = string.char, binary.pack_integer, binary.unpack_integer
 
-local DEPTH_MAX = 16 -- deeper tables become nil
+local DEPTH_MAX = 16 -- Tables nested more deeply are encoded as nil.
 local NIL, FALSE, TRUE, FLOAT32, FLOAT64, UINT8, INT8 = 0xC0, 0xC2, 0xC3, 0xCA, 0xCB, 0xCC, 0xD0
 local FIXMAP, FIXARRAY, FIXSTR, NEGATIVE_FIXINT = 0x80, 0x90, 0xA0, 0xE0
-local STR8, STR16, ARRAY16, MAP16 = 0xD9, 0xDA, 0xDC, 0xDE -- each is followed by the next larger size
+local STR8, STR16, ARRAY16, MAP16 = 0xD9, 0xDA, 0xDC, 0xDE -- Adding 1 gives the code of the next wider format.
 
 local function encode_number(number)
   if number % 1 ~= 0 or number >= 2 ^ 63 or number < -2 ^ 63 then
@@ -85,7 +85,7 @@ local encode_all = shared.native.msgpack_pack or function(...)
   return table.concat(values)
 end
 
--- Returns the offset of the rest, -1 without one, and up to `limit` values.
+-- Return the offset of the undecoded data (-1 if there is none), followed by up to `limit` values.
 local decode_from = shared.native.msgpack_unpack or function(data, limit, offset)
   local input, values, count = { data = data, offset = offset }, {}, 0
   while input.offset < #data and count < limit do

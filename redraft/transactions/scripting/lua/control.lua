@@ -1,10 +1,10 @@
--- Keeps control of a running script: a hook calls the host, and nothing can catch an abort.
+-- Keeps a running script interruptible: a debug hook calls the host, and no script can catch an abort.
 
 local shared = ...
 local host, sandbox = shared.host, shared.import("sandbox")
 local getinfo, sethook, match = debug.getinfo, debug.sethook, string.match
 
-local HOOK_INSTRUCTIONS = 200 -- few, as one may call a slow function in C
+local HOOK_INSTRUCTIONS = 200 -- The interval is short, because any instruction may call a slow C function.
 local CHECKPOINT_SECONDS = 0.001
 local SEARCHED_FRAMES_MAX = 50
 
@@ -20,15 +20,15 @@ local function hook()
   end
 end
 
--- Takes a new coroutine, or nothing for the running one.
+-- Install the hook in a new coroutine, or in the running coroutine if `thread` is nil.
 local set_hook = shared.native.set_hook or function(thread)
   if not thread then return sethook(hook, "", HOOK_INSTRUCTIONS) end
   sethook(thread, hook, "", HOOK_INSTRUCTIONS)
-  hook() -- each counts from zero
+  hook() -- Each coroutine counts instructions from zero, so a short one would never reach the hook.
 end
 
--- Returns "chunk:line" of the script's innermost frame.  A tail call, as in `return redis.call()`, leaves
--- no frame: the line is known then only if the program has no other.
+-- Return "chunk:line" for the script's innermost frame.  A tail call, as in `return redis.call()`, leaves
+-- no frame, so the line is then known only if the program has a single line of code.
 local function place()
   for level = 2, SEARCHED_FRAMES_MAX do
     local frame = getinfo(level, "Sl")
@@ -42,7 +42,7 @@ local function place()
   return info.short_src .. ":" .. (line and not next(info.activelines, line) and line or "?")
 end
 
--- Errors of these files name the script's line, like those of functions in C.
+-- Make an error from the sandbox's code name the script's line, as errors from C functions do.
 local function relocate(failure)
   local text = type(failure) == "string" and match(failure, "^sandbox:%d+: (.*)")
   return text and place() .. ": " .. text or failure
@@ -50,14 +50,14 @@ end
 
 local FATAL = { ["stack overflow"] = true, ["C stack overflow"] = true, ["error in error handling"] = true }
 
--- Without stack or memory the hook can't run, so a script that went on could not be killed.
+-- Abort a script that is out of stack or memory.  The hook can't run then, so the script couldn't be killed.
 local function check_fatal(failure)
   if shared.is_aborted then error("aborted", 0) end
   if failure == "not enough memory" then host.abort(nil) end
   if type(failure) == "string" and FATAL[match(failure, "^.*: (.*)") or failure] then host.abort(failure) end
 end
 
--- Handlers run after the stack is unwound: at the place of the error, hooks may be off.
+-- Run a script's error handler only after unwinding the stack, since hooks may be off where the error arose.
 local function finish(handler, ok, ...)
   if ok then return true, ... end
   check_fatal((...))
@@ -121,13 +121,13 @@ local function hooked()
   return result
 end
 
--- Calls `runner`, which runs a program.  Returns true and its result, or false and { text, place }.
+-- Call `runner` to run the program `running`.  Return true and its result, or false and { text, place }.
 function control.run(running, runner)
   program, body, shared.is_aborted = running, runner, false
   local ok, result = xpcall(hooked, describe)
   if ok then return true, result end
   sethook()
-  if type(result) ~= "table" then result = describe(result) end -- no handler is called without memory
+  if type(result) ~= "table" then result = describe(result) end -- Lua skips the handler if memory runs out.
   pcall(check_fatal, result.cause)
   return false, result
 end

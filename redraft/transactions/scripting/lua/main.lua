@@ -1,4 +1,4 @@
--- The entry points for interpreter.py: compile a script, load a library, run either.
+-- The entry points for interpreter.py, which compile a script, load a library, and run either.
 --
 -- The files of this folder run with Lua's real globals.  Scripts get the environment that is built here.
 
@@ -6,16 +6,16 @@ local callbacks, redis_version, valkey_version, flag_names, library, copied_byte
 local clock, open_native = os.clock, library and package.loadlib(library, "luaopen_redraft")
 python, io, os, package, require = nil
 
--- What the files share.  `resp`, `is_seeded` and `json_settings` belong to the running script.
+-- The state shared by the sandbox's files.  `resp`, `is_seeded` and `json_settings` are reset for each script.
 local shared = {
   host = {}, clock = clock, flag_names = flag_names, words_max = words_max, callbacks = callbacks,
   redis_version = redis_version, valkey_version = valkey_version,
 }
 
--- The functions in C (native/lua/).  Each has its twin in these files, which is used without it.
+-- The C functions from native/lua/.  Each has a Lua fallback in this folder.
 shared.native = open_native and open_native(shared, memory_bytes_max, copied_bytes_max) or {}
 
--- For a callback that has returned nil.
+-- End the script after a host callback has reported a failure by returning nil.
 function shared.abort()
   shared.is_aborted = true
   error("aborted", 0)
@@ -29,7 +29,7 @@ for name, callback in pairs(callbacks) do
   end
 end
 
--- Lua keeps a repeated string once, but the host gets a copy for each time.
+-- Limit the bytes passed to the host.  Lua stores a repeated string once, but the host copies each occurrence.
 function shared.check_copied(size)
   if size > copied_bytes_max then shared.host.abort("The arguments of a call are too large") end
 end
@@ -48,11 +48,11 @@ for _, name in ipairs({ "redis", "bit", "cjson", "cmsgpack", "struct" }) do
   globals[name] = sandbox.read_only(shared.import(name))
 end
 globals.os = sandbox.read_only({ clock = clock })
-globals.server = globals.redis -- Valkey's name for it
+globals.server = globals.redis -- Valkey calls the `redis` table `server`.
 local environment = sandbox.read_only(sandbox.strict(globals))
 globals._G, shared.environment = environment, environment
 
--- While a library is loaded, it can do nothing but register functions.
+-- While a library is being loaded, its code can only register functions and log.
 local registering = sandbox.read_only(sandbox.strict(registration.redis))
 local loading_globals = sandbox.strict({ redis = registering, server = registering })
 
@@ -82,7 +82,7 @@ local function load(code, sha)
   return functions
 end
 
--- The running program, as upvalues: a closure for each run would cost as much as a short script.
+-- The running program is kept in upvalues, because a closure per run would cost as much as a short script.
 local program, proto, keys, arguments
 local encode = resp.encode
 
@@ -109,7 +109,7 @@ function shared.run(sha, name, reply_proto, own_keys, own_arguments)
   return encode({ err = result.text .. " script: " .. (name or sha) .. ", on @" .. result.place .. "." })
 end
 
--- Through lupa the keys and the other arguments come one by one; very many come as a request instead.
+-- The entry point through lupa.  Keys and arguments arrive as varargs, or as a RESP `request` if there are many.
 local function run(sha, name, reply_proto, key_count, request, ...)
   return shared.run(sha, name, reply_proto, split(key_count, request and resp.decode(request, 1) or { ... }))
 end

@@ -1,4 +1,4 @@
--- The table `redis`.
+-- The `redis` table, through which scripts call the server.
 
 local shared = ...
 local host, decode, encode = shared.host, shared.import("resp").decode, shared.import("resp").encode
@@ -26,7 +26,7 @@ local function decimal(number)
   return double_text(number)
 end
 
--- Returns the host's reply to a command; an error is raised if `raises`.
+-- Pass a command to the host and return the decoded reply.  With `raises`, an error reply is raised instead.
 local function ask(callback, raises, ...)
   local count, words, size = select("#", ...), { ... }, 0
   local reply = count == 0 and failure("Please specify at least one argument for this redis lib call")
@@ -68,7 +68,7 @@ end
 function redis.error_reply(text, ...)
   if type(text) ~= "string" or select("#", ...) > 0 then return failure("wrong number or type of arguments") end
   text = string.match(text, "^%-?(%Z*)")
-  local code, message = string.match(text, "^([^ ]*) (.*)") -- a single word is no code
+  local code, message = string.match(text, "^([^ ]*) (.*)") -- A single word is a message, not an error code.
   return { err = (code or "ERR") .. " " .. string.match(message or text, "^[\r\n]*(.-)[\r\n]*$") }
 end
 
@@ -107,7 +107,7 @@ end
 
 function redis.replicate_commands() return true end
 
--- As in Redis while no debugger is attached.
+-- The debugging functions do nothing, as in Redis when no debugger is attached.
 function redis.breakpoint() return false end
 
 function redis.debug() end

@@ -1,4 +1,4 @@
--- The table `redis` while a library is loaded; what it registers is collected in `functions`.
+-- The `redis` table that a library sees while loading.  Registered functions are collected in `functions`.
 
 local shared = ...
 local registration = { redis = {}, functions = nil }

@@ -1,15 +1,15 @@
--- Replies as Lua values and back, by the rules of Redis.
+-- Converts between RESP replies and Lua values, following Redis's rules.
 
 local shared = ...
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local next, rawget, tonumber, type = next, rawget, tonumber, type
 
 local OK = "+OK\r\n"
-local DEPTH_MAX = 1000 -- a table may contain itself
+local DEPTH_MAX = 1000 -- Nesting is limited, because a table may contain itself.
 local BULK, INTEGER, STATUS, ERROR, ARRAY, MAP, SET, DOUBLE, BOOLEAN, VERBATIM = byte("$:+-*%~,#=", 1, -1)
 local BIG_NUMBER, ATTRIBUTES = byte("(|", 1, -1)
 
--- Returns the value of the reply that begins at a position, and the position after it.
+-- Decode the reply that begins at position `at`.  Return its value and the position after it.
 local function decode(data, at)
   if data == OK then return { ok = "OK" }, at + #OK end
   local kind, line_end = byte(data, at), find(data, "\r", at, true)
@@ -42,7 +42,7 @@ local function decode(data, at)
   elseif kind == VERBATIM then
     items.format, items.string = sub(data, at, at + 2), sub(data, at + 4, at + number - 1)
     return { verbatim_string = items }, at + number + 2
-  elseif kind == ATTRIBUTES then -- scripts do not get them
+  elseif kind == ATTRIBUTES then -- RESP3 attributes are hidden from scripts.
     for _ = 1, 2 * number do key, at = decode(data, at) end
     return decode(data, at)
   elseif kind == BOOLEAN then
@@ -58,13 +58,13 @@ local function double_text(number) return shared.host.double_text(format("%.17g"
 
 local function one_line(text) return (gsub(string.match(text, "^%Z*"), "[\r\n]", " ")) end
 
--- No code of the script runs while its result is read: metatables are ignored.
+-- Read a field without using metatables, so that no script code runs while the result is being encoded.
 local function field(value, name, kind)
   local found = rawget(value, name)
   return type(found) == kind and found
 end
 
--- Returns the reply for a table that stands for a single value.
+-- Encode a table that represents a single value, such as { err = ... }, or return nil for any other table.
 local function encode_tagged(value, proto)
   local found = field(value, "err", "string")
   if found then return "-" .. one_line(string.match(found, "^.*[^\r\n]") or "") .. "\r\n" end
@@ -105,7 +105,7 @@ end
 function encode(value, proto, depth)
   local kind = type(value)
   if kind == "string" then return bulk(value) end
-  -- C converts a number that is out of range differently on each processor.  This is the result of x86-64.
+  -- Converting an out-of-range double to an integer depends on the processor.  This matches x86-64.
   if kind == "number" then return format(":%d\r\n", value < 2 ^ 63 and value or -2 ^ 63) end
   if kind == "table" then return encode_tagged(value, proto) or encode_aggregate(value, proto, (depth or 0) + 1) end
   if kind == "boolean" and shared.resp == 3 then

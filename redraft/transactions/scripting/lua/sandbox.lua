@@ -1,11 +1,11 @@
--- Read-only tables, and the checks of arguments that the libraries have in common.
+-- Read-only tables, and the argument checks that the libraries share.
 --
--- Redis has a flag for such tables in its own Lua.  Here a script gets an empty proxy, and the functions that
--- ignore metatables are replaced (builtins.lua).  So no script leaves anything behind for another one.
+-- Redis patches Lua to make tables read-only.  Here a script gets an empty proxy instead, and the functions
+-- that bypass metatables are replaced (builtins.lua), so no script can leave state behind for another.
 
 local sandbox = {}
 
--- By proxy: the table that it shows.
+-- Maps each read-only proxy to the table that it exposes.
 local targets = setmetatable({}, { __mode = "k" })
 sandbox.targets = targets
 
@@ -27,7 +27,7 @@ end
 
 sandbox.show(shown_metatable, { __index = sandbox.read_only({}) })
 
--- Makes it an error to read what a table lacks.
+-- Make reading a missing field of `target` an error.
 function sandbox.strict(target)
   return setmetatable(target, {
     __index = function(_, name)

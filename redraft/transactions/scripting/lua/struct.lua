@@ -1,4 +1,4 @@
--- The library `struct`: values as the bytes of C structs, by default little-endian and not aligned.
+-- The `struct` library, which packs values like C structs, by default little-endian and unaligned.
 
 local shared = ...
 
@@ -11,7 +11,7 @@ local INTEGER_BYTES_MAX, ALIGNMENT_MAX, SIZE_MAX = 32, 8, 2 ^ 31 - 1
 
 local function unchanged(data) return data end
 
--- Returns a list of { option, size, alignment, order }; `order` converts from and to big-endian.
+-- Parse a format into a list of { option, size, alignment, order }.  `order` converts to and from big-endian.
 local function fields_of(layout, name)
   local fields, order, alignment = {}, string.reverse, 1
   for option, digits in string.gmatch(sandbox.text(layout, 1, name), "(.)(%d*)") do
@@ -29,14 +29,14 @@ local function fields_of(layout, name)
     elseif option == "!" then
       alignment = size or ALIGNMENT_MAX
       if math.frexp(alignment) ~= 0.5 then error("alignment " .. alignment .. " is not a power of 2") end
-    elseif option ~= " " and not (name == "size" and string.find(option, "%w")) then -- as in Redis
+    elseif option ~= " " and not (name == "size" and string.find(option, "%w")) then -- This matches Redis.
       bad_argument(1, name, "invalid format option '" .. option .. "'")
     end
   end
   return fields
 end
 
--- By masks, so that sizes that are no power of two get the layout that they have in Redis.
+-- Compute padding with bit masks, so that sizes that aren't powers of two get the same layout as in Redis.
 local function padding(field, offset)
   local band, mask = shared.import("bit").band, field.alignment - 1
   return mask > 0 and band(field.alignment - band(offset, mask), mask) or 0
