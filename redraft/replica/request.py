@@ -45,7 +45,7 @@ class Request:
     """Whether commands that the group refuses are redirected.  Otherwise their reply is REFUSED."""
 
     takes_long_replies = False
-    """Whether `complete` may get a `redraft.base.long_reply.LongReply`."""
+    """Whether the request accepts a large reply in chunks, as a `redraft.base.long_reply.LongReply`."""
 
     uses_reserve = False
     """Whether the request is logged even on a full disk or while the cluster changes its role.

@@ -76,7 +76,7 @@ class SnapshotBuilder:
         assert isinstance(header, Header)
         self.header = header
         self.finished = False
-        """Whether `step` has returned all blocks."""
+        """Whether `step` has returned all blocks of the snapshot."""
         self.keys_read = 0
         self._engine = engine
         self._view = engine.open_read_view()

@@ -325,7 +325,7 @@ class Batch:
         decided = None if self._jobs else self._attempt.decided
         self._delays_commit = decided is not None and decided.may_be_delayed
         if decided and not self._delays_commit:
-            # The next batch waits for COMMIT, which waits briefly for these clients' next writes.
+            # The next batch waits for COMMIT, and may also wait briefly for these clients' next writes.
             self._node.latches.delay.answered(len(jobs))
         elif not self._jobs:
             self._running(len(jobs))

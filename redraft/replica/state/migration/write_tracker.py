@@ -55,9 +55,9 @@ class _FullCopy:
 
     def __init__(self, left: int) -> None:
         self.low = b""
-        """The member name to continue from."""
+        """The name of the member at which copying the collection resumes."""
         self.left = left
-        """The estimated number of members left."""
+        """The estimated number of the collection's members that remain to be copied."""
 
 
 class _SlotChanges:
