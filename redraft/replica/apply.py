@@ -297,13 +297,21 @@ class Applier:
 
     def count_available(self, slot: int, condition: WaitCondition) -> int:
         """Return how many blocked requests with this wait condition could be served by a key in `slot`."""
-        return 0 if slot in self.keyspace.foreign else count_available(self._timeless(slot), condition)
+        return (
+            0
+            if slot in self.keyspace.foreign
+            else count_available(self._context_without_expiry(slot), condition)
+        )
 
     def idle_since_ms(self, slot: int, condition: WaitCondition) -> float:
         """Return the group time since which a consumer group has had an idle pending entry, or infinity."""
-        return inf if slot in self.keyspace.foreign else idle_since_ms(self._timeless(slot), condition)
+        return (
+            inf
+            if slot in self.keyspace.foreign
+            else idle_since_ms(self._context_without_expiry(slot), condition)
+        )
 
-    def _timeless(self, slot: int) -> Context:
+    def _context_without_expiry(self, slot: int) -> Context:
         context, keyspace = self._context, self.keyspace
         # At time 0 no key has expired.  The woken request checks for expiry itself.
         context.begin(now_ms=0, write=False)

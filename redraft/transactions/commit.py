@@ -66,7 +66,7 @@ from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
-from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS, LockWaits
+from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, ReservedError, Retries
 
@@ -449,7 +449,7 @@ class Commit:
             if not self._is_voting:
                 self._leased.append(group)
             if len(replies) == 1:
-                until_ms = min(until_ms, self._node.request_clock_ms() + PATIENT_MS)
+                until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
         return replies
 
     def _wait_for_turn(self, group: int, until_ms: float) -> bool:

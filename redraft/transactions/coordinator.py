@@ -108,7 +108,7 @@ class Coordinator:
     def read_keyspace(self, command: ClientCommand, then: Then) -> None:
         """Execute DBSIZE or KEYS outside MULTI, where they needn't see a snapshot of all groups."""
         transaction = Transaction(self.node, self.start, [command], then)
-        transaction.is_loose = True
+        transaction.is_keyspace_read = True
         self.start(transaction)
 
     def submit(self, request: Request) -> None:
@@ -153,8 +153,8 @@ class Coordinator:
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
-        read.optimistic_tries = WRITE_TRIES if read.is_loose else READ_TRIES
-        if read.is_loose and not read.waits_for_locks:
+        read.optimistic_tries = WRITE_TRIES if read.is_keyspace_read else READ_TRIES
+        if read.is_keyspace_read and not read.waits_for_locks:
             node.scheduler.spawn(self._try_read, reads.read_keyspace, read)
             return
         if read.slot_map is not node.group_of_slot or read.plan is None:

@@ -27,7 +27,7 @@ from redraft.replica.state.prediction import is_worth_predicting
 from redraft.storage.keyspace.group_votes import NOBODY, TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
-PATIENT_MS: Final = 400.0
+LOCK_WAIT_MS_MAX: Final = 400.0
 """How long a transaction with locks in some groups waits for the rest before it releases them all."""
 RENEW_MS: Final = 300.0
 """The interval at which a transaction renews its lock leases, or its place in a lock queue."""

@@ -33,9 +33,9 @@ from redraft.transactions.split_commands import for_slots, merge_replies
 TOGETHER_MAX: Final = 64
 """The maximum number of scripts or cross-group requests from one pipeline that are executed together."""
 
-_WAYS: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
+_MERGE_CODES: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
 RULES: Final = {
-    row.name: (row.arity, *row.keys, _WAYS[row.merge])
+    row.name: (row.arity, *row.keys, _MERGE_CODES[row.merge])
     for row in COMMANDS
     if row.keys[0] and not (row.has_movable_keys or row.subcommands or row.has_patterns)
 }

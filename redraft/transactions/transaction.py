@@ -128,7 +128,7 @@ class Transaction(Retries):
     """A single command or a MULTI block whose keys are in several groups."""
 
     __slots__ = (
-        "absent", "branches", "commands", "counted", "indexes", "is_batched", "is_early", "is_loose",
+        "absent", "branches", "commands", "counted", "indexes", "is_batched", "is_early", "is_keyspace_read",
         "is_stuck", "is_wanted", "plan", "size", "slot_map", "start", "then", "watched", "writes",
     )  # fmt: skip
 
@@ -167,7 +167,7 @@ class Transaction(Retries):
         """Whether the next attempt may share a batch with other clients' transactions."""
         self.is_stuck: bool | None = None
         """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
-        self.is_loose = False
+        self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()
         """The slot-to-group map from which `plan` and `branches` were computed."""

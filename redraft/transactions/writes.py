@@ -4,8 +4,8 @@ Short writes from many clients share one transaction if they watch no keys.  Eac
 branch in such a batch.  One locked key must not fail the whole batch, so groups leave out the branches whose
 keys are locked, and those clients individually join the next batch.  A write that has used up its optimistic
 attempts, or whose keys another write recently waited for, joins a batch that waits for its locks.  After
-PATIENT_MS, that batch separates the writes whose own keys are locked from the rest, so that a long-held lock
-delays only the writes that need it.
+LOCK_WAIT_MS_MAX, that batch separates the writes whose own keys are locked from the rest, so that a long-held
+lock delays only the writes that need it.
 
 A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
 client is blocked therefore never shares a batch with a write that could push it.
@@ -34,7 +34,7 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
 from redraft.transactions.batches import Done, RunningBatch
 from redraft.transactions.commit import Commit, Replies, Steps
-from redraft.transactions.lock_waits import PATIENT_MS
+from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
     Executed,
     Failed,
@@ -165,7 +165,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     commit, groups = Commit(steps, first, latch), set[int]().union(*map(_BRANCHES, batch))
     in_order = first.waits_for_locks and not first.absent
     if in_order and sum(map(_CLIENTS, batch)) > 1 and first.is_stuck is None:
-        commit.until_ms = steps.node.request_clock_ms() + PATIENT_MS
+        commit.until_ms = steps.node.request_clock_ms() + LOCK_WAIT_MS_MAX
     try:
         if any([each.slot_map is not slot_map for each in batch]):  # noqa: C419 - faster
             done(0)

@@ -20,7 +20,7 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.transactions.commit import FORGET_MS, Branches, Commit, Replies
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
+from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
 from redraft.transactions.recovery import ABANDONED_MS, SLOW_MS
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, Retries
@@ -168,7 +168,7 @@ def test_claim_is_renewed_and_dropped(run: Run) -> None:
     assert not run.steps()
     run.node.clock_ms += RENEW_MS
     assert run.steps() == [("CLAIM", 2)]
-    run.node.clock_ms += PATIENT_MS
+    run.node.clock_ms += LOCK_WAIT_MS_MAX
     run.answer("CLAIM", 2, OK)
     assert run.steps() == [("ABORT", 1), ("ABORT", 2), ("PREPARE", 1)]
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from redraft.storage.engine.interface import Bounds
 
 ALL_KEYS: Final = 1 << 62
-UNTRIED_MAX: Final = 8
+UNPROBED_COMMANDS_MAX: Final = 8
 """The number of commands on uncached collections above which an entry probes the store with dry runs.
 
 A dry run doubles a command's cost, so it is normally used only if the store is cold, that is, has recently
@@ -178,14 +178,14 @@ class _Survey:
             if self._lacks_members(write.key):
                 source.values(write.key, write.names)
         is_cold = engine.reader.is_cold
-        if not is_cold and (seed is None or len(self._commands) <= UNTRIED_MAX):
+        if not is_cold and (seed is None or len(self._commands) <= UNPROBED_COMMANDS_MAX):
             return
         commands = [
             words
             for words, keys in self._commands
             if any(map(self._lacks_members, keys)) or has_patterns(words)
         ]
-        if not is_cold and len(commands) > UNTRIED_MAX:
+        if not is_cold and len(commands) > UNPROBED_COMMANDS_MAX:
             self._dry_run(source, [commands[0], commands[-1]], seed)
         if commands and engine.reader.is_cold:
             self._dry_run(source, commands, seed)
