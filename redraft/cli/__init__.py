@@ -1,1 +1,4 @@
-"""Flags and subcommands; the only place that wires everything."""
+"""The command line: its flags and subcommands, and the only code that wires all layers together.
+
+Start with `main.py`, which lists the subcommands.  `serve/wiring.py` assembles a running node.
+"""

@@ -21,7 +21,7 @@ from redraft import __version__
 from redraft.base.container import service_variables
 from redraft.base.errors import PRIVATE_KEY, reason_of
 
-INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
+INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
 
 SUBCOMMANDS = {
     "backup": ("data.backup:backup", "Back up a running cluster, or verify a backup."),
@@ -54,11 +54,11 @@ SUBCOMMANDS = {
     "verify": ("data.verify:verify", "Check that a running cluster loses no writes while you break things."),
     "version": ("version:version", "Show the versions of redraft and its environment."),
 }
-"""By name: the module in `redraft.cli` with the command in it, and its line in `redraft --help`."""
+"""Maps each subcommand's name to its import path below `redraft.cli` and its line in `redraft --help`."""
 
 
 class _LazyGroup(click.Group):
-    """Imports only the subcommand that runs, and none to list them: all of them take a second."""
+    """A click group that imports a subcommand only to run it, because importing them all takes a second."""
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
         return sorted(SUBCOMMANDS)
@@ -90,15 +90,15 @@ def commands() -> None:
 
 
 def main() -> NoReturn:
-    """Run the command line; never returns."""
-    if os.getpid() == 1:  # a container's first process gets no signal that it has no handler for
+    if os.getpid() == 1:  # A container's PID 1 receives only the signals for which it has a handler.
         signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
-    for name in service_variables(os.environ):  # options read the environment too
+    # Remove the variables that Kubernetes sets for Services, because click options read the environment too.
+    for name in service_variables(os.environ):
         del os.environ[name]
     # A node uses one core, but numpy's BLAS would start a thread for each when search loads it.
     os.environ.update(OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1", OMP_NUM_THREADS="1")
     arguments = with_implied_server(sys.argv[1:], os.environ)
-    if arguments[:1] == ["server"]:  # a reload during the start waits until the node can take it
+    if arguments[:1] == ["server"]:  # Defer SIGHUP until the starting node is able to reload.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(errors="replace")  # type: ignore[union-attr]  # a console is a TextIOWrapper
@@ -108,7 +108,7 @@ def main() -> NoReturn:
 
 
 def with_implied_server(arguments: list[str], environ: Mapping[str, str]) -> list[str]:
-    """In the image, flags or a configuration file without a subcommand are for `server`."""
+    """In the container image, prepend `server` to arguments that start with a flag or a config file."""
     first = arguments[0] if arguments and "REDRAFT_CONTAINER" in environ else ""
     is_flag = first.startswith("-") and first not in ("-h", "--help", "--version")
     return ["server", *arguments] if is_flag or first.endswith((".toml", ".conf")) else arguments
@@ -117,8 +117,8 @@ def with_implied_server(arguments: list[str], environ: Mapping[str, str]) -> lis
 def _preload(name: str) -> None:
     """Import a subcommand, and hide its modules from the garbage collector.
 
-    They live as long as the process.  Visiting them during the import, at the start of a node and again at
-    the exit would take a third of the time, and free next to nothing.
+    Modules live as long as the process.  Traversing them during import, at node startup and at exit would
+    take a third of the time and free almost nothing.
     """
     gc.disable()
     try:
@@ -130,7 +130,6 @@ def _preload(name: str) -> None:
 
 
 def run(arguments: list[str]) -> int:
-    """Run one command line and return its exit code."""
     try:
         code = commands.main(arguments, prog_name="redraft", standalone_mode=False)
     except click.exceptions.Abort:

@@ -32,7 +32,7 @@ from redraft.simulation.scenarios.stage import SCENARIOS
 SEEDS = "1-200"
 FAILED = 1
 SMALL_MAX = 64
-"""The most nodes, and the most groups, of runs with random faults."""
+"""The maximum number of nodes, and of groups, in a simulation with random faults."""
 LARGE_NODES, LARGE_GROUPS = 100, 4000
 
 
@@ -167,7 +167,7 @@ def simulate(
 
 
 def _measure_large(seed: int, nodes: int, groups: int) -> int:
-    """Print each phase at its end: the whole run may take long."""
+    """Simulate a large cluster, printing each phase as it ends because the run may take a long time."""
     nodes_max = NODES_MAX * 3 // 4
     if not ZONES <= nodes <= nodes_max or groups > GROUPS_MAX:
         raise click.UsageError(f"--large takes {ZONES} to {nodes_max} nodes, and up to {GROUPS_MAX} groups.")
@@ -253,7 +253,7 @@ def _campaign(seeds: Iterable[int], count: int | None, options: Subject, jobs: i
 
 
 def _find_mutations(names: Sequence[str], seeds: range, *, jobs: int) -> bool:
-    """Run the scenario of each mutation with these seeds; return whether its checker has found each."""
+    """Run each injected bug's scenario with the given seeds.  Return whether every bug was detected."""
     table = Table("mutation", "violated rule", "scenario", "checker", "found", box=SIMPLE_HEAD)
     all_found = True
     for name in names:

@@ -1,11 +1,11 @@
-"""The process that makes a node's reply to SYNC (`redraft.server.clients.rdb_sync`).
+"""The child process that produces a node's reply to SYNC or PSYNC (`redraft.server.clients.rdb_sync`).
 
-Its arguments are the node's directory and address, a mode, and a number that no other such process has; for a
-server also its dialect and the types of its modules (`redraft.tools.backup.recipient`).  The modes for a file
-are
-"functions", "memory" and "disk"; those for a replica "sync" and "psync".  Standard input is a
-connection to the node, so it needs no port or certificate; standard output takes the reply, and the node
-logs the standard error.
+The arguments are the node's directory and address, a mode, and a number unique to this child.  If the
+recipient is a server, its dialect and module types follow (`redraft.tools.backup.recipient`).  The modes
+"functions", "memory" and "disk" send only an RDB file, while "sync" and "psync" also feed a replica.
+
+Standard input is a connection to the node, so the child needs no port or certificate.  The reply goes to
+standard output, and the node logs standard error.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ _OTHER_NODES: Final = "SYNC can't log in at other nodes: use `redraft export`."
 
 
 class _ParentClient(Client):
-    """There is only the one connection, so a reply that did not come in time can't be left behind."""
+    """A client on the connection inherited from the parent node.
+
+    Timeouts are fatal, because the client can't reconnect to discard a late reply.
+    """
 
     def open_socket(self) -> socket.socket:
         return socket.socket(fileno=os.dup(sys.stdin.fileno()))
@@ -57,7 +60,7 @@ class _ParentClient(Client):
 
 
 def _keep_alive(output: BinaryIO) -> None:
-    """Send an empty line, as Redis does while a replica waits for its file."""
+    """Send a newline as a keepalive, as Redis does while a replica waits for its RDB file."""
     with suppress(OSError):
         output.write(b"\n")
         output.flush()
@@ -67,7 +70,7 @@ def _keep_alive(output: BinaryIO) -> None:
 def _prepared(
     path: Path, node_directory: Path, address: Address, mode: str, recipient: Recipient
 ) -> Iterator[ReplicationStream | None]:
-    """Write the file; yield what follows it."""
+    """Write the RDB file, and yield the replication stream that follows it, or None if there is none."""
     local = local_credentials(node_directory)
 
     def connect(endpoint: Endpoint) -> Client:
@@ -85,7 +88,8 @@ def _prepared(
             write_rdb(file, (), dumped_libraries(client.call("FUNCTION", "DUMP")))
     else:
         work_directory = path.parent if mode == "disk" else None
-        export(endpoint, path, SILENT, work_directory, connect, spreads=False)  # no login at other nodes
+        # Prefer the parent node, because the child has no login for other nodes.
+        export(endpoint, path, SILENT, work_directory, connect, spreads=False)
     yield None
 
 
@@ -120,14 +124,15 @@ def _serve(
 
 
 def main(node_directory: str, address: str, mode: str, number: str, *server: str) -> None:
-    """Write the file's size, the file and any stream; or an error."""
+    """Write the RDB file and any replication stream to standard output, or else an error reply."""
     for each in _ENDING_SIGNALS:
         signal.signal(each, lambda *_: sys.exit(1))
-    # In one write: the node reads the standard error only at the end, and many small writes would block.
+    # Print a traceback in one write.  The node reads standard error only at exit, so many small writes would
+    # block.
     sys.excepthook = lambda *failure: sys.stderr.write("".join(traceback.format_exception(*failure)))
     recipient = Recipient(Dialect(server[0]), server[1:]) if server else Recipient()
     path = Path(node_directory, EXPORT, number, "dump.rdb")
-    shutil.rmtree(path.parent, ignore_errors=True)  # of a process that was killed
+    shutil.rmtree(path.parent, ignore_errors=True)  # A killed process may have left files behind.
     try:
         with suppress(ConnectionError), open(sys.stdout.fileno(), "wb", closefd=False) as output:
             _serve(output, path, Path(node_directory), parse_address(address), mode, recipient)

@@ -1,4 +1,4 @@
-"""`redraft controller`: what the controller does now, what it postpones and why, and what it did lately."""
+"""`redraft controller`: shows the controller's plan, what it postpones and why, and its recent decisions."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from redraft.cli.client.status_report import client_address, fetch_merged_report
 from redraft.cli.client.status_view import stdout_console
 
 SHOWN_MAX = 20
-"""Past decisions that are shown, the latest ones."""
+"""The number of recent controller decisions to print."""
 
 
 class DecisionRow(msgspec.Struct):
-    """A decision; `outcome` is empty while it is only planned."""
+    """A decision of the controller.  `outcome` is empty while the decision is only planned."""
 
     kind: str = ""
     action: str = ""
@@ -35,9 +35,9 @@ class DecisionRow(msgspec.Struct):
 
 
 class ControllerReport(msgspec.Struct):
-    """The reply to REDRAFT CONTROLLER; only the node that `decides` has a plan.
+    """The reply to REDRAFT CONTROLLER.  Only the active controller, where `decides` is true, has a plan.
 
-    All fields have defaults, as other versions may leave some out.
+    All fields have defaults, because other releases may omit some.
     """
 
     node: int = 0
@@ -50,7 +50,7 @@ class ControllerReport(msgspec.Struct):
     layout: str = ""
     remaining: dict[str, int] = {}
     left_s: float | None = None
-    """Set by the command, from the node's status."""
+    """The estimated seconds until rebalancing ends.  The CLI fills this in from the status reports."""
     decisions: list[DecisionRow] = []
     thresholds: dict[str, object] = {}
 
@@ -75,7 +75,10 @@ def controller(address: Address, as_json: bool, timeout_s: float) -> None:
 
 
 async def fetch_controller_report(address: Address, timeout_s: float) -> ControllerReport:
-    """Return the report of the node whose controller decides, if it is known; raises NoAnswerError."""
+    """Return the active controller's report, or the given node's if no active controller is known.
+
+    Raises NoAnswerError.
+    """
     report = await _fetch_one(address, timeout_s)
     if report.decides or not report.leader:
         return report
@@ -93,7 +96,7 @@ async def _fetch_one(address: Address, timeout_s: float) -> ControllerReport:
 
 
 def why_not_drained(report: ControllerReport) -> str:
-    """Return why the controller will not drain a node, "" if it will."""
+    """Return the reason why the controller won't drain nodes, or "" if draining is enabled."""
     if not report.on:
         return f"The controller is off on node {report.node}: turn it on with CONFIG SET controller yes."
     if "drain" in report.off:

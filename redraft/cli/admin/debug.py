@@ -1,7 +1,7 @@
 """`redraft debug`: packs the state of all nodes into a ZIP file for a maintainer.
 
-Invariant: the file has no key, value, script, channel, name of a user or client, password or secret.  Replies
-that may have one are reduced to fields that are known to have none.
+The file never contains keys, values, scripts, channels, user or client names, passwords or secrets.  Replies
+that might contain such data are reduced to fields that are known to be safe.
 """
 
 from __future__ import annotations
@@ -36,13 +36,16 @@ from redraft.node.startup.machine_directory import process_directories
 
 SLOW_COMMANDS_MAX: Final = 1024
 WHOLE_MAX: Final = 64
-"""Of more nodes, only the first gives its view of the whole cluster; the others, of their own replicas."""
+"""In clusters of more than this many nodes, only the first node contacted reports on the whole cluster.
+
+The other nodes report only their own replicas.
+"""
 _OTHER_ERRORS: Final = re.compile(
     r"^errorstat_(?!(ERR|WRONGTYPE|OOM|TIMEOUT|CLUSTERDOWN|TRYAGAIN|MOVED|BUSY|NOAUTH|NOPERM|WRONGPASS|NOSCRIPT"
     r"|EXECABORT|MISCONF):count=\d+\r).*\n",
     re.MULTILINE,
 )
-"""Scripts choose their own error codes."""
+"""Matches INFO's counters for nonstandard error codes, which scripts choose and may fill with user data."""
 
 
 def _text(reply: bytes) -> str:
@@ -69,7 +72,7 @@ _PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
     "slowlog.json": (f"SLOWLOG GET {SLOW_COMMANDS_MAX}", _slow_commands),
     "latency.json": ("LATENCY LATEST", partial(json.dumps, default=_text)),
 }
-"""By file: the command, and what is kept of its reply."""
+"""Maps each file in the ZIP to the command that fetches its data and a function that filters the reply."""
 
 
 @click.command()
@@ -107,7 +110,7 @@ def debug(file: Path | None, address: Address, directory: Path | None, timeout_s
 
 
 class _Bundle:
-    """The files that are gathered, by name."""
+    """The diagnostic files collected so far for the ZIP file."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -118,12 +121,18 @@ class _Bundle:
         }
 
     def miss(self, what: str, error: Exception) -> None:
-        """Note what is missing.  The reason may name a user, so only the terminal gets it."""
+        """Record that some diagnostics are missing.
+
+        The error's text may name a user, so it is printed but not saved.
+        """
         self.files["about.txt"] += f"missing: {what} ({type(error).__name__})\n"
         click.echo(f"missing: {what}: {error}", err=True)
 
     async def add_cluster(self, address: Address) -> None:
-        """Ask all members, also those that are down for the first one: it may be cut off itself."""
+        """Collect diagnostics from all nodes.
+
+        Nodes reported as down are tried too, because the reporting node may itself be partitioned.
+        """
         report = await fetch_report(address, self._timeout_s)
         async with trio.open_nursery() as nursery:
             for row in report.nodes:
@@ -151,14 +160,14 @@ class _Bundle:
                 self.files[f"node-{node_id}/{name}"] = keep(reply)
 
     def add_directory(self, path: Path) -> None:
-        """Add the names and sizes of a node's files, and the few that have nothing but ids and addresses."""
+        """Add a listing of a data directory, and copies of the few files that hold only IDs and addresses."""
         if not os.access(path, os.R_OK):
             raise DirectoryError(
                 f"{path} is missing, or can't be read: pass a node's data directory with --dir."
             )
         lines = [str(shutil.disk_usage(path))]
         for each in sorted(path.rglob("*")):
-            with suppress(OSError):  # a running node removes files
+            with suppress(OSError):  # A running node may delete files during the listing.
                 lines.append(f"{each.stat().st_size:>14} {each.relative_to(path)}")
         self.files["directory/files.txt"] = "\n".join(lines)
         for directory in process_directories(path).values() or [path]:
@@ -170,7 +179,7 @@ class _Bundle:
                     self.miss(name, error)
 
     def write(self, path: Path) -> None:
-        """Write a new file, or none; raises OSError."""
+        """Create the ZIP file, which must not exist yet.  Raises OSError, leaving no partial file."""
         path.touch(mode=0o600, exist_ok=False)
         try:
             with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:

@@ -36,7 +36,7 @@ def defrag(address: Address, all_nodes: bool, timeout_s: float) -> int:
 
 
 async def _defragment(address: Address, timeout_s: float) -> bool:
-    """Show each group when it is done; return whether all have succeeded."""
+    """Defragment a node and print each group's result.  Return whether all groups succeeded."""
     progress, shown = await _ask(address, timeout_s), 0
     if not progress.waiting:
         click.echo(f"{address}: nothing to do: none of its replicas uses the btree engine")

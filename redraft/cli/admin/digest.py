@@ -21,20 +21,26 @@ from redraft.tools.status import GroupRow, Report
 
 POLL_S = 0.2
 RETRY_S_MAX = 3.0
-"""The pause before a busy group is asked again grows to this: each request costs the others a checkpoint."""
+"""The upper limit of the backoff before a busy group's digest is requested again.
+
+Each request costs the group's other replicas a checkpoint.
+"""
 NODE_GROUPS_MAX = 16
 NODE_BYTES_MAX = 1 << 30
-"""A node gets no further request while it has so many, or so much to read: each keeps an old state."""
+"""No more digests are requested from a node with this many bytes, or NODE_GROUPS_MAX groups, in progress.
+
+Each running digest keeps an old version of its group's data alive.
+"""
 NODE_TIMEOUT_S = 3.0
 REQUEST_TIMEOUT_S = 10.0
 """How long a node may take to ask all groups for digests; with hundreds of groups this takes seconds."""
 SILENCE_MAX_S = 6.0
-"""A node that has not answered for this long is named, instead of waiting for its digests."""
+"""The comparison fails, naming the node, when a voter has not responded for this many seconds."""
 BUSY = "busy"
-"""Shown by a replica that can't make a digest now, as it is being written to disk."""
+"""The value that a replica reports instead of a digest while its state is being written to disk."""
 
 Digests = dict[int, dict[int, str]]
-"""By group and node; "" while it is being made."""
+"""Maps each group to its replicas' digests, keyed by node ID."""
 
 
 class DigestError(RedraftError):
@@ -70,7 +76,7 @@ def digest(address: Address, timeout_s: float) -> None:
 
 
 async def _compare(address: Address, timeout_s: float) -> tuple[dict[int, int], Digests]:
-    """Return the entry and the digests of each group."""
+    """Return the log index at which each group was compared, and the digests of its replicas."""
     comparison, answered_s = _Comparison(), dict[int, float]()
     moved_s = trio.current_time()
     with Progress("digest") as progress:
@@ -96,27 +102,27 @@ async def _compare(address: Address, timeout_s: float) -> tuple[dict[int, int], 
 
 
 class _Comparison:
-    """Asks for a few groups at a time, and again for one of which a replica was busy."""
+    """Schedules digest requests a few groups at a time, and retries groups that had a busy replica."""
 
     def __init__(self) -> None:
         self.entries: dict[int, int] = {}
         self.digests: Digests = {}
-        """Of the finished groups, like `entries`."""
+        """The digests of the finished groups.  `entries` holds the matching log indexes."""
         self.requested: dict[int, int] = {}
-        """The entries of those that are under way."""
+        """Maps each group whose digest was requested to the log index of the request."""
         self._attempts = Counter[int]()
         self._retry_s: dict[int, float] = {}
         self.asks_all = False
-        """Whether the node is of 0.2, where each request starts all groups anew."""
+        """Whether the node runs release 0.2, where any digest request restarts the digests of all groups."""
         self.unfinished: list[GroupRow] = []
         self._groups: list[GroupRow] = []
         self._sizes: dict[int, GroupRow] = {}
         self._furthest: dict[int, dict[int, float]] = {}
-        """By group and node, the most keys that it has read in any attempt; infinite at the end."""
+        """Maps group and node to the most keys read in any digest attempt, or to infinity once finished."""
         self._finished_count = 0
 
     def take(self, reports: list[Report]) -> None:
-        """Note what the nodes have made; the first report names the groups and their voters."""
+        """Record the digests in the nodes' reports.  The first report defines the groups and their voters."""
         rows = {(row.id, report.node): row for report in reports for row in report.groups}
         self._sizes |= {row.id: row for row in rows.values() if row.keys}
         self._groups = reports[0].groups
@@ -126,10 +132,10 @@ class _Comparison:
         self.unfinished = [group for group in self._groups if group.id not in self.digests]
 
     def _take_group(self, group: int, rows: dict[int, GroupRow | None]) -> None:
-        # A digest that somebody else has requested since is as good.
+        # A newer digest that another client requested serves just as well.
         index = max([self.requested[group], *(row.digest_index for row in rows.values() if row)])
         made = {node: row.digest if row and row.digest_index == index else "" for node, row in rows.items()}
-        # A replica that was loaded from a later snapshot, or has restarted, never makes this one.
+        # A replica that restarted or installed a later snapshot will never compute the requested digest.
         has_missed = any(row and row.digest_index < index <= row.applied_index for row in rows.values())
         if has_missed:
             self._furthest.pop(group, None)
@@ -143,7 +149,7 @@ class _Comparison:
             self.entries[group], self.digests[group] = index, made
 
     def due(self) -> list[int]:
-        """Return the groups to ask for now."""
+        """Return the groups whose digests should be requested now."""
         if self.asks_all and any(group.id in self.requested for group in self.unfinished):
             return []
         counts, sizes, due = Counter[int](), Counter[int](), []
@@ -159,7 +165,7 @@ class _Comparison:
         return due
 
     def has_moved(self, reports: list[Report]) -> bool:
-        """Whether a replica has come further than before.  Clients' new keys and repeats do not count."""
+        """Return whether any digest has made progress.  Newly written keys and repeated work don't count."""
         has_moved, self._finished_count = len(self.digests) > self._finished_count, len(self.digests)
         for report in reports:
             reading = _keys_read(report)
@@ -174,7 +180,7 @@ class _Comparison:
         return row.id not in self.digests and row.digest_index >= self.requested.get(row.id, inf)
 
     def keys(self, reports: list[Report]) -> tuple[int, int]:
-        """Return how many keys all replicas have read, and have."""
+        """Return the number of keys digested so far and the total number, summed over all replicas."""
         keys = {each.id: self._sizes.get(each.id, each).keys * len(each.voters) for each in self._groups}
         done = sum(count for group, count in keys.items() if group in self.digests)
         for report in reports:
@@ -189,7 +195,7 @@ def _keys_read(report: Report) -> dict[int | None, int]:
 
 
 async def _request_digests(address: Address, groups: list[int]) -> dict[int, int]:
-    """Request new digests; return the index of the entry that each group makes them as of."""
+    """Request new digests, and return the log index at which each group will compute its digest."""
     reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST", *map(str, groups))
     if isinstance(reply, Exception) and "wrong number of arguments" in str(reply):
         reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST")
@@ -201,7 +207,10 @@ async def _request_digests(address: Address, groups: list[int]) -> dict[int, int
 
 
 async def _fetch_reports(address: Address, answered_s: dict[int, float]) -> list[Report]:
-    """Return the reports of the nodes that answer; raises DigestError for a voter that is silent too long."""
+    """Return the status reports of the nodes that respond.
+
+    Raises DigestError if a voter has been unresponsive for too long.
+    """
     first = await fetch_report(address, REQUEST_TIMEOUT_S)
     rows, now_s = [row for row in first.nodes if row.id != first.node], trio.current_time()
     others, errors = await fetch_others(first, rows, NODE_TIMEOUT_S)

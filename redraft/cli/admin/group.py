@@ -199,12 +199,12 @@ def skip(group_id: int, entry: int, accept_loss: bool, address: Address, timeout
 
 
 async def _resume(address: Address, timeout_s: float, group_id: int, entry: int, how: str) -> None:
-    """Send a decision, and wait until the group is past the entry."""
+    """Tell a group to retry or skip the entry that crashes its nodes, and wait until the entry is applied."""
     await submit(address, timeout_s, "RESUME-GROUP", str(group_id), str(entry), how)
     with trio.move_on_after(timeout_s):
         while True:
             await trio.sleep(POLL_S)
-            with suppress(NoAnswerError):  # the entry, or a later one, may have crashed the node
+            with suppress(NoAnswerError):  # This log entry or a later one may have crashed the node.
                 report = await fetch_merged_report(address, timeout_s)
                 row = report.group(group_id)
                 is_listed = any((each.group, each.entry) == (group_id, entry) for each in report.set_aside)
@@ -228,9 +228,9 @@ def _nodes(nodes: str) -> list[str]:
 
 
 def _migration_to(report: Report, group_id: int) -> MigrationRow | None:
-    """Return the migration to a new group, None once it has ended."""
+    """Return the slot migration into a new group, or None once the migration has ended."""
     if report.group(group_id) is None:
-        return MigrationRow(0)  # the node has not heard of the group yet
+        return MigrationRow(0)  # The node doesn't know of the group yet.
     return next((each for each in report.migrations if each.target == group_id), None)
 
 

@@ -1,4 +1,4 @@
-"""`redraft node`: lists, drains and removes nodes, one at a time or all of a machine."""
+"""`redraft node`: lists, drains and removes single nodes, or all nodes of a machine."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def undrain(target: int | Address, address: Address, timeout_s: float) -> None:
 
 
 def _resolve(target: int | Address, address: Address, timeout_s: float) -> tuple[str, list[int]]:
-    """Return what to call a node or a machine, and the ids of its nodes."""
+    """Return the display name of a node or machine, and the IDs of its nodes."""
     if isinstance(target, int):
         return f"node {target}", [target]
     for rows in trio.run(fetch_report, address, timeout_s).machines():
@@ -129,7 +129,7 @@ def _resolve(target: int | Address, address: Address, timeout_s: float) -> tuple
 
 
 def pending_drain(report: Report, nodes: Collection[int]) -> str:
-    """Return what a drain still has to move, "" if nothing."""
+    """Describe the replicas that a drain still has to move, or return "" if the drain is complete."""
     left = sum(voter in nodes for group in report.groups for voter in group.voters)
     moving = _reconfiguring(report)
     if not left and not moving:
@@ -141,14 +141,14 @@ def pending_drain(report: Report, nodes: Collection[int]) -> str:
 
 
 def _lacks_takers(report: Report, nodes: Collection[int]) -> bool:
-    """Whether the nodes that stay already have every group that is left on the drained ones."""
+    """Return whether a drain is stuck because all eligible nodes already host each group left to move."""
     staying = {row.id for row in report.nodes if not (row.id in nodes or row.draining or row.leaving)}
     left = [group for group in report.groups if any(voter in nodes for voter in group.voters)]
     return bool(report.nodes) and all(staying.issubset(group.voters) for group in left)
 
 
 def pending_removal(report: Report, nodes: Collection[int]) -> str:
-    """Return what a removal still waits for, "" if it is done."""
+    """Describe what a node removal is waiting for, or return "" if the removal is complete."""
     if not any(row.id in nodes for row in report.nodes):
         return ""
     moving = _reconfiguring(report)
@@ -160,7 +160,7 @@ def _reconfiguring(report: Report) -> str:
 
 
 def _on(nodes: Collection[int]) -> Callable[[GroupRow], bool]:
-    """Return whether a group is still to move off some nodes."""
+    """Return a predicate that tests whether a group still has a replica on any of the given nodes."""
     return lambda group: (
         any(voter in nodes for voter in group.voters)
         or (group.reconfiguring and any(replica.node in nodes for replica in group.replicas))

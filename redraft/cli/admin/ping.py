@@ -1,4 +1,4 @@
-"""`redraft ping`: whether a node or a machine is ready, or safe to stop, for health checks and scripts."""
+"""`redraft ping`: checks whether a node or machine is ready or safe to stop, for probes and scripts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from redraft.cli.client.status_report import fetch_report
 from redraft.commands.errors import NOT_CURRENT
 
 RETRY_S: Final = 0.25
-"""The pause between two tries of --wait."""
+"""The delay between health check attempts with --wait."""
 
 
 class Answer(Verdict, frozen=True):
@@ -28,13 +28,13 @@ class Answer(Verdict, frozen=True):
 
 
 class NeverError(RedraftError):
-    """A check fails, and waiting would not help."""
+    """A health check failed permanently, so waiting would not help."""
 
     exit_code = 3
 
 
 class UnknownCheckError(NoAnswerError):
-    """The server does not have the check."""
+    """The server does not support the requested health check."""
 
 
 @click.command()
@@ -79,8 +79,8 @@ async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: fl
 
 
 async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
-    """Return the verdict of the node or machine at an address; raises NoAnswerError."""
-    if check is Check.CLUSTER:  # releases before 0.3 have only this
+    """Run a health check on the node or machine at an address.  Raises NoAnswerError."""
+    if check is Check.CLUSTER:  # Releases before 0.3 support only the cluster check.
         report = await fetch_report(address, timeout_s)
         if not (report.nodes and report.nodes[0].machine):
             return Answer("" if report.ready else "it knows no leader for some groups", node=report.node)
@@ -95,7 +95,7 @@ async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
 
 
 def _conclusion(answer: Answer, address: Address, check: Check) -> str:
-    """Return the line for a check that has passed; raises an error for one that has not."""
+    """Return the message for a health check that passed, or raise an error if the check failed."""
     subject = f"{'machine' if answer.processes > 1 else 'node'} at {address.client}"
     if answer.is_final:
         raise NeverError(f"The {subject} is never {check.goal}: {answer.reason}.")

@@ -77,14 +77,19 @@ def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> Non
         who = f"node {format_numbers([each.plan.node_id for each in survivors])}"
         _confirm(who, missing_groups(survivors), lost, lose_groups=lose_groups, yes=yes)
         cluster_id = recover(survivors)
-        for each in directories:  # one that was left out hears of its removal only from its own cluster
+        # Excluded processes get the new cluster ID too, because a node learns of its removal only from its
+        # own cluster.
+        for each in directories:
             if each.identity.cluster_id not in {"", cluster_id}:
                 each.save(msgspec.structs.replace(each.identity, cluster_id=cluster_id))
     click.echo(f"{who} is now cluster {cluster_id[:12]}: start it as before")
 
 
 def _examine_all(members: list[DataDirectory], stack: ExitStack) -> tuple[Topology, list[Survivor]]:
-    """Return the newest topology and who is in it.  A damaged process is left out, unless it is the last."""
+    """Return the newest topology known to a machine's processes, and the processes that are members.
+
+    A process with corrupt files is skipped.  Raises CorruptionError if no other process remains.
+    """
     with ExitStack() as opened:
         worker = opened.enter_context(closing(Worker(threaded=False)))
         known, survivors = [], []

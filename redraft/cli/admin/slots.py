@@ -67,18 +67,18 @@ def list_migrations(address: Address, timeout_s: float) -> None:
 
 
 def find_migration(report: Report, migration_id: int) -> MigrationRow | None:
-    """Return a migration that is in progress, None once it has ended.
+    """Return a slot migration's status, or None once the migration has ended.
 
-    A node that has not heard of the migration yet does not list it either; then the row is empty.
+    Return an empty row if the reporting node doesn't know of the migration yet.
     """
     row = next((each for each in report.migrations if each.id == migration_id), None)
-    # One entry can begin several migrations, whose ids are then above the epoch.
+    # One log entry can start several migrations, so their IDs can exceed the topology's epoch.
     known = report.epoch >= migration_id or report.next_migration > migration_id
     return row or (None if known else MigrationRow(migration_id))
 
 
 def _owner(report: Report, ranges: str) -> int:
-    """Return the group that owns the first of these slots."""
+    """Return the group that owns the first slot in a list of slot ranges, or 0 if there is no owner."""
     try:
         slot = int(ranges.replace("-", ",").partition(",")[0])
     except ValueError:

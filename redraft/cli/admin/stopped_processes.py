@@ -13,11 +13,15 @@ from redraft.node.startup.machine_directory import MachineDirectory, process_dir
 
 @contextmanager
 def open_processes(path: Path, advice: str) -> Iterator[list[DataDirectory]]:
-    """Lock and yield those that hold a node, by their processes' numbers; raises DirectoryError."""
+    """Lock and yield the data directories of the nodes under a path, in process order.
+
+    Raises DirectoryError.
+    """
     paths = [each for each in process_directories(path).values() if (each / IDENTITY).exists()]
     if not paths:
         raise DirectoryError(f"There is no node in {path}: {advice}.")
     check_owner(paths[0])
     with ExitStack() as stack:
-        stack.enter_context(closing(MachineDirectory(path)))  # a supervisor may be about to restart one
+        # Lock the whole machine too, because a supervisor may be about to restart a process.
+        stack.enter_context(closing(MachineDirectory(path)))
         yield [stack.enter_context(closing(DataDirectory.open(each))) for each in paths]

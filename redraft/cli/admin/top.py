@@ -61,16 +61,19 @@ def top(address: Address, interval_s: float, once: bool, as_json: bool, timeout_
 
 
 class OverviewSource:
-    """Keeps its connection, as a new login needs a quorum; after a failure it turns to the next node."""
+    """Fetches the cluster overview, and switches to the next node after a failure.
+
+    The connection is reused, because a new login needs a quorum.
+    """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._given = endpoint
         self._client = Client(endpoint)
         self._next: list[Endpoint] = []
-        self._lock = threading.Lock()  # Ctrl-Z may leave a call behind
+        self._lock = threading.Lock()  # After Ctrl-Z, an abandoned thread may still be fetching.
 
     def fetch(self) -> Overview:
-        """Return the cluster as of now; raises TransferError."""
+        """Return the current overview of the cluster.  Raises TransferError."""
         with self._lock:
             try:
                 view = self._ask()
@@ -105,5 +108,4 @@ class OverviewSource:
         return [*dict.fromkeys(found), given]
 
     def close(self) -> None:
-        """Close the connection."""
         self._client.close()

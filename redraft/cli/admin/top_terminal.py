@@ -1,4 +1,4 @@
-"""The live display of `redraft top`: keys, scrolling, and a terminal that is left as it was found."""
+"""The live display of `redraft top`: handles keys and scrolling, and restores the terminal on exit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _PAGES: Final = {b" ": 1, b"6~": 1, b"b": -1, b"5~": -1}
 
 
 class TopTerminal:
-    """`fetch` blocks, so it runs in a thread: keys work while a node hangs."""
+    """The interactive screen.  Data is fetched in a thread, so the keyboard works while a node hangs."""
 
     def __init__(self, console: Console, first: Overview, fetch: Callable[[], Overview]) -> None:
         self._console = console
@@ -92,7 +92,7 @@ class TopTerminal:
         footer = Text(" " + "   ".join([*words, self._fetched_at]), "reverse dim")
         footer.truncate(console.width, overflow="crop", pad=True)
         shown = Segment.set_shape(lines[first : first + height], console.width, height)
-        with console:  # one write, so that nothing flickers
+        with console:  # Send the frame in one write to avoid flicker.
             console.control(Control.home())
             console.print(Segments(each for line in shown for each in (*line, Segment.line())), end="")
             console.print(footer, end="")

@@ -1,4 +1,4 @@
-"""Lays a `Screen` out for a terminal of some width."""
+"""Lays out the `Screen` of `redraft top` to fit a terminal's width."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ HALF_WIDTH_MIN: Final = 36
 PROSE_WIDTH_MIN: Final = 14
 BAR_WIDTH: Final = 6
 TALL_LINES: Final = 40
-"""From this height on, charts get three lines instead of one."""
+"""In terminals with at least this many lines, charts are three lines high instead of one."""
 
 _STYLES: Final = {"": "", "good": "green", "warn": "yellow", "bad": "bold red", "dim": "dim"}
 
 
 def printable(text: str, style: str = "") -> Text:
-    """Return text that a terminal takes for neither markup nor control codes."""
+    """Return the text in a form that can't be interpreted as markup or terminal control codes."""
     return Text("".join(each if each.isprintable() else "?" for each in text), style)
 
 
 class TopView:
-    """For the size and the encoding of a console."""
+    """Renders the cluster overview for a console's size and character encoding."""
 
     def __init__(self, options: ConsoleOptions) -> None:
         self._width = options.max_width
@@ -41,7 +41,7 @@ class TopView:
         self._levels, self._bar = (" ..::||##", "#.") if options.ascii_only else (" ▁▂▃▄▅▆▇█", "━─")
 
     def draw(self, screen: Screen) -> Group:
-        """Return everything, however high it is."""
+        """Render the whole screen, even if it is taller than the terminal."""
         return Group(*self._parts(screen))
 
     def _parts(self, screen: Screen) -> Iterator[RenderableType]:
@@ -73,7 +73,7 @@ class TopView:
         yield grid
 
     def _chart(self, chart: Chart, style: str) -> Group:
-        """A column has the highest value of its seconds."""
+        """Render a chart in which each column shows the peak of the seconds that it covers."""
         values, width = [0.0] * (chart.seconds - len(chart.values)) + chart.values, self._half
         peaks = [
             max(values[at * len(values) // width : math.ceil((at + 1) * len(values) / width)])
@@ -116,7 +116,7 @@ class TopView:
 
 
 def _fitting(section: Section, rows: list[list[Text]], width: int) -> list[int]:
-    """Return the positions of the columns that there is room for."""
+    """Return the indexes of the table columns that fit the width, dropping the least important first."""
     needed = {}
     for at, column in enumerate(section.columns):
         widest = max(len(column.title), *(row[at].cell_len for row in rows))

@@ -1,1 +1,4 @@
-"""What the subcommands share as clients of a cluster: options, logins and status reports."""
+"""What the subcommands share as clients of a cluster: options, logins and status reports.
+
+Start with `node_client.py`.
+"""

@@ -1,8 +1,8 @@
 """The user and password with which a `redraft` command logs in.
 
-A password comes from a prompt, a file or the environment: other users of the machine can read arguments.
-Without any option, a command in a container logs in to its own node as the local user, and to the others with
-the node's `requirepass`.
+A password comes from a prompt, a file or the environment, because other users of the machine can read
+command-line arguments.  By default, a command in a container logs in to the container's node as the local
+user, and to other nodes with that node's `requirepass`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Credentials:
 
 
 def local_credentials(directory: Path) -> Credentials:
-    """Return those of the local user of the node in a data directory; raises ConfigError."""
+    """Read the credentials of a node's local user from its data directory.  Raises ConfigError."""
     return Credentials(LOCAL_USER.decode(), read_password(directory / LOCAL_LOGIN), directory)
 
 
@@ -71,10 +71,10 @@ login_options: Final = KeptOptions(
 
 
 def given_credentials(address: Address) -> Credentials | None:
-    """Return those of the running command for a node, None if it has none; raises ConfigError.
+    """Return the credentials that the running CLI command uses for a node, or None.  Raises ConfigError.
 
-    The password of a local user goes only to the node that the command asks first, the one of --at,
-    and to the other processes of its machine.
+    The local user's password is sent only to the first node contacted, which --at names, and to the other
+    processes of that node's machine.
     """
     state = command_state()
     if not login_options.given:
@@ -84,14 +84,17 @@ def given_credentials(address: Address) -> Credentials | None:
     credentials: Credentials | None
     credentials, local = state[_CREDENTIALS]
     if credentials is not None and credentials.directory is not None:
-        with suppress(ConfigError):  # the node may have started since, with a new password
+        with suppress(ConfigError):  # Reread the password, which changes whenever the node starts.
             credentials = local_credentials(credentials.directory)
     is_local = credentials is not None and credentials.user == LOCAL_USER.decode()
     return cluster_credentials() if is_local and address not in local else credentials
 
 
 def cluster_credentials() -> Credentials | None:
-    """Return those for the other nodes, where the local user of the container's node can't log in."""
+    """Return credentials from the `requirepass` of the container's node, or None if there is none.
+
+    They are used for other nodes, which don't accept this node's local user.
+    """
     if (node := own_node()) is None:
         return None
     password = node.requirepass or (node.requirepass_file and read_password(node.requirepass_file))
@@ -99,7 +102,7 @@ def cluster_credentials() -> Credentials | None:
 
 
 def share_local_login(address: Address, processes: Iterable[Address]) -> None:
-    """If the node at an address has got a local user's password, let its machine's processes get it too."""
+    """Allow a local user's password that is used for `address` to be sent to that machine's processes."""
     _credentials, local = command_state().get(_CREDENTIALS, (None, set()))
     if address in local:
         local.update(processes)
@@ -119,6 +122,6 @@ def _read(
     if user or password:
         return Credentials(user or "default", password)
     if (node := own_node()) is not None:
-        with suppress(ConfigError):  # the node could not write its password
+        with suppress(ConfigError):  # The node may have been unable to write its password file.
             return local_credentials(node.dir)
     return cluster_credentials()

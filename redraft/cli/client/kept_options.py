@@ -8,14 +8,13 @@ import click
 
 
 class KeptOptions:
-    """A decorator that adds some options to a command.  `declared` has click's arguments for each flag."""
+    """A decorator that adds options to a click command.  `declared` maps each flag to its arguments."""
 
     def __init__(self, declared: dict[str, dict[str, Any]]) -> None:
         self._declared = declared
         self._key = " ".join(declared)
 
     def __call__(self, command: Any) -> Any:
-        """Add the options."""
         for flag, details in reversed(self._declared.items()):
             command = click.option(flag, expose_value=False, callback=self._keep, **details)(command)
         return command
@@ -25,11 +24,11 @@ class KeptOptions:
 
     @property
     def given(self) -> dict[str, Any]:
-        """The values by name, or nothing if the running command does not have these options."""
+        """The options' values by name.  Empty if the running command doesn't declare these options."""
         return dict(command_state().get(self._key, {}))
 
 
 def command_state() -> dict[str, Any]:
-    """Return what is kept for the running command.  Outside of a command nothing is kept."""
+    """Return the running click command's shared state, or a throwaway dict if no command is running."""
     context = click.get_current_context(silent=True)
     return context.meta if context is not None else {}

@@ -12,7 +12,7 @@ from redraft.base.errors import ConfigError
 
 
 class LocalPath(click.Path):
-    """A path on this machine.  A URL is refused, as it is in a setting."""
+    """A click parameter type for local paths.  URLs are rejected, as they are in path settings."""
 
     parse: Callable[[str], object] = staticmethod(local_path)
 

@@ -32,7 +32,7 @@ class NoAnswerError(RedraftError):
 
 
 class NotRunningError(NoAnswerError):
-    """Nothing has accepted the connection."""
+    """The connection to a node could not be established."""
 
 
 class AccessDeniedError(NoAnswerError):
@@ -43,7 +43,7 @@ class AccessDeniedError(NoAnswerError):
 
 
 def node_endpoint(address: Address, timeout_s: float) -> Endpoint:
-    """Return how a tool reaches the node at an address; raises ConfigError."""
+    """Return a node's endpoint, with the command line's login and TLS options.  Raises ConfigError."""
     if not 0 < timeout_s <= TIMEOUT_SECONDS_MAX:
         raise ConfigError(f"--timeout must be above 0 and at most {TIMEOUT_SECONDS_MAX:,} seconds.")
     return Endpoint(
@@ -64,16 +64,17 @@ def _words(credentials: Credentials | None) -> tuple[str, ...]:
 async def send_command(
     address: Address, timeout_s: float, *words: str, login: Credentials | None = None, via: Path | None = None
 ) -> object:
-    """Return the reply to a command, an error reply as an exception; raises NoAnswerError.
+    """Send a command to a node and return the reply.  Raises NoAnswerError.
 
-    `login` takes the place of the credentials on the command line.  `via` is the node's Unix socket.
+    An error reply is returned as an exception object.  `login` overrides the credentials on the command line.
+    `via` is the path of a Unix socket to use instead of TCP.
     """
     endpoint = Endpoint(
         address,
         _words(login or given_credentials(address)),
         None if via else given_context(),
         given_server_name(),
-        min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # Trio's timeout below comes first.
+        min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # The extra second lets Trio's timeout fire first.
     )
     try:
         with trio.fail_after(timeout_s), await _connect(endpoint, via) as connection:
@@ -96,7 +97,10 @@ async def fetch(address: Address, timeout_s: float, *words: str, login: Credenti
 
 
 async def _connect(endpoint: Endpoint, via: Path | None) -> socket.socket:
-    """Trio tries all addresses of a host name together, so a dead one does not use up the timeout."""
+    """Connect to a node.
+
+    Trio tries a host's addresses concurrently, so a dead address can't use up the timeout.
+    """
     try:
         if via is None:
             stream = await trio.open_tcp_stream(endpoint.address.host, endpoint.address.port)
@@ -118,11 +122,12 @@ class _OneCommand(Client):
         connection.settimeout(endpoint.timeout_s)
 
     async def execute(self, words: Sequence[str]) -> object:
-        own_thread = trio.CapacityLimiter(1)  # It must not wait for the threads of silent nodes.
+        # Don't queue behind threads that are stuck on unresponsive nodes.
+        own_thread = trio.CapacityLimiter(1)
         try:
             return await trio.to_thread.run_sync(self._run, words, abandon_on_cancel=True, limiter=own_thread)
         finally:
-            with suppress(OSError):  # This ends an abandoned thread, which might still send the command.
+            with suppress(OSError):  # Stop an abandoned thread, which might still send the command.
                 self._connection.shutdown(socket.SHUT_RDWR)
 
     def _run(self, words: Sequence[str]) -> object:
@@ -140,7 +145,7 @@ class _OneCommand(Client):
         return data
 
     def checked(self, reply: Any, _subject: str = "") -> None:
-        """Only the reply to the login comes here."""
+        """Raise AccessDeniedError for an error reply.  This is called only for the reply to the login."""
         if isinstance(reply, Exception):
             raise AccessDeniedError(self.endpoint.address, reply)
 

@@ -35,12 +35,11 @@ _address_option = click.option(
 
 
 def at_option(command: Any) -> Any:
-    """Add the options that say how to reach a node, and how to log in."""
+    """Add --at and the login and TLS options to a click command."""
     return _address_option(login_options(tls_options(command)))
 
 
 def timeout_option(default_s: float) -> Callable[[Any], Any]:
-    """Return the option `--timeout` with a default."""
     return click.option(
         "--timeout",
         "timeout_s",
@@ -70,7 +69,7 @@ class SectionedCommand(click.Command):
     """A command whose help lists the flags of settings by section, as the manual does."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the other options first, then those of each section."""
+        """Write the help for the general options first, and then for each section of settings."""
         sections: dict[str, list[tuple[str, str]]] = {}
         for parameter in self.get_params(ctx):
             record = parameter.get_help_record(ctx)
@@ -83,11 +82,12 @@ class SectionedCommand(click.Command):
 
 
 class SettingOption(click.Option):
-    """The flag of a setting; the setting itself reads the value from the text."""
+    """The command-line flag for a setting.  The `Setting` parses the value, rather than click."""
 
     def __init__(self, setting: Setting) -> None:
         shown = setting.show(setting.default)
-        text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")  # Markdown as plain text
+        # Convert the setting's Markdown description to plain text.
+        text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")
         super().__init__(
             [setting.flag],
             metavar="|".join(setting.choices) or setting.kind.placeholder,
@@ -97,5 +97,5 @@ class SettingOption(click.Option):
 
 
 def setting_flags() -> list[click.Parameter]:
-    """Return a flag for each setting but secret ones, which other users could read in the process list."""
+    """Return a flag for each setting except secrets, which other users could read in the process list."""
     return [SettingOption(each) for each in SETTINGS if not each.secret]

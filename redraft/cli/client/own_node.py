@@ -1,8 +1,8 @@
-"""The node of the container that a command runs in, so that the command needs no flags there.
+"""Finds the node in the current container, so that commands run there need no flags.
 
 The node's settings say where it listens and whether it needs TLS.  They are loaded as the node loaded them:
-from the container's variables, and from the flags and the file that it has named in its data directory.
-Options of the command take priority, and a command that is pointed at another node gets nothing from here.
+from the environment, and from the flags and config file path that the node saved in its data directory.  The
+command's own options take priority, and a command aimed at another node uses none of these settings.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ _OWN_NODE: Final = "redraft.own_node"
 
 
 def own_node() -> Config | None:
-    """Return the settings of the container's node, if that is the node which the running command asks."""
+    """Return the settings of the container's node if the running command targets that node, or else None."""
     return command_state().get(_OWN_NODE)
 
 
 def choose_node(context: click.Context, at: str | None, *, tls: bool) -> str | None:
-    """Return the address for a command, given its --at and whether it has TLS options; None: the default."""
+    """Return the address that a command should contact, or None to use the default.
+
+    `at` is the value of --at, and `tls` says whether any TLS option was given.
+    """
     config = _load()
     if config is None:
         return at
@@ -49,7 +52,7 @@ def choose_node(context: click.Context, at: str | None, *, tls: bool) -> str | N
 def _load() -> Config | None:
     if not in_container(os.environ) or not (directory := os.environ.get("REDRAFT_DIR")):
         return None
-    path = Path(directory, FLAGS)  # missing early in the first start
+    path = Path(directory, FLAGS)  # The flags file is missing early in the node's first start.
     try:
         flags = msgspec.json.decode(path.read_bytes(), type=dict[str, str]) if path.exists() else {}
         file = flags.pop("config", None)
@@ -58,19 +61,19 @@ def _load() -> Config | None:
         OSError,
         msgspec.MsgspecError,
         ConfigError,
-    ):  # a file is unreadable, or is being edited
+    ):  # A config file is unreadable or is being edited.
         return None
 
 
 def needs_tls(config: Config) -> bool:
-    """Whether commands use TLS: there is no other way in, or nothing else between the nodes is plain."""
+    """Return whether the CLI should use TLS: the node has no plain ports, or peer traffic uses TLS."""
     return bool(config.tls_port) and (not config.plain_ports or config.tls_cluster == "yes")
 
 
 def node_context(config: Config) -> ssl.SSLContext:
-    """Return a client's TLS context with a node's files; raises ConfigError.
+    """Return a client TLS context built from a node's certificate files.  Raises ConfigError.
 
-    It trusts the node's own certificate and its CA.  Like the nodes, it does not compare host names.
+    The context trusts the node's own certificate and its CA.  Like the nodes, it doesn't verify host names.
     """
     assert config.tls_cert_file is not None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -1,4 +1,4 @@
-"""Shows how far a long job is, on standard error: a bar on a terminal, otherwise a line now and then."""
+"""Shows a long job's progress on standard error: a bar on a terminal, and periodic lines otherwise."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LINE_INTERVAL_SECONDS: Final = 5.0
 
 
 class Progress:
-    """A context manager for one job; `unit` is "bytes" or what else is counted, in the plural."""
+    """A context manager that displays a job's progress.  `unit` is "bytes" or another plural noun."""
 
     def __init__(self, title: str, total: int | None = None, unit: str = "keys") -> None:
         from rich import console, progress  # noqa: PLC0415 - nodes do not need it
@@ -43,14 +43,14 @@ class Progress:
             self._bar.stop()
 
     def say(self, line: str) -> None:
-        """Print a line above the bar."""
+        """Print a line above the progress bar."""
         if self._on_terminal:
             self._bar.console.print(line, markup=False, highlight=False)
         else:
             click.echo(line, err=True)
 
     def update(self, done: int, total: int | None = None, note: str = "") -> None:
-        """Show how much is done so far, and a new total if there is one."""
+        """Update the progress display with the amount done, and optionally a new total."""
         self._total = self._total if total is None else total
         left_s = self._time_left.estimate(time.monotonic(), done, self._total)
         amount = format_progress(done, self._total, self._unit, left_s) + (f", {note}" if note else "")

@@ -6,7 +6,7 @@ from redraft.tools.status import Report
 
 
 class StatusChanges:
-    """Compares each report with the one before; the first one has no changes."""
+    """Compares each status report with the previous report.  The first report yields no changes."""
 
     def __init__(self) -> None:
         self._alive: dict[int, bool] = {}
@@ -14,7 +14,10 @@ class StatusChanges:
         self._leaders: dict[int, int] = {}
 
     def update(self, report: Report) -> list[str]:
-        """Return a sentence for each change; a new leader is reported once it is known."""
+        """Describe each change since the last status report.
+
+        A group's loss of its leader is not reported.
+        """
         return [*self._nodes(report), *self._groups(report)]
 
     def _nodes(self, report: Report) -> list[str]:

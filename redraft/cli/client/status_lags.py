@@ -1,4 +1,4 @@
-"""Finds out which followers lag.  Entries that are under way to a follower do not count."""
+"""Determines which followers lag, ignoring entries that are merely in flight."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from redraft.server.monitoring.vitals import Overview
 from redraft.tools.status import GroupRow, Report
 
 SETTLE_S: Final = 0.5
-"""A follower is in sync if it has what was committed so long ago."""
+"""A follower counts as in sync if it has every entry that was committed this many seconds ago."""
 
 
 async def with_lags(report: Report, address: Address, timeout_s: float) -> Report:
-    """Return the report of the node at `address`, merged with those of the others, and with `lags`."""
+    """Merge a node's status report with the other nodes' reports, and fill in each follower's lag."""
     earlier = report = await merge_with_others(report)
     if any(any(lags_of(group, group).values()) for group in report.groups):
         await trio.sleep(SETTLE_S)
@@ -36,13 +36,16 @@ async def with_lags(report: Report, address: Address, timeout_s: float) -> Repor
 
 
 def lags_of(group: GroupRow, earlier: GroupRow) -> dict[int, int]:
-    """Return for each follower how many of the entries it lacks that were committed at an earlier time."""
+    """Return how many entries each follower is behind the commit index of an earlier report."""
     followers = (replica for replica in group.replicas if replica.node != group.leader)
     return {each.node: max(0, earlier.commit_index - each.match_index) for each in followers}
 
 
 def _add_relayed_lags(report: Report, overview: Overview) -> None:
-    """Leaders that this command can't ask, as with `--node-dir`, tell the node that it can ask."""
+    """Fill in follower lags from a node's overview, for leaders that the CLI can't query directly.
+
+    This happens with `--node-dir`, whose login is valid on one machine only.
+    """
     for view in overview.groups:
         group = report.group(view.id)
         if group is not None and group.lags is None and view.figures and view.leader == group.leader:

@@ -17,16 +17,19 @@ from redraft.tools.status import NodeRow, Report
 
 OTHERS_TIMEOUT_S: Final = 1.0
 AT_ONCE_MAX: Final = 64
-"""How many nodes a command asks at the same time."""
+"""The number of nodes that a CLI command queries concurrently."""
 
 
 def client_address(row: NodeRow) -> Address:
-    """Return where the running command reaches a node."""
+    """Return a node's client address, with the TLS port if the running command uses TLS."""
     return row.own_address(tls=uses_tls())
 
 
 def address_of(report: Report, row: NodeRow, asked: Address) -> Address:
-    """Return where to reach a node, given where the report came from: that may be the only way."""
+    """Return the address at which to reach a node.
+
+    For the reporting node, prefer the address already used (`asked`), which may be the only reachable one.
+    """
     return asked if row.id == report.node and len(report.machine_of(row.id)) == 1 else client_address(row)
 
 
@@ -36,7 +39,7 @@ async def fetch_report(address: Address, timeout_s: float, login: Credentials | 
 
 
 def read_report(reply: bytes, address: Address) -> Report:
-    """Decode the reply to REDRAFT STATUS; raises NoAnswerError if it is not one."""
+    """Decode the reply to REDRAFT STATUS.  Raises NoAnswerError if the reply is malformed."""
     try:
         report = msgspec.json.decode(reply, type=Report)
     except msgspec.MsgspecError as error:
@@ -49,7 +52,7 @@ def read_report(reply: bytes, address: Address) -> Report:
 async def fetch_others(
     report: Report, rows: Iterable[NodeRow], timeout_s: float
 ) -> tuple[list[Report], dict[int, NoAnswerError]]:
-    """Return what nodes of a report know of their own replicas, and by id why some have not answered."""
+    """Ask the given nodes about their own replicas.  Return the reports, and any errors by node ID."""
     reports: list[Report] = []
     errors: dict[int, NoAnswerError] = {}
     words = ("REDRAFT", "STATUS", "OWN") if report.semantics >= RELEASE_0_3 else ("REDRAFT", "STATUS")
@@ -79,14 +82,16 @@ async def merge_with_others(report: Report) -> Report:
     """Merge a node's report with those of the other nodes that answer."""
     rows = [row for row in report.nodes if row.alive and row.id != report.node]
     others, errors = await fetch_others(report, rows, OTHERS_TIMEOUT_S)
-    for row in rows:  # the groups of one that has not answered are shown as the first node sees them
+    for row in rows:  # Groups whose leader didn't respond are shown as the first node sees them.
         row.refuses_login = isinstance(errors.get(row.id), AccessDeniedError)
     return merge_reports(report, others)
 
 
 def merge_reports(first: Report, others: list[Report]) -> Report:
-    """Return `first` with each group as its leader reports it, each migration as its source's leader,
-    and the operations of all.
+    """Combine the status reports of several nodes, starting from `first`.
+
+    Each group is taken from its leader's report, and each migration from that of the source group's leader.
+    The long-running operations of all nodes are included.
     """
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}

@@ -19,23 +19,24 @@ from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
 from redraft.tools.status import GroupRow, NodeRow, Report
 
-PIPE_COLUMNS = 10_000  # rich cuts tables to the width of the console, which is 80 in a pipe
-LARGE_LAG = 1000  # entries; beyond it a follower's lag is red
-GROUPS_SHOWN_MAX = 32  # of more groups, only those that need attention are listed
-NODES_SHOWN_MAX = 64  # of more nodes or machines, likewise
-LEADS_CHARACTERS_MAX = 24  # a longer list of groups is shown as their number
-DISPENSABLE_COLUMNS = ("id", "round trip", "other ports")  # the last ones, if a terminal is too narrow
+PIPE_COLUMNS = 10_000  # In a pipe, rich would truncate tables to 80 columns.
+LARGE_LAG = 1000  # A follower's lag is shown in red from this many entries.
+GROUPS_SHOWN_MAX = 32  # With more groups than this, only groups that need attention are listed.
+NODES_SHOWN_MAX = 64  # With more nodes or machines than this, only those that need attention are listed.
+LEADS_CHARACTERS_MAX = 24  # A list of IDs longer than this is replaced by a count.
+# These trailing columns are dropped if the terminal is too narrow.
+DISPENSABLE_COLUMNS = ("id", "round trip", "other ports")
 
 T = TypeVar("T")
 
 
 def stdout_console() -> Console:
-    """Return a console on standard output; if that is no terminal, lines are neither cut nor wrapped."""
+    """Return a console for standard output.  Redirected output is neither truncated nor wrapped."""
     return Console() if sys.stdout.isatty() else Console(width=PIPE_COLUMNS, soft_wrap=True)
 
 
 def print_report(report: Report, source: Address, console: Console, *, in_full: bool = False) -> None:
-    """Print the report of the node at `source`; long tables are summed up unless `in_full`."""
+    """Print the status report of the node at `source`.  Long tables are summarized unless `in_full`."""
     alive = sum(row.alive for row in report.nodes)
     led = sum(bool(group.leader) for group in report.groups)
     head = Text.assemble(
@@ -76,7 +77,7 @@ def _print_members(report: Report, console: Console, rows_max: int) -> None:
         notable.sort(key=lambda rows: sum(row.alive for row in rows) / len(rows))
         if shown := _shown("machines", machines, notable, console, rows_max):
             console.print(machines_table(report, shown), Text(), sep="\n")
-    # A machine that is down, or drained, has said all about its nodes.
+    # If all nodes of a machine are in the same state, the machine's row is enough.
     mixed = [rows for rows in machines if len(rows) == 1 or len({_state(row).plain for row in rows}) > 1]
     nodes = [row for rows in machines for row in rows]
     odd = sorted((row for rows in mixed for row in rows if _is_notable(row)), key=lambda row: row.alive)
@@ -85,7 +86,7 @@ def _print_members(report: Report, console: Console, rows_max: int) -> None:
 
 
 def _shown(what: str, everything: list[T], notable: list[T], console: Console, rows_max: int) -> list[T]:
-    """Return the rows of a table, and say so if they are not all."""
+    """Return all rows if they fit, or else print a note and return only rows that need attention."""
     if len(everything) <= rows_max:
         return everything
     shown = notable[:GROUPS_SHOWN_MAX]
@@ -124,7 +125,6 @@ def _needs_attention(group: GroupRow) -> bool:
 
 
 def machines_table(report: Report, machines: list[list[NodeRow]]) -> Table:
-    """Return a table with a row for each of these machines."""
     has_localities = any(row.locality for row in report.nodes)
     leads = Counter(group.leader for group in report.groups)
     replicas = Counter(voter for group in report.groups for voter in group.voters)
@@ -156,7 +156,10 @@ def _short(numbers: list[int], what: str) -> str:
 
 
 def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
-    """Return a table of all nodes by machine, or of some; the other ports are primary, replica and peer."""
+    """Return a table of the given nodes, by default all.
+
+    The "other ports" column lists the primary, replica and peer ports.
+    """
     has_localities = any(row.locality for row in report.nodes)
     has_machines = any(row.machine for row in report.nodes)
     where = ("machine", "process") if has_machines else ("address",)
@@ -227,7 +230,10 @@ def set_aside_table(report: Report) -> Table:
 
 
 def locks_table(report: Report) -> Table:
-    """Return a table of the locks that wait for a group without a leader; others last for milliseconds."""
+    """Return a table of the transaction locks that wait for a leaderless group.
+
+    Other locks last only milliseconds, and are omitted.
+    """
     table = _table("transaction", "in group", "locked keys", "waits for")
     for group in report.groups:
         for lock in (each for each in group.locks if each.waits_for):
@@ -281,7 +287,7 @@ def operations_table(report: Report) -> Table:
 
 
 def format_numbers(numbers: list[int]) -> str:
-    """Return 1, 2, 3 and 7 as `1-3, 7`."""
+    """Format numbers as ranges: 1, 2, 3 and 7 become `1-3, 7`."""
     runs: list[list[int]] = []
     for number in sorted(numbers):
         if runs and number == runs[-1][-1] + 1:
@@ -333,7 +339,7 @@ def _health(good: bool) -> str:
 
 
 class _FittedTable(Table):
-    """Leaves out dispensable columns where rich would cut every cell, addresses included."""
+    """A table that drops optional columns in a narrow terminal, where rich would truncate every cell."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         table, unlimited = copy.copy(self), options.update_width(PIPE_COLUMNS)

@@ -1,4 +1,4 @@
-"""`--tls` and its like, under redis-cli's names, for the commands that talk to a node."""
+"""The TLS options of the commands that connect to a node, named as in redis-cli."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _DECLARED: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-# They are eager, because the default of --at depends on them.
+# The TLS options are eager, because the default of --at depends on them.
 tls_options: Final = KeptOptions(
     {
         f"--{name}": {"envvar": f"REDRAFT_{name.upper()}", "is_eager": True, **details}
@@ -31,18 +31,17 @@ tls_options: Final = KeptOptions(
 
 
 def has_tls_options() -> bool:
-    """Whether the running command was given any of the options."""
     return any(tls_options.given.values())
 
 
 def uses_tls() -> bool:
-    """Whether the running command connects with TLS."""
+    """Return whether the running command connects with TLS."""
     node = own_node()
     return has_tls_options() or (node is not None and needs_tls(node))
 
 
 def client_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-    """Return the TLS context of a client with these files; raises ConfigError."""
+    """Return a client TLS context, with the system's CAs if `cacert` is None.  Raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if cacert:
         load_authorities(context, cacert)
@@ -54,7 +53,7 @@ def client_context(cacert: Path | None, cert: Path | None, key: Path | None) -> 
 
 
 def given_context() -> ssl.SSLContext | None:
-    """Return the TLS context of the running command, None without TLS; raises ConfigError."""
+    """Return the running command's TLS context, or None if TLS is off.  Raises ConfigError."""
     if not uses_tls():
         return None
     given, node = tls_options.given, own_node()
@@ -64,5 +63,4 @@ def given_context() -> ssl.SSLContext | None:
 
 
 def given_server_name() -> str | None:
-    """Return the running command's `--sni`."""
     return tls_options.given.get("sni")

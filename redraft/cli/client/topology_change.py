@@ -1,7 +1,7 @@
-"""Sends a change of the topology to a node, and waits until it has taken effect.
+"""Sends a topology change to a node, and waits until the change has taken effect.
 
-A change can need a node that is down.  The cluster waits for it without end, or until the controller takes
-another one.  A command names that node, and stops waiting after a while (`StallCheck`).
+A change may need a node that is down.  The cluster then waits indefinitely, or until the controller chooses
+another node.  The CLI names the unresponsive node and eventually stops waiting (`StallCheck`).
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from redraft.tools.status import GroupRow, MigrationRow, Report
 POLL_S = 0.5
 MIGRATION_POLL_S = 0.25
 MERGE_S = 2.0
-"""How often the other nodes are asked too: only the leaders know how far their snapshots are."""
+"""The interval at which all nodes are polled, because only leaders know the progress of their snapshots."""
 REPORT_TIMEOUT_S = 5.0
 SILENT_S = 15.0
-"""How long the node may not answer before waiting is given up."""
+"""The CLI stops waiting for a change when the polled node has been unresponsive for this many seconds."""
 
 
 class ChangeRefusedError(RedraftError):
-    """The cluster has refused a change, or it was cancelled; the message says why."""
+    """A topology change was refused or cancelled.  The message gives the reason."""
 
 
 class ChangeStalledError(RedraftError):
-    """A change gets no further, because a node does not answer; it goes on by itself."""
+    """A topology change is stalled by an unresponsive node.  The cluster keeps trying in the background."""
 
 
 class StallCheck:
-    """Ends the wait for a change that gets no further while a node does not answer."""
+    """Ends the wait for a topology change that makes no progress while a node is unresponsive."""
 
     def __init__(self, stall_s: float) -> None:
         self._stall_s = stall_s
@@ -44,7 +44,10 @@ class StallCheck:
         self._moved_s = trio.current_time()
 
     def check(self, report: Report, waits_for: str, progress: object) -> str:
-        """Return what the change waits for, with the nodes that don't answer; raises ChangeStalledError."""
+        """Return the status text `waits_for`, extended with a list of any unresponsive nodes.
+
+        Raises ChangeStalledError if `progress` stays the same for too long while a node is unresponsive.
+        """
         silent = silent_nodes(report)
         now_s = trio.current_time()
         if not silent or progress != self._progress:
@@ -66,7 +69,7 @@ class StallCheck:
 
 
 def silent_nodes(report: Report) -> list[int]:
-    """Return the nodes that should answer, and don't."""
+    """Return the nodes that are down, except those that are being removed."""
     return [row.id for row in report.nodes if not row.alive and not row.leaving]
 
 
@@ -90,12 +93,13 @@ async def wait_for_change(
     concerns: Callable[[GroupRow], bool] = lambda group: group.reconfiguring,
     removed: Collection[int] = (),
 ) -> None:
-    """Poll a node's reports until nothing is pending; print to stderr what is, when that changes.
+    """Poll a node until `pending` returns "", and print each new text from `pending` to standard error.
 
-    Reports of a topology older than `epoch` are ignored, as they don't have the change yet.  If the polled
-    node is one of `removed`, it stops when the change is done, so no answer means done; of a machine, the
-    last process must have closed the port.  Raises NoAnswerError if another node does not answer for
-    SILENT_S, and ChangeStalledError.  `concerns` tells the groups that are still to move, for the progress.
+    A report older than `epoch` doesn't end the wait, because it predates the change.  If the polled node is
+    in `removed`, it exits when the change is done, so no response means success.  When a whole machine is
+    removed, its last process must have closed the port.  `concerns` selects the groups for the progress bar.
+
+    Raises ChangeStalledError, or NoAnswerError if the polled node is unexpectedly silent for SILENT_S.
     """
     stall, countdown = StallCheck(stall_s), Countdown()
     printed, report, merged = "", Report(), Report()
@@ -142,7 +146,7 @@ async def wait_for_migration(
 async def _next_report(
     address: Address, expected: tuple[type[Exception], ...] = (), timeout_s: float = REPORT_TIMEOUT_S
 ) -> Report | None:
-    """Ask a node until it answers, for SILENT_S at most.  Return None after an `expected` error."""
+    """Fetch a node's status, retrying for up to SILENT_S.  Return None after an `expected` error."""
     deadline_s = trio.current_time() + SILENT_S
     while True:
         try:
@@ -156,7 +160,7 @@ async def _next_report(
 
 
 def bytes_to_move(groups: Iterable[GroupRow]) -> int:
-    """Return the size of groups, less the share of each that its slowest new replica has got."""
+    """Estimate the bytes left to copy for moving groups, based on each group's slowest new replica."""
     rest = 0.0
     for group in groups:
         shares = (done / total for done, total in group.snapshot_sending.values() if total)

@@ -1,4 +1,4 @@
-"""`redraft backup`, `redraft backup verify` and `redraft restore`."""
+"""The commands that take, rotate, verify and restore backups: `redraft backup` and `redraft restore`."""
 
 from __future__ import annotations
 
@@ -224,7 +224,10 @@ def _cluster_id(endpoint: Endpoint) -> str:
 
 
 def _record(endpoint: Endpoint, unix_ms: int) -> None:
-    """A refusal is only reported, because older clusters and narrowly defined users lack the command."""
+    """Record the time of a verified backup in the cluster, for its metrics.
+
+    A failure is only printed, because older clusters and restricted users lack the command.
+    """
     try:
         with closing(Client(endpoint)) as client:
             client.retry(partial(client.call, "REDRAFT", "BACKUP-VERIFIED", unix_ms))
@@ -280,7 +283,7 @@ def verify(
 
 
 def parse_time(text: str) -> int | None:
-    """Return the Unix time in milliseconds; None for `latest`."""
+    """Parse a restore target into Unix milliseconds.  Return None for `latest`."""
     if text.lower() == LATEST:
         return None
     try:
@@ -359,7 +362,7 @@ def _replay(state: BackupState, directories: Sequence[Location], to_ms: int | No
 
 @contextmanager
 def file_errors(directory: Location) -> Iterator[None]:
-    """Turn failures of files and of memory into sentences."""
+    """Convert OSError and MemoryError into a BackupError with a readable message."""
     try:
         yield
     except OSError as error:

@@ -68,7 +68,8 @@ def export_command(
                 fsync_path(written)
                 written.replace(final)
                 fsync_path(final.parent)
-            else:  # it can't be streamed, because the version in its header is known last
+            # The RDB file can't be streamed, because the version in its header is known only at the end.
+            else:
                 with written.open("rb") as source, closing(Upload(final, written.stat().st_size)) as upload:
                     shutil.copyfileobj(source, upload)
                     upload.finish()

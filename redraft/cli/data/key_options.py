@@ -1,4 +1,4 @@
-"""The options that give a command its encryption keys; `Keys(recipients, identities)` takes their values."""
+"""The --recipient and --identity options, which give a command its encryption keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from redraft.cli.client.local_path import LocalPath
 def _refuse_empty(
     _context: click.Context, _option: click.Parameter, keys: tuple[str, ...]
 ) -> tuple[str, ...]:
-    """Click ignores an empty variable, so a script that failed to look up its key would not encrypt."""
+    """Reject an empty REDRAFT_RECIPIENT.
+
+    Click ignores empty variables, so a script that failed to look up its key would silently skip encryption.
+    """
     if not keys and "REDRAFT_RECIPIENT" in os.environ:
         raise click.UsageError("REDRAFT_RECIPIENT is empty: set it to a public key, or unset it.")
     return keys

@@ -7,6 +7,6 @@ from redraft.storage.archive.locations import location_of
 
 
 class PathOrUrl(LocalPath):
-    """Also accepts a URL in an object store, and converts to a `Location`."""
+    """A click parameter type that converts a local path or an object store URL to a `Location`."""
 
     parse = staticmethod(location_of)

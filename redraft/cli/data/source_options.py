@@ -38,14 +38,14 @@ source_options: Final = KeptOptions({f"--source-{name}": details for name, detai
 
 
 def is_server(source: str) -> bool:
-    """Whether SOURCE is a URL other than that of a bucket, or HOST:PORT and no file."""
+    """Return whether an import source names a server: a non-bucket URL, or a HOST:PORT that is not a file."""
     return bool(re.match(r"(?is)(?!\s*(s3|gs|az)://).*://", source)) or (
         bool(re.fullmatch(r"[^/]+:\d+", source)) and not os.path.lexists(source)
     )
 
 
 def source_endpoint(source: str, timeout_s: float, options: dict[str, Any]) -> Endpoint:
-    """Return how to reach the server.  Messages don't repeat the URL, as it may have a password."""
+    """Return the source server's endpoint.  Error messages omit the URL, which may contain a password."""
     wrong = click.BadParameter(
         "expected redis://[USER@]HOST[:PORT], or rediss:// for TLS", param_hint="SOURCE"
     )

@@ -1,7 +1,7 @@
 """`redraft verify`: checks on a running cluster that no acknowledged write is lost and no read is stale.
 
-Exit code 1 means a violation and nothing else: whatever keeps the command from telling, even a bug, gives 3.
-The run has a thread of its own, so that this one can show progress and answer signals while that one waits.
+Exit code 1 always means a violation.  Anything that prevents a verdict, even a bug, gives exit code 3.  The
+workload runs in a separate thread, so that the main thread can show progress and handle signals.
 """
 
 from __future__ import annotations
@@ -147,7 +147,8 @@ def _endpoints(texts: Sequence[str], timeout_s: float) -> list[Endpoint]:
     try:
         if is_default["addresses"] and (own := choose_node(context, None, tls=has_tls_options())):
             endpoint = node_endpoint(parse_address(own), timeout_s)
-            login = endpoint.login_elsewhere if is_default["node_dir"] else endpoint.login  # for all nodes
+            # Unless --node-dir was given, use a login that is valid on all nodes.
+            login = endpoint.login_elsewhere if is_default["node_dir"] else endpoint.login
             return [_of_run(dataclasses.replace(endpoint, login=login or ()))]
         names = dict.fromkeys(address.client for text in texts for address in parse_addresses(text))
         if not 1 <= len(names) <= IN_USE_MAX:
@@ -158,14 +159,14 @@ def _endpoints(texts: Sequence[str], timeout_s: float) -> list[Endpoint]:
 
 
 def _of_run(endpoint: Endpoint) -> Endpoint:
-    """A node that is restarted during the run gives its local user a new password."""
+    """Adapt an endpoint to reread the local user's password, which changes if the node restarts."""
     given = given_credentials(endpoint.address)
     directory = given.directory if given and endpoint.login[:1] == (given.user,) else None
     return dataclasses.replace(endpoint, role="server", password_file=directory and directory / LOCAL_LOGIN)
 
 
 def _writable(path: Path) -> Path:
-    """Find out now, and not after hours."""
+    """Check that the report file can be written, before starting a run that may take hours."""
     if not (
         os.access(path, os.W_OK)
         if path.exists()
@@ -191,7 +192,7 @@ def _remove(endpoints: Sequence[Endpoint], run_id: str) -> int:
 
 @contextmanager
 def _counted_signals() -> Iterator[list[int]]:
-    """Collect the signals that ask for an end.  SIGHUP stays ignored under nohup."""
+    """Yield a list that collects termination signals.  SIGHUP stays ignored under nohup."""
     received: list[int] = []
     numbers = [signal.SIGINT, signal.SIGTERM]
     numbers += [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN)
@@ -204,7 +205,7 @@ def _counted_signals() -> Iterator[list[int]]:
 
 
 def _follow(run: Run, duration_s: int, rate: int, signals: list[int]) -> Result:
-    """Carry out a run, and show its progress."""
+    """Run the verification and show its progress."""
     warnings = run.prepare()
     how_long = f"for {duration_s} s; Ctrl-C ends it early" if duration_s else "until Ctrl-C"
     _say(
@@ -217,7 +218,7 @@ def _follow(run: Run, duration_s: int, rate: int, signals: list[int]) -> Result:
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(run.run)
         try:
-            with suppress(OSError):  # the terminal may be gone
+            with suppress(OSError):  # The terminal may have been closed.
                 _show_load(run, future, duration_s, signals)
         finally:
             run.end_load()
@@ -232,12 +233,12 @@ def _follow(run: Run, duration_s: int, rate: int, signals: list[int]) -> Result:
                 run.give_up()
             if len(signals) > earlier + 1:
                 _say(f"INCONCLUSIVE: Interrupted. The keys are left behind. {run.how_to_remove()}")
-                os._exit(Verdict.INCONCLUSIVE.value)  # a normal exit would wait for the thread
+                os._exit(Verdict.INCONCLUSIVE.value)  # A normal exit would wait for the worker thread.
         return future.result()
 
 
 def _show_load(run: Run, future: Future[Result], duration_s: int, signals: list[int]) -> None:
-    """Return when the load is to end."""
+    """Show the workload's progress until the time is up, a signal arrives or the run ends."""
     began, told, result = run.now(), 0, run.result
     with Progress("Verifying", duration_s or None, "seconds") as progress:
         while not (signals or wait([future], POLL_S).done or 0 < duration_s <= run.now() - began):
@@ -253,7 +254,10 @@ def _show_load(run: Run, future: Future[Result], duration_s: int, signals: list[
 
 
 def _conclude(result: Result, path: Path | None, as_json: bool) -> int:
-    """Write the report first: Ctrl-C may have ended the program that reads the output."""
+    """Write the HTML report, print the verdict and return the exit code.
+
+    The report comes first, because Ctrl-C may have killed the program that reads standard output.
+    """
     note = ""
     if path is not None:
         try:

@@ -1,1 +1,1 @@
-"""`redraft pod`: the only part of redraft that knows Kubernetes.  `life` has the rules."""
+"""`redraft pod`: the only part of redraft that knows Kubernetes.  Start with the rules in `life.py`."""

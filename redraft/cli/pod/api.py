@@ -1,8 +1,8 @@
-"""Reads what a pod needs from the Kubernetes API: its StatefulSet, that one's volume claims, and its Node.
+"""Reads a pod's StatefulSet, volume claims and Node from the Kubernetes API.
 
-Nothing is ever written, so the service account needs only `get` and `list`.  A request names no resource
-version, which makes the API server answer with the newest state.  The token goes to the API server alone: no
-proxy is used, and no redirect is followed.
+Nothing is ever written, so the service account needs only `get` and `list`.  Requests specify no resource
+version, so the API server returns the newest state.  The token is sent only to the API server: no proxy is
+used, and no redirect is followed.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ _T = TypeVar("_T")
 
 
 class ApiError(RedraftError):
-    """The API server has not answered the question."""
+    """A request to the Kubernetes API server failed."""
 
 
 class DeniedError(ApiError):
-    """The API server refuses the service account."""
+    """The Kubernetes API server denied access to the pod's service account."""
 
 
 class Scale(NamedTuple):
-    """The size of a StatefulSet, in ordinals of pods."""
+    """The size of a StatefulSet, as ranges of pod ordinals."""
 
     wanted: range
-    """Empty if it is scaled to zero, being deleted, or gone."""
+    """The ordinals of the desired pods.  Empty if the StatefulSet is scaled to zero or deleted."""
     existing: range
-    """`wanted`, extended by as many pods as are still terminating after a scale-down."""
+    """The ordinals of the desired pods and of those still terminating after a scale-down."""
 
 
 GONE: Final = Scale(range(0), range(0))
@@ -89,7 +89,7 @@ class _List(msgspec.Struct, frozen=True):
 
 
 class Api:
-    """The API server at an address.  `account` is the directory with the files `token` and `ca.crt`."""
+    """A Kubernetes API client.  `account` is the directory that contains `token` and `ca.crt`."""
 
     def __init__(self, address: Address, account: Path, namespace: str, stateful_set: str) -> None:
         self._address = address
@@ -110,7 +110,8 @@ class Api:
     async def claimed(self) -> set[int]:
         """Return the ordinals that have a volume claim, with or without a pod; raises ApiError."""
         owner = await self._get(self._stateful_set, _StatefulSet)
-        labels = owner.spec.selector.match_labels if owner else {}  # Kubernetes copies them to each claim
+        # Kubernetes copies the selector's labels to each volume claim.
+        labels = owner.spec.selector.match_labels if owner else {}
         query = urlencode({"labelSelector": ",".join(map("=".join, labels.items()))})
         claims = await self._get(f"{self._claims}?{query}", _List)
         if claims is None:
@@ -126,7 +127,7 @@ class Api:
         return found.metadata.labels
 
     async def _get(self, path: str, kind: type[_T]) -> _T | None:
-        """Return the object at a path, None if there is none."""
+        """Return the Kubernetes object at an API path, or None if it doesn't exist."""
         api = f"The Kubernetes API at {self._address.client}"
         try:
             with trio.fail_after(TIMEOUT_S):
@@ -149,7 +150,7 @@ class Api:
             raise ApiError(f"{api} sent an unusable response for {path} ({error}).") from None
 
     def _request(self, path: str) -> tuple[int, bytes]:
-        """Both files are read each time, because the kubelet replaces them."""
+        """Send a GET request.  The token and CA files are reread each time, as the kubelet rotates them."""
         token = read_text(self._account / "token", "The service account's token").strip()
         if not (token.isascii() and token.isprintable()):
             raise ConfigError(f"{self._account / 'token'} is not the token of a service account.")

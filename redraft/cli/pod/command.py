@@ -1,4 +1,4 @@
-"""`redraft pod`: its options and signals.  It is the first process of a container."""
+"""The options and signal handling of `redraft pod`, which runs as a container's first process."""
 
 from __future__ import annotations
 
@@ -159,7 +159,10 @@ async def _run(life: Pod, server: Server) -> int:
 
 
 async def _take_signals(life: Pod, server: Server, task_status: trio.TaskStatus[None]) -> None:
-    """A second SIGTERM changes nothing: a kubelet that was restarted may send one during a hand-over."""
+    """Handle the pod's signals.
+
+    A second SIGTERM is ignored, because a restarted kubelet may send one while replicas are still moving.
+    """
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()
         async for number in signals:

@@ -1,32 +1,33 @@
-"""The life of a pod: when its server starts, which members are removed, and when the server may stop.
+"""The lifecycle of a pod: when its server starts, which members are removed, and when the server may stop.
 
-Kubernetes tells a pod only that it has to end.  The reason follows from the StatefulSet, which every pod
-polls.  No state is kept here that matters after a crash: a removal is in the cluster's topology.
+Kubernetes tells a pod to terminate, but not why.  Every pod infers the reason by polling the StatefulSet.  A
+pod is *wanted* if the StatefulSet's desired size includes its ordinal.  No state here needs to survive a
+crash, because removals are recorded in the cluster's topology.
 
 Starting
 1. A wanted pod gives its server the list of all pods, and the server resumes, joins or bootstraps.  The list
-   includes pods that are still terminating, as they may be the only ones that have the cluster's data.  For
-   the same reason, a pod that is not a member also lists the ordinals that have only a volume claim.
-2. A member also starts if its pod is not wanted, since it has replicas to hand over, or if the API does not
-   answer.  It gets no list then, so it can only resume.  Any other pod waits.
-3. A server that is not a member yet is started again when the list changes.
+   includes terminating pods, which may be the only ones with the cluster's data.  For the same reason, a pod
+   that is not a member also lists the ordinals that have only a volume claim.
+2. A member also starts if its pod is unwanted, since it has replicas to hand over, or if the API is
+   unavailable.  It then gets no list, so it can only resume.  Any other pod waits.
+3. A server that is not yet a member is restarted when the list changes.
 
 Scaling down
-4. Every pod asks for the removal of the members whose pods are not wanted, whether those run or not.  It
-   names them all in one command, so they get no replicas from each other.  The cluster refuses unless each
-   group has a living majority before and after, so no last copy is given up.  It also refuses if the
-   other pods have no room for the replicas.
-5. Only a fresh answer of the API leads to a removal, and only one that wants at least one pod.  The members
-   are read before it, so a node that joins after a scale-up is never judged by the old size.
+4. Every pod requests the removal of the members whose pods are unwanted, whether or not they are running.
+   One command names them all, so that they receive no replicas from each other.  The cluster refuses unless
+   each group has a live majority before and after, so the last copy of data is never lost.  It also refuses
+   if the other pods have no room for the replicas.
+5. A removal requires a fresh API response that wants at least one pod.  The members are read before that
+   response, so a node that joins after a scale-up is never compared with the old size.
 
 Stopping, `stop_delay_s` after SIGTERM
 6. If the StatefulSet is gone or scaled to zero, the server stops at once.  It also stops if the API has
-   refused the pod for `DENIED_S`: `helm uninstall` deletes the service account too.  But a refusal may
-   also be an expired token, so a pod that is leaving goes on for as long as a pod that stays is alive.
-7. A pod that is not wanted, or whose removal has begun, serves until it is removed; the server then ends by
-   itself.  A removal can't be cancelled.  If the pod is wanted again, its successor joins as a new node.
-8. Otherwise this is a restart, which keeps the member.  It waits until the node is safe to stop, and until
-   the API has confirmed that the pod is wanted, but no longer than `stop_timeout_s`.
+   denied access for `DENIED_S`, because `helm uninstall` deletes the service account too.  The cause may
+   instead be an expired token, so a leaving pod keeps running as long as any wanted pod is alive.
+7. A pod that is unwanted, or whose removal has begun, serves until it is removed, and the server then exits
+   by itself.  A removal can't be cancelled.  If the pod is wanted again, its successor joins as a new node.
+8. Otherwise the pod is being restarted, and remains a member.  It waits up to `stop_timeout_s` until the node
+   is safe to stop and the API has confirmed that the pod is wanted.
 """
 
 from __future__ import annotations
@@ -49,10 +50,13 @@ from redraft.cli.serve.lifetimes import move_on_when
 from redraft.tools.status import NodeRow
 
 DENIED_S: Final = 5.0
-"""An API server that has just started may refuse requests for a moment."""
+"""How long the Kubernetes API must deny access before a terminating pod assumes an uninstall.
+
+An API server that has just started may deny requests briefly.
+"""
 STOPPING_INTERVAL_S: Final = 1.0
 MEMBERS_INTERVAL_S: Final = 60.0
-"""How often the members are read while the StatefulSet keeps its size and none has to be removed."""
+"""How often a pod checks the cluster's members while the StatefulSet is stable and no removal is due."""
 
 
 log = logging.getLogger("redraft.pod")
@@ -60,7 +64,7 @@ log = logging.getLogger("redraft.pod")
 
 @dataclass(frozen=True)
 class Options:
-    """What `redraft pod` is told about its pod; its help describes each."""
+    """The command-line options of `redraft pod`, which its help text describes."""
 
     ordinal: int
     addresses: Addresses
@@ -80,19 +84,19 @@ class Pod:
         self._server = server
         self._terminated = trio.Event()
         self._scale: Scale | None = None
-        """The API's last answer."""
+        """The size of the StatefulSet when it was last read successfully."""
         self._api_error = ""
-        """Why the last request failed, "" if it did not."""
+        """The error from the last attempt to read the StatefulSet, or "" if the attempt succeeded."""
         self._denied_since_s = math.inf
         self._own_nodes: set[int] = set()
-        """The ids of this pod's members, as last read: one for each process."""
+        """The last known node IDs of this pod, one for each process."""
         self._leaving_nodes: set[int] = set()
         self._living_pods: set[int] = set()
-        """The ordinals of the pods with a member that is alive and not leaving, as last read."""
+        """The ordinals of the pods last known to have a live node that is not being removed."""
         self._said: dict[str, str] = {}
 
     def terminate(self) -> None:
-        """Take note that Kubernetes wants the pod to end."""
+        """Record that Kubernetes has asked the pod to terminate."""
         self._terminated.set()
 
     async def run(self) -> int:
@@ -118,7 +122,10 @@ class Pod:
     # ---- starting ----
 
     async def _until_may_start(self) -> tuple[list[int], str]:
-        """Return the ordinals to list, and the locality (rules 1 and 2)."""
+        """Wait until the server may start.
+
+        Return the pod ordinals for its node list, and its locality (rules 1 and 2).
+        """
         while True:
             scale = await self._read_scale()
             locality = await self._read_locality() if scale is not None else None
@@ -135,7 +142,7 @@ class Pod:
         return list(scale.existing) if scale is not None and self._options.ordinal in scale.wanted else []
 
     async def _read_pods_and_claims(self, scale: Scale | None) -> list[int] | None:
-        """Return the ordinals that may have the cluster's data, None if the API does not tell them now."""
+        """Return the ordinals of the pods that may hold the cluster's data, or None if the API fails."""
         pods = self._pods(scale)
         if not pods:
             return pods
@@ -162,14 +169,17 @@ class Pod:
             return None
 
     def _previous_locality(self) -> str:
-        """Without the labels, the locality of the last start holds if that was on the same node."""
+        """Return the locality to use when the Kubernetes node's labels are unavailable.
+
+        The saved locality still applies if the pod is on the same Kubernetes node as before.
+        """
         host, previous = locality_of(self._options.node, {}, {}), self._server.previous_locality()
         return previous if is_within(previous, host) else host
 
     # ---- running ----
 
     async def _watch(self, listed: list[int]) -> None:
-        """Remove members that are not wanted.  Returns only if the server needs another list (rule 3)."""
+        """Keep removing scaled-down members.  Return only if the server needs a new node list (rule 3)."""
         checked, checked_s = None, -math.inf
         while True:
             await trio.sleep(self._options.interval_s)
@@ -185,7 +195,10 @@ class Pod:
                 checked, checked_s = await self._remove_unwanted(), trio.current_time()
 
     async def _remove_unwanted(self) -> Scale | None:
-        """Apply rules 4 and 5.  Returns the size of the StatefulSet if no member is beyond it."""
+        """Request the removal of members whose pods were scaled away (rules 4 and 5).
+
+        Return the StatefulSet's size if there is known to be no such member, or else None.
+        """
         members = await self._read_members()
         scale = await self._read_scale()
         if members is None or scale is None or not scale.wanted:
@@ -211,7 +224,7 @@ class Pod:
         return None
 
     async def _read_members(self) -> dict[int, list[NodeRow]] | None:
-        """Return the members by the ordinals of their pods, None if the server does not answer."""
+        """Return the cluster's members by pod ordinal, or None if the server doesn't respond."""
         try:
             rows = await self._server.members()
         except NoAnswerError:
@@ -229,7 +242,7 @@ class Pod:
         return members
 
     async def _read_scale(self) -> Scale | None:
-        """Return the size of the StatefulSet, None if the API does not tell it now."""
+        """Return the size of the StatefulSet, or None if the API request fails."""
         try:
             self._scale = await self._api.scale()
         except ApiError as error:
@@ -246,7 +259,7 @@ class Pod:
     # ---- stopping ----
 
     async def _until_may_stop(self) -> None:
-        """Apply rules 6 to 8."""
+        """Wait until the server of a terminating pod may stop (rules 6 to 8)."""
         options = self._options
         deadline_s = trio.current_time() + options.stop_timeout_s
         await trio.sleep(options.stop_delay_s)
@@ -276,19 +289,19 @@ class Pod:
             await trio.sleep(min(options.interval_s, STOPPING_INTERVAL_S))
 
     def _is_leaving(self) -> bool:
-        """Whether the removal of this pod has begun, or is due by the API's last answer."""
+        """Return whether this pod is being removed from the cluster, or has been scaled away."""
         if self._own_nodes and self._own_nodes <= self._leaving_nodes:
             return True
         wanted = self._scale.wanted if self._scale is not None else ()
         return bool(wanted) and self._options.ordinal not in wanted
 
     def _can_hand_over(self) -> bool:
-        """Whether this pod is leaving, and a wanted one is there to take its replicas."""
+        """Return whether this pod is leaving and a remaining pod is alive to receive its replicas."""
         wanted = self._scale.wanted if self._scale is not None else ()
         return self._is_leaving() and not self._living_pods.isdisjoint(wanted)
 
     def _say(self, topic: str, text: str, level: int = logging.INFO) -> None:
-        """Log a sentence, unless it is the last one on its topic."""
+        """Log a message, unless it repeats the previous message on the same topic."""
         if self._said.get(topic) != text:
             self._said[topic] = text
             log.log(level, "%s", text)

@@ -1,7 +1,7 @@
-"""Translates the names of Kubernetes into those of redraft: ordinals to addresses, labels to localities.
+"""Translates pod ordinals to node addresses, and Kubernetes labels to localities.
 
-Node ids play no part: they drift away from ordinals as pods leave and return.  A member belongs to the pod
-whose address it has.
+Members are matched to pods by address.  Node IDs can't be used, because they diverge from ordinals as pods
+leave and return.
 """
 
 from __future__ import annotations
@@ -46,21 +46,20 @@ class Addresses:
         self.of(0)
 
     def of(self, ordinal: int) -> Address:
-        """Return the address of a pod."""
         return parse_address(self._template.replace(ORDINAL, str(ordinal)))
 
     def ordinal_of(self, member: NodeRow) -> int | None:
-        """Return the ordinal of a member's pod, None for a member outside the StatefulSet."""
+        """Return the ordinal of a member's pod, or None for a member outside the StatefulSet."""
         address = parse_address(member.address)
         found = self._pattern.fullmatch(address._replace(port=address.port - member.process).client)
         return int(found[1]) if found else None
 
 
 def locality_of(node: str, labels: Mapping[str, str], tiers: Mapping[str, str]) -> str:
-    """Return the locality of the pods on a Kubernetes node; raises ConfigError.
+    """Return the locality of the pods on a Kubernetes node.  Raises ConfigError.
 
-    `tiers` names the label of each tier; one that the node lacks is left out.  The node itself is the
-    narrowest tier, so pods that share it share a failure domain.
+    `tiers` maps each locality tier to a node label, and tiers whose label is missing are omitted.  The node
+    itself is the narrowest tier, so pods on one node share a failure domain.
     """
     found = [(tier, labels[label]) for tier, label in tiers.items() if labels.get(label)]
     return parse_locality(
@@ -69,7 +68,7 @@ def locality_of(node: str, labels: Mapping[str, str], tiers: Mapping[str, str]) 
 
 
 def _shortened(name: str) -> str:
-    """The name of a Kubernetes node may be longer than that of a tier; a checksum keeps such names apart."""
+    """Truncate a name that is too long for a locality tier, adding a checksum to keep it distinct."""
     if len(name) <= NAME_CHARACTERS_MAX:
         return name
     checksum = f"-{zlib.crc32(name.encode()):08x}"

@@ -1,7 +1,7 @@
-"""The `redraft server` of a pod: a child process, and what it is asked.
+"""Runs and queries a pod's `redraft server` child process.
 
-Questions go through a Unix socket, as the local user.  So they need no quorum, and work whatever the
-passwords and certificates of the client ports are.  Must not know Kubernetes.
+Queries use a Unix socket and the local user, so they need no quorum and don't depend on the passwords and
+certificates of the client ports.  This module must not depend on Kubernetes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ log = logging.getLogger("redraft.pod")
 
 
 class Server:
-    """A server with the settings of `config`, which it reads from the same environment."""
+    """A pod's server process.  The child reads the settings in `config` from the inherited environment."""
 
     def __init__(self, config: Config, socket_path: Path) -> None:
         self._config = config
@@ -52,16 +52,20 @@ class Server:
         self._file_versions = self._read_file_versions()
 
     def is_member(self) -> bool:
-        """Whether the data directory belongs to a cluster, as far as it knows."""
+        """Return whether the data directory records that the node belongs to a cluster."""
         return is_formed(self._config.dir)
 
     def previous_locality(self) -> str:
-        """Return the locality that the node had when it last ran, "" if that is not known."""
+        """Return the locality that the node had when it last ran, or "" if unknown."""
         topology, own = saved_topology(self._config.dir), self._config.own_address.client
         return next((node.locality for node in topology.nodes if node.address == own), "") if topology else ""
 
     def start(self, cluster: Sequence[Address], locality: str) -> None:
-        """Start the process.  With an empty `cluster` it can only resume; a configured locality wins."""
+        """Start the server process.
+
+        With an empty `cluster`, the server can only resume an existing membership.  A locality in the
+        settings overrides `locality`.
+        """
         flags = {
             "advertise": self._config.own_address,
             "cluster": ",".join(map(str, cluster)),
@@ -81,15 +85,18 @@ class Server:
         return code if code >= 0 else 128 - code
 
     def stop(self) -> None:
-        """Tell the process to hand over the groups that it leads, and to end."""
+        """Signal the server to transfer the leadership of its groups and exit."""
         self._process.signal(signal.SIGTERM)
 
     def reload(self) -> None:
-        """Tell the process to read its certificates and secrets again."""
+        """Signal the server to reload its certificates and secrets."""
         self._process.signal(signal.SIGHUP)
 
     def reload_changed_files(self) -> None:
-        """Reload if one of those files has changed: the kubelet updates a mounted Secret without a signal."""
+        """Reload the server if a certificate or secret file has changed.
+
+        The kubelet updates a mounted Secret without sending a signal.
+        """
         before, self._file_versions = self._file_versions, self._read_file_versions()
         if before != self._file_versions:
             log.info("a certificate or a cluster secret has changed: reloading")
@@ -114,10 +121,10 @@ class Server:
             raise ChangeRefusedError(f"{str(reply).removeprefix('ERR ').rstrip('.')}.")
 
     async def reason_not_to_stop(self) -> str:
-        """Return why it is worth waiting before the server stops, "" if it is not."""
+        """Return why the server isn't safe to stop yet, or "" if it is safe or waiting wouldn't help."""
         try:
             reply = await self._fetch("STATUS", "CHECK", Check.SAFE_TO_STOP.value)
-        except NotRunningError:  # it is still starting, so no group counts on it
+        except NotRunningError:  # The server is still starting, so no quorum depends on it.
             return ""
         except NoAnswerError as error:
             return str(error)

@@ -17,19 +17,19 @@ from pathlib import Path
 from typing import Any, Final
 
 NODE_COMMAND: Final = (sys.executable, "-m", "redraft", "server")
-"""Starts a node of this installation."""
+"""The command line that starts a node with the current Python interpreter."""
 LOG_TAIL_BYTES: Final = 8_192
 
 
 class ChildProcess:
-    """A process that can be started again after it has ended.  Without a `log` it shares our output."""
+    """A restartable child process.  Without a `log` file, it inherits the parent's output streams."""
 
     _popen: subprocess.Popen[bytes]
 
     def __init__(self, log: Path | None = None) -> None:
         self.log = log
         self.running = False
-        """It stays true until somebody has waited for the end."""
+        """Whether the process has been started and not yet reaped by `wait`."""
         self.exit_code: int | None = None
         self._log_start = 0
 
@@ -45,7 +45,7 @@ class ChildProcess:
 
     @property
     def pid(self) -> int:
-        """The process id of its last start."""
+        """The process ID from the most recent start."""
         return self._popen.pid
 
     def tell(self, line: bytes) -> None:
@@ -70,15 +70,15 @@ class ChildProcess:
         return self.exit_code
 
     async def ended(self) -> int:
-        """Do what `wait` does, in a Trio task."""
+        """Wait for the process to exit without blocking Trio, and return its exit code."""
         import trio  # noqa: PLC0415 - `redraft.testing.Server` starts sooner without it
 
-        own_thread = trio.CapacityLimiter(1)  # There may be more children than Trio's default allows.
+        own_thread = trio.CapacityLimiter(1)  # There may be more children than Trio's default thread limit.
         await trio.to_thread.run_sync(self._popen.wait, abandon_on_cancel=True, limiter=own_thread)
         return self.wait()
 
     def output(self, bytes_max: int = sys.maxsize) -> str:
-        """Return the log, or its end."""
+        """Return up to the last `bytes_max` bytes of the process's log file."""
         assert self.log is not None
         with suppress(FileNotFoundError), self.log.open("rb") as file:
             file.seek(max(self._log_start, file.seek(0, os.SEEK_END) - bytes_max))
@@ -86,12 +86,12 @@ class ChildProcess:
         return ""
 
     def forget_output(self) -> None:
-        """Leave what the log has so far out of `output`."""
+        """Exclude the log file's current contents from later calls to `output`."""
         self._log_start = self.log.stat().st_size if self.log and self.log.exists() else 0
 
 
 def describe_exit(code: int) -> str:
-    """Return an exit code in words."""
+    """Describe an exit code, naming the signal if the code is negative."""
     if code >= 0:
         return f"exit code {code}"
     try:

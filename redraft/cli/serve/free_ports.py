@@ -1,11 +1,11 @@
-"""Chooses free ports for a node and keeps them for it: `--port 0`, and the nodes of `redraft.testing`.
+"""Chooses and reserves free ports for a node started with `--port 0` or by `redraft.testing`.
 
-Only the client port is chosen.  The others keep their usual distances from it, so that `HOST:PORT` is all
-that `--join` needs, and a restart finds them again.
+Only the client port is chosen.  The other ports keep their usual offsets from it, so `--join` needs only
+`HOST:PORT`, and a restart uses the same ports.
 
-There is no race, because a port is bound from the moment it is chosen.  The socket that holds it does not
-listen, and has SO_REUSEADDR.  On Linux the node can then bind the port too, and connections are refused while
-it is down, but the port goes neither to another search nor to an outgoing connection.
+There is no race, because a port is bound from the moment it is chosen.  The reserving socket has SO_REUSEADDR
+and doesn't listen.  On Linux the node can then bind the port too, and connections are refused while the node
+is down, but neither another search nor an outgoing connection can take the port.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from redraft.base.system_cores import usable_cores
 from redraft.node.transport.listening import bind_all
 
 CLIENT_PORTS: Final = range(32_768, PORT_MAX - PEER_PORT_OFFSET - PROCESSES_MAX)
-"""Where Linux has its own temporary ports, so that no well-known service is in the way."""
+"""The candidate client ports.  They lie in Linux's ephemeral range, to avoid well-known services."""
 ATTEMPTS_MAX: Final = 200
 _DERIVED: Final = ("primary_port", "replica_port", "peer_port")
 
 
 @contextmanager
 def free_port(host: str, ports_for: Callable[[int], Iterable[int]]) -> Iterator[int]:
-    """Choose a client port, and hold all `ports_for` it until the block ends; raises AddressError."""
-    chance = random.Random()  # not the shared generator, which a test may have seeded
+    """Yield a free client port, and reserve all of `ports_for(port)` in the block.  Raises AddressError."""
+    chance = random.Random()  # Avoid the shared generator, which a test may have seeded.
     for _ in range(ATTEMPTS_MAX):
         port = chance.choice(CLIENT_PORTS)
         if held := _hold(host, ports_for(port), exclusive=True):
@@ -65,11 +65,11 @@ def _hold(host: str, ports: Iterable[int], *, exclusive: bool) -> ExitStack | No
 
 @contextmanager
 def with_free_ports(settings: Mapping[str, Any], last: Address | None) -> Iterator[Config]:
-    """Return the configuration of a node whose `listen` has port 0, and hold its ports in the block.
+    """Yield the configuration of a node that listens on port 0, with its ports chosen and reserved.
 
-    `last` is the address that its data directory belongs to.  The node keeps that port if it can, and
-    otherwise moves, but never from another host: that directory may be a copy.  Raises ConfigError or
-    AddressError.
+    `last` is the address recorded in the data directory.  The node reuses that port if it is free, and
+    otherwise changes its address.  A change from another host is never automatic, because the directory may
+    be a copy.  Raises ConfigError or AddressError.
     """
     listen, advertise = settings["listen"], settings.get("advertise")
     if settings.get("cluster"):
@@ -85,7 +85,7 @@ def with_free_ports(settings: Mapping[str, Any], last: Address | None) -> Iterat
     def ports_for(port: int) -> set[int]:
         return _derived_ports(config_for(port), settings)
 
-    # Not exclusive, since the connections of the last run may still be in TIME_WAIT.
+    # Bind non-exclusively, because the last run's connections may still be in TIME_WAIT.
     if last is not None and (held := _hold(listen.host, ports_for(last.port), exclusive=False)):
         with held:
             yield config_for(last.port)
@@ -96,7 +96,10 @@ def with_free_ports(settings: Mapping[str, Any], last: Address | None) -> Iterat
 
 
 def _derived_ports(config: Config, settings: Mapping[str, Any]) -> set[int]:
-    """Return the ports that follow from the client port: no choice helps if a given one is in use."""
+    """Return the client port and the ports derived from it.
+
+    Explicitly configured ports are omitted, because choosing another client port wouldn't change them.
+    """
     configs = [config]
     if config.processes:
         count = min(usable_cores(), PROCESSES_MAX) if config.processes == AUTO else config.processes

@@ -33,7 +33,7 @@ async def move_on_when(wait: Callable[[], Awaitable[object]]) -> AsyncIterator[N
 
 
 async def until_stdin_closes() -> None:
-    """In a child: return when the parent has ended."""
+    """Wait until standard input closes, which tells a child process that its parent has exited."""
     descriptor = sys.stdin.fileno()
     while True:
         await trio.lowlevel.wait_readable(descriptor)
@@ -42,7 +42,7 @@ async def until_stdin_closes() -> None:
 
 
 def notify_systemd(state: str) -> None:
-    """Tell systemd, if the unit has `Type=notify`."""
+    """Send a state notification to systemd, if the unit has `Type=notify`."""
     if address := os.environ.get("NOTIFY_SOCKET"):
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)

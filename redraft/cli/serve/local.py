@@ -29,9 +29,10 @@ from redraft.cli.serve.port_checks import check_ports
 START_POLL_S = 0.05
 CHANGES_POLL_S = 1.0
 SLOW_START_S = 15.0
-SETTLE_S = 5.0  # after the start, leaders spread over the nodes; these changes are not reported
+SETTLE_S = 5.0  # Status changes aren't reported for this long after startup, while leaders rebalance.
 STOP_S = 20.0
-DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same Ctrl-C
+# Signals this close together count as one, because a terminal and a supervisor may both forward one Ctrl-C.
+DOUBLE_SIGNAL_S = 0.5
 
 
 @click.command()
@@ -117,8 +118,6 @@ def _extra_settings(config_file: Path | None) -> dict[str, object]:
 
 
 class LocalCluster:
-    """The nodes of one `redraft local`."""
-
     def __init__(
         self, directory: LocalDirectory, console: Console, command: Sequence[str], http_port: int = 0
     ) -> None:
@@ -153,7 +152,7 @@ class LocalCluster:
             background.start_soon(self._report)
 
     async def _watch(self, node: LocalNode) -> None:
-        """Wait for a node's process to end, and report it."""
+        """Wait for a node's process to exit, and report an unexpected or unclean exit."""
         code = await node.ended()
         if not self._stopping:
             self._report_death(node, code)
@@ -174,7 +173,7 @@ class LocalCluster:
             self._stop_nodes()
 
     async def _report(self) -> None:
-        """Show the nodes until all are ready, and then what changes."""
+        """Show the nodes' states until all are ready, and then report changes in the cluster."""
         with trio.move_on_after(SLOW_START_S) as patience:
             await self._until_ready()
         if patience.cancelled_caught:

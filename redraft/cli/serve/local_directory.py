@@ -1,7 +1,7 @@
-"""The directory of `redraft local`, from which the same command continues a cluster.
+"""The directory of `redraft local`, which holds everything needed to restart the cluster.
 
 DIR/local.json    the flags of the first start: nodes, initial groups, engine, first port
-DIR/local.lock    locked while `redraft local` runs here; has its pid
+DIR/local.lock    locked while `redraft local` runs here; contains its PID
 DIR/secret        the cluster secret, created at the first start, readable by its owner only
 DIR/node-N.toml   the settings of node N for `redraft server --config`, written at each start
 DIR/node-N.log    the log messages of node N
@@ -34,7 +34,7 @@ SHAPE_FILE = "local.json"
 LOCK_FILE = "local.lock"
 FORMAT = 1
 OWN_SETTINGS = ("listen", "advertise", "cluster", "cluster_secret_file", "dir", "engine", "groups")
-"""Settings that `redraft local` sets; its nodes get others from --config and the environment."""
+"""The settings that `redraft local` chooses.  Other settings come from --config and the environment."""
 PORT_SETTINGS = (
     "processes",
     "primary_port",
@@ -44,9 +44,9 @@ PORT_SETTINGS = (
     "tls_replica_port",
     "plain_ports",
 )
-"""These follow from the client ports, one for each node."""
+"""The settings that `redraft local` rejects, because it derives each node's ports from one client port."""
 LISTENERS = ("http_port", "https_port", "tls_port", "sentinel_port", "sentinel_replica_port", "unixsocket")
-"""The nodes get these ports one after the other, and only the first gets the Unix socket."""
+"""The optional listener settings.  Nodes get consecutive ports, and only the first gets the Unix socket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +71,12 @@ class ClusterShape:
 
 
 class LocalDirectory:
-    """The directory, locked by this process; `new` if it has no cluster yet."""
+    """A local cluster's directory, locked by this process.  `new` is true if it holds no cluster yet."""
 
     def __init__(self, path: Path, flags: Mapping[str, Any]) -> None:
-        """Lock the directory and read the cluster's shape, or take it from the flags (None: not given).
+        """Lock the directory and read the cluster's saved parameters, or use `flags` for a new cluster.
 
-        Raises DirectoryError or ConfigError.  Writes nothing but the lock.
+        A flag is None if it wasn't given.  Only the lock is written.  Raises DirectoryError or ConfigError.
         """
         given = {name: value for name, value in flags.items() if value is not None}
         contents = _contents(path)
@@ -122,7 +122,7 @@ class LocalDirectory:
         ]
 
     def save(self, extra: Mapping[str, object]) -> None:
-        """Write the secret and the shape if they are new, and the settings of every node."""
+        """Write every node's settings file, and the cluster's secret and parameters if they are new."""
         if not self._secret.exists():
             _write(self._secret, secrets.token_hex(32) + "\n", mode=0o600)
         if self.new:
@@ -138,7 +138,7 @@ class LocalDirectory:
         addresses = self.shape.addresses
         groups = (
             {"groups": self.shape.groups} if self._groups_given else {}
-        )  # the controller may split groups
+        )  # Leaving `groups` unset lets the controller choose the number of groups.
         budget = max(system_memory().budget(0) // self.shape.nodes, MEMORY_BUDGET_BYTES_MIN)
         return {
             "memory_budget": budget,
@@ -157,7 +157,7 @@ def _own_listeners(number: int, extra: Mapping[str, object]) -> dict[str, object
     for name in LISTENERS:
         setting = SETTING_BY_NAME[name]
         given = extra.get(name)
-        if name != "http_port":  # its flag has read the variable, and overrides it
+        if name != "http_port":  # The --http-port flag has already read its variable, and takes priority.
             given = os.environ.get(setting.variable, given)
         if given and (value := setting.read(given)):
             own[name] = value + number - 1 if isinstance(value, int) else str(value) * (number == 1)
@@ -172,7 +172,7 @@ def ignored_variables() -> list[str]:
 
 
 def node_environment() -> dict[str, str]:
-    """Return the environment without the variables that a node's file of settings replaces."""
+    """Return the environment for a node, without variables that would override its generated settings."""
     replaced = {SETTING_BY_NAME[name].variable for name in (*OWN_SETTINGS, *LISTENERS)}
     replaced |= {"REDRAFT_CONFIG", *ignored_variables()}
     return {name: value for name, value in os.environ.items() if name not in replaced}

@@ -1,4 +1,4 @@
-"""A node of `redraft local`: its process, and what it last said about itself."""
+"""A node of `redraft local`: its process and its latest status report."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ANSWER_TIMEOUT_S = 2.0
 
 
 class LocalNode(ChildProcess):
-    """The node with this number in a directory.  It has no `report` until it has answered."""
+    """A node process of a local cluster.  `report` is None until the node first responds."""
 
     def __init__(self, directory: LocalDirectory, number: int) -> None:
         super().__init__(directory.log_of(number))
@@ -38,9 +38,9 @@ class LocalNode(ChildProcess):
         return self.running and self.report is not None and self.report.ready
 
     async def update_report(self) -> None:
-        """Fetch the node's report; keep the last one if it does not answer."""
+        """Fetch the node's status report.  Keep the previous report if a running node doesn't respond."""
         login = None
-        with suppress(ConfigError):  # the node has not written its password yet
+        with suppress(ConfigError):  # The node may not have written its password yet.
             login = local_credentials(self._directory)
         try:
             self.report = await fetch_report(self.address, ANSWER_TIMEOUT_S, login)
@@ -49,7 +49,7 @@ class LocalNode(ChildProcess):
                 self.report = None
 
     def state(self) -> str:
-        """Return the state of the node, to be shown."""
+        """Describe the node's state for display."""
         if self.exit_code is not None:
             return f"ended: {describe_exit(self.exit_code)}"
         if self.report is None:
@@ -60,5 +60,5 @@ class LocalNode(ChildProcess):
         return "waiting for the other nodes" if alive * 2 <= len(self.report.nodes) else "electing leaders"
 
     def last_log_line(self) -> str:
-        """Return the last line that the process has logged since it was started, "" if there is none."""
+        """Return the last line that the process has logged since it started, or "" if there is none."""
         return self.output(LOG_TAIL_BYTES).rstrip().rpartition("\n")[2].strip()

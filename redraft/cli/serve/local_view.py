@@ -28,8 +28,6 @@ STYLES = {"ready": "green", "starting": "dim"}
 
 
 class LocalView:
-    """Writes to the terminal, or file, of one `redraft local`."""
-
     def __init__(
         self, console: Console, directory: LocalDirectory, nodes: Sequence[LocalNode], http_port: int = 0
     ) -> None:
@@ -41,7 +39,7 @@ class LocalView:
         self._live: Live | None = None
 
     def start(self) -> None:
-        """Print what is started, and show the state of the nodes from now on."""
+        """Announce the cluster that is starting, and on a terminal begin the live table of nodes."""
         shape = self._directory.shape
         action = "Starting a new cluster" if self._directory.new else "Restarting the cluster"
         self._line(
@@ -60,7 +58,6 @@ class LocalView:
             self._live.start()
 
     def update(self) -> None:
-        """Show the present state of the nodes."""
         if self._live is not None:
             self._live.update(self._table(), refresh=True)
             return
@@ -71,7 +68,7 @@ class LocalView:
                 self._line(Text(f"node {node.number}  {node.address.client}  {state}"))
 
     def _finish_table(self) -> None:
-        """Draw the table of nodes for the last time, if it is still redrawn."""
+        """Stop the live table of nodes, if it is active, and print its final state."""
         if self._live is not None:
             self._live.update(Text(""), refresh=True)
             self._live.stop()
@@ -108,12 +105,12 @@ class LocalView:
         )
 
     def event(self, sentence: str, style: str = "") -> None:
-        """Print an event with the time."""
+        """Print a message with a timestamp."""
         moment = datetime.now().astimezone().strftime("%H:%M:%S")
         self._line(Text.assemble((f"{moment}  ", "dim"), (sentence, style)))
 
     def print(self, sentence: str) -> None:
-        """Print a line without the time."""
+        """Print a message without a timestamp."""
         self._line(Text(sentence))
 
     def _line(self, text: Text) -> None:

@@ -1,7 +1,7 @@
-"""Log messages, on stderr or in a file: one line each, as text or JSON, with the time first.
+"""Writes log messages to standard error or a file, one line each, as text or JSON.
 
-Every layer logs to `logging.getLogger("redraft.<layer>")`.  Only a traceback, which means a bug in redraft,
-has several lines, as text.  The logger `redraft.audit` has a file of its own.
+Every layer logs to `logging.getLogger("redraft.<layer>")`.  Only a traceback in text format, which indicates
+a bug in redraft, spans several lines.  The logger `redraft.audit` has its own file.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ DIM, PLAIN = "\x1b[2m", "\x1b[0m"
 
 
 class LineFormatter(logging.Formatter):
-    """`2026-01-31T12:00:00.123Z info    wal: message`, coloured on a terminal.
+    """Formats log records as `2026-01-31T12:00:00.123Z info    wal: message`, coloured on a terminal.
 
-    A process of a machine has its number before the source: `[2] wal: message`.
+    A supervised process adds its number before the logger's name: `[2] wal: message`.
     """
 
     def __init__(self, *, coloured: bool, process: int | None = None) -> None:
@@ -56,7 +56,7 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """An object with `time`, `level`, `logger`, `pid`, `message`, and perhaps `process` and `traceback`."""
+    """Formats each log record as a JSON object."""
 
     def __init__(self, process: int | None = None) -> None:
         super().__init__()
@@ -78,10 +78,10 @@ class JsonFormatter(logging.Formatter):
 
 
 class LogFile(logging.Handler):
-    """Appends to a file; lines that it does not take go to stderr.  Raises ConfigError.
+    """A log handler that appends to a file, and falls back to stderr if a write fails.
 
-    Unlike `logging.FileHandler` it buffers nothing on a full disk, and keeps its file if it can't open the
-    next.
+    Unlike `logging.FileHandler`, it buffers nothing when the disk is full, and keeps the old file if
+    reopening fails.  Raises ConfigError if the file can't be opened.
     """
 
     def __init__(self, path: Path) -> None:
@@ -90,7 +90,7 @@ class LogFile(logging.Handler):
         super().__init__()
 
     def _open(self, mode: int = 0o640) -> io.FileIO:
-        try:  # O_NONBLOCK: the node must not wait for the reader of a pipe
+        try:  # O_NONBLOCK keeps the node from waiting for the reader of a pipe.
             return io.FileIO(
                 self._path, "a", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK, mode)
             )
@@ -98,12 +98,12 @@ class LogFile(logging.Handler):
             raise ConfigError(f"The log file {self._path} can't be opened: {error.strerror}.") from None
 
     def reopen(self) -> None:
-        """Go on in the file that has the name now; raises ConfigError."""
+        """Reopen the log file by its path, to follow a rotation.  Raises ConfigError."""
         with self._open() as fresh:
-            os.dup2(fresh.fileno(), self._file.fileno(), inheritable=False)  # atomic for other threads
+            # Other threads see the switch of files as atomic.
+            os.dup2(fresh.fileno(), self._file.fileno(), inheritable=False)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write one line."""
         try:
             line = self.format(record) + "\n"
             data = line.encode(errors="backslashreplace")
@@ -115,15 +115,14 @@ class LogFile(logging.Handler):
             self.handleError(record)
 
     def close(self) -> None:
-        """Close the file."""
         self._file.close()
         super().close()
 
 
 class AuditFile(LogFile):
-    """Writes the audit log in a thread, so that the node never waits for it, and counts the lines it loses.
+    """Writes the audit log in a thread, so that the node never blocks on it, and counts dropped lines.
 
-    The file is opened again for each line, so it can be rotated without a signal.
+    The file is reopened for each line, so it can be rotated without a signal.
     """
 
     def __init__(self, path: Path, node: str) -> None:
@@ -139,7 +138,11 @@ class AuditFile(LogFile):
         return io.FileIO(os.dup(stream), "w") if stream else super()._open(mode)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Queue a line.  Anybody can cause refusals, so they must leave room for commands with an effect."""
+        """Queue an audit record, or drop it if the queue is full.
+
+        Any client can cause refusals, so they may fill only half the queue.  This leaves room for commands
+        that had an effect.
+        """
         fields = {"time": time_of(record), "node": self._node, **cast("dict[str, Any]", record.msg)}
         if self._queue.qsize() < AUDIT_QUEUE_LINES_MAX // (
             1 if fields["outcome"] in {"ok", "unknown"} else 2
@@ -149,11 +152,11 @@ class AuditFile(LogFile):
             self.lost += 1
 
     def _write_lines(self) -> None:
-        line_break = b""  # It ends a line of which the disk has taken only a part.
+        line_break = b""  # After a partial write, this is the newline that ends the torn line.
         for fields in iter(self._queue.get, None):
             data = b"%b%b\n" % (line_break, json.dumps(fields | {"lost": self.lost}).encode())
             written = 0
-            with suppress(ConfigError, OSError, ValueError):  # The old file is better than none.
+            with suppress(ConfigError, OSError, ValueError):  # Keep the old file if reopening fails.
                 self.reopen()
             with suppress(OSError, ValueError):
                 written = self._file.write(data)
@@ -165,14 +168,14 @@ class AuditFile(LogFile):
         """Wait briefly for the queued lines, and report how many were lost."""
         self._queue.put(None)
         self._writer.join(AUDIT_CLOSE_S)
-        # If the writer hangs, the None in the queue counts for the line that it has taken.
+        # If the writer is stuck, the None left in the queue stands in for the line being written.
         if lost := self.lost + self._queue.qsize():
             logging.getLogger("redraft.server").error("the audit log has lost %d lines", lost)
         super().close()
 
 
 def start_logging(config: Config) -> None:
-    """Send log messages where the settings say; called once by a command.  Raises ConfigError."""
+    """Configure logging from the settings.  Call this once per process.  Raises ConfigError."""
     handler = LogFile(config.logfile) if config.logfile else logging.StreamHandler(sys.stderr)
     coloured = config.logfile is None and sys.stderr.isatty()
     process = None if config.machine_dir is None else config.process
@@ -191,7 +194,7 @@ def start_logging(config: Config) -> None:
 
 
 def reopen_log_file() -> None:
-    """Open the log file again, if there is one: it may have been rotated."""
+    """Reopen the log file, if there is one, in case it has been rotated."""
     for handler in logging.getLogger("redraft").handlers:
         if isinstance(handler, LogFile):
             try:

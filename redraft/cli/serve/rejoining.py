@@ -1,9 +1,9 @@
-"""Decides when a node with `auto_join` gives up its identity, and comes back as a new node.
+"""Decides when a node with `auto_join` discards its identity and rejoins as a new node.
 
-It does if its directory was restored from an older copy, or if its removal began before this start.  A node
-that is removed while it runs as a full member stops instead, for somebody wants it gone; its next start joins
-again.  The old files are set aside (`DataDirectory.retire`), and deleted once the cluster has admitted the
-new node.
+A node rejoins if its directory was restored from an older copy, or if its removal began before it started.  A
+node that is removed while running as a full member stops instead, because the removal was deliberate, and
+rejoins at its next start.  The old files are moved aside (`DataDirectory.retire`), and deleted once the
+cluster has admitted the new node.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.05
 ASK_EPOCH: Final = Forget(0)
-"""There is no node 0, so this command changes nothing, and is answered with the current epoch."""
+"""A topology command that only returns the current epoch.  It has no effect, because there is no node 0."""
 
 log = logging.getLogger("redraft.node")
 
 
 class RetiredError(RedraftError):
-    """A supervised process has set its directory aside, and needs its supervisor to join again."""
+    """A supervised process has moved its old data aside, and must be restarted to join as a new node."""
 
     exit_code = 0
 
 
 class Rejoining:
-    """What one run of a node knows about its membership."""
+    """Tracks a node's membership during one run, to decide whether it should rejoin after an error."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -47,7 +47,10 @@ class Rejoining:
 
     @contextmanager
     def open_directory(self) -> Iterator[DataDirectory]:
-        """Open the node's directory, unless it knows already that the cluster would not take it back."""
+        """Open the node's data directory.
+
+        With `auto_join`, raise an error if the directory is marked as an older copy or its node was removed.
+        """
         with closing(DataDirectory.open(self._config.dir)) as directory:
             if self._config.auto_join:
                 self._check(directory)
@@ -62,7 +65,10 @@ class Rejoining:
             raise RemovedError(f"Node {identity.member_id} was removed from the cluster.")
 
     async def watch(self, node: Node, wake: Callable[[], None]) -> None:
-        """Find out whether the node is a full member.  Its own copy of the topology may be outdated."""
+        """Record whether the node is a member that is not being removed.
+
+        The local topology may be stale, so first wait until it has reached the cluster's current epoch.
+        """
         reply = b""
         while not reply.startswith(b":"):
             await trio.sleep(POLL_S)
@@ -73,7 +79,10 @@ class Rejoining:
         self._was_full_member = own is not None and not own.leaving
 
     def retire_after(self, error: Exception) -> bool:
-        """Set the node aside if it is to come back after this error.  Raises DirectoryError."""
+        """Return whether the node should rejoin after an error, and if so move its files aside.
+
+        Raises DirectoryError.
+        """
         config, reason = self._config, reason_of(error)
         if not config.auto_join:
             return False

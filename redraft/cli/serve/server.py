@@ -1,7 +1,7 @@
-"""`redraft server`: runs one node in the foreground, or a supervisor with several (`cli.serve.supervisor`).
+"""`redraft server`: runs one node in the foreground, or several under a supervisor.
 
-Owns the process: signals, the limit of open files, logs and the exit code.  `redraft.cli.serve.wiring` builds
-the node.
+This module handles process-wide concerns: signals, the open file limit, logging and the exit code.
+`redraft.cli.serve.wiring` builds the node.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.locations import location_of
 
 _Watch = Callable[[trio.Event], Awaitable[None]]
-"""Sets the event when the process that started this one wants it to stop, or has ended."""
+"""An async function that sets the given event when the parent process requests a stop or exits."""
 _Serving = Callable[[], None]
-"""Is called once, when clients can connect."""
+"""A callback that runs once, when clients can connect."""
 
 log = logging.getLogger("redraft.server")
 
@@ -103,7 +103,7 @@ def server(
             )
         _check_archive(config)
         if config.processes:
-            Security(config)  # A mistake in the certificates is reported once, not by each process.
+            Security(config)  # Report invalid certificates once here, rather than from every process.
             with _running():
                 return supervise(config, flags, stop_with_stdin=stop_with_stdin, serving=serving)
         check_alone(config.dir)
@@ -114,7 +114,7 @@ def server(
         reason, is_json = reason_of(error), config.log_format == "json"
         if config.logfile or is_json:
             log.error("%s", reason or "the node is exiting after an internal error", exc_info=reason is None)
-        if is_json and not config.logfile:  # stderr has nothing but JSON
+        if is_json and not config.logfile:  # Standard error must contain only JSON.
             raise click.exceptions.Exit(reason.exit_code if reason else 1) from None
         raise
     return 0
@@ -123,9 +123,9 @@ def server(
 def _configure(
     flags: dict[str, str | None], file: Path | None, port: int | None
 ) -> tuple[Config, dict[str, str | None], _Serving]:
-    """Return the configuration, flags that lead to the same ports again, and what to call once they are open.
+    """Return the configuration, flags that reproduce its ports, and a callback for when they are open.
 
-    Ports that are chosen here are held until the command ends.
+    Automatically chosen ports stay reserved until the command ends.
     """
     settings = read_settings(flags, file=file, environ=os.environ, port=port)
     listen = settings["listen"]
@@ -139,7 +139,10 @@ def _configure(
 
 
 def _check_archive(config: Config) -> None:
-    """Reject a wrong URL or key before anything can show it.  The store is not asked: it may be down."""
+    """Reject an invalid archive URL or encryption key before it can appear in any output.
+
+    The object store is not contacted, because it may be down.
+    """
     try:
         location_of(str(config.archive_dir or ""))
         Keys(config.archive_recipients)
@@ -148,12 +151,12 @@ def _check_archive(config: Config) -> None:
 
 
 def _print_ports(config: Config) -> None:
-    with suppress(OSError):  # nobody reads any more; the log names the ports too
+    with suppress(OSError):  # The reader may be gone, and the ports are in the log anyway.
         os.write(sys.stdout.fileno(), f"{describe_ports(config)}\n".encode())
 
 
 def _run_supervised(supervision: Supervision) -> int:
-    """Run one process of a machine; why it ends goes to the log and to the supervisor."""
+    """Run a node under a supervisor, and report the reason for its exit to the log and the supervisor."""
     load = partial(supervision.load, os.environ)
     try:
         config = load()
@@ -181,8 +184,9 @@ def _run_supervised(supervision: Supervision) -> int:
 
 @contextmanager
 def _running() -> Iterator[None]:
-    """Keep SIGHUP from ending the process, and log a clean end."""
-    signal.signal(signal.SIGHUP, lambda *_: None)  # SIG_IGN would drop one that `main` has held back
+    """Keep SIGHUP from killing the process, and log a message after a clean shutdown."""
+    # SIG_IGN would discard a pending SIGHUP that `main` has blocked.
+    signal.signal(signal.SIGHUP, lambda *_: None)
     try:
         yield
     finally:
@@ -191,7 +195,7 @@ def _running() -> Iterator[None]:
 
 
 def _log_start(config: Config) -> None:
-    if config.process:  # what else there is to say, process 0 says
+    if config.process:  # Only process 0 logs the full startup information.
         log.info("node %s, pid %d, data directory %s", config.own_address.client, os.getpid(), config.dir)
         return
     names = ", ".join(each.client for each in config.cluster)
@@ -215,7 +219,7 @@ def _log_start(config: Config) -> None:
 
 
 def _with_possible_clients(config: Config) -> Config:
-    """Raise the limit of open files; lower `maxclients` to what it allows, as Redis does."""
+    """Raise the open file limit, and reduce `maxclients` to fit it, as Redis does."""
     open_files.raise_limit()
     possible = open_files.clients_max() * max(1, config.processes)
     if config.maxclients <= possible:
@@ -250,9 +254,10 @@ async def _run(
 async def _stop_on_signal(
     stop: trio.Event, supervision: Supervision | None, task_status: trio.TaskStatus[None]
 ) -> None:
-    """Stop cleanly at the first signal, at once at the second.
+    """Stop cleanly on the first signal, and immediately on the second.
 
-    A service manager may signal both a supervisor and its processes: they count only their own signals.
+    A service manager may signal both a supervisor and its children, so the supervisor's stop order doesn't
+    count as a first signal.
     """
     is_first = supervision is not None
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -277,9 +282,10 @@ async def _reload_on_signal(
         task_status.started()
         async for _number in signals:
             reopen_log_file()
-            try:  # in a thread, for the secret may have come from a pipe that nobody writes to any more
+            try:  # Load in a thread, because the secret's file may be a pipe that no longer has a writer.
                 security.reload(await trio.to_thread.run_sync(load, abandon_on_cancel=True))
-            except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can be started
+            # RuntimeError means that no thread could be started.
+            except (ConfigError, RuntimeError) as error:
                 log.warning("SIGHUP: reload failed: %s", error)
             else:
                 log.info("SIGHUP: reloaded certificates, TLS settings and cluster secrets")

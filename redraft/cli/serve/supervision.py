@@ -1,12 +1,12 @@
-"""What a supervisor and its processes tell each other, and the side of the process.
+"""The protocol between a supervisor and its child processes, and the child's side of it.
 
-Both write lines: the supervisor to the process's standard input, the process to a pipe of its own.
+Messages are lines.  The supervisor writes to the child's standard input, and the child to a separate pipe.
 
     supervisor   an `Assignment` in JSON; then `ping`, `leave` or `stop`.  The end of the input means `stop`.
-    process      `serving MACHINE` once clients can connect; `changed JSON` after CONFIG SET; `pong`; before
-                 it ends `removed`, `retired` (it has to join again), `signalled` or `failed SENTENCE`
+    child        `serving MACHINE` once clients can connect; `changed JSON` after CONFIG SET; `pong`; before
+                 it exits `removed`, `retired` (it must rejoin), `signalled` or `failed SENTENCE`
 
-A process that ends with exit code 0, unasked and without a last word, has got SHUTDOWN.
+If a child exits with code 0, without a `stop` order or a final message, a client has sent it SHUTDOWN.
 """
 
 from __future__ import annotations
@@ -46,25 +46,25 @@ log = logging.getLogger("redraft.server")
 
 
 class Assignment(msgspec.Struct, frozen=True):
-    """What a process has to know besides the settings."""
+    """The startup parameters that a supervisor sends to a child process."""
 
     flags: dict[str, str]
-    """Those of the command line, and the settings that must not change while the machine runs."""
+    """The supervisor's command-line flags, plus the settings that must not change while it runs."""
     file: str | None
     password: str
-    """Of the local user: the same for all processes, as any of them may get a connection."""
+    """The local user's password.  All processes share it, because a connection may reach any of them."""
     sponsor: int | None = None
-    """For a process that has to join: through which one, and the id of their machine."""
+    """The number of the sibling process through which a new process joins the cluster, if any."""
     machine: str = ""
     reports: int = -1
     """The inherited descriptor of the pipe to the supervisor."""
     unix_socket: int | None = None
-    """The inherited descriptor of the listening socket."""
+    """The inherited descriptor of the listening Unix socket."""
     changed: ChangedSettings | None = None
-    """What CONFIG SET has changed since the machine was started."""
+    """The settings that CONFIG SET has changed since the supervisor started."""
 
     def with_changes(self, text: str) -> Assignment:
-        """Return this with what a process has reported as `changed`; the highest stamps win."""
+        """Return a copy with a child's CONFIG SET changes merged in.  Each setting's newest value wins."""
         values = msgspec.json.decode(text, type=ChangedSettings).values
         values += self.changed.values if self.changed else []
         newest = {each[0]: each for each in sorted(values, key=lambda each: each[2])}
@@ -75,7 +75,7 @@ class Supervision:
     """A process's connection to its supervisor."""
 
     def __init__(self, number: int) -> None:
-        """Read the assignment; raises ConfigError."""
+        """Read the startup parameters from standard input.  Raises ConfigError."""
         self.number = number
         self._input = b""
         self._leave = trio.Event()
@@ -91,13 +91,13 @@ class Supervision:
         os.set_inheritable(self.assignment.reports, False)
 
     def load(self, environ: Mapping[str, str]) -> Config:
-        """Return this process's configuration, by the files as they are now; raises ConfigError."""
+        """Load this process's configuration, rereading the config files.  Raises ConfigError."""
         given = self.assignment
         machine = load_config(given.flags, file=Path(given.file) if given.file else None, environ=environ)
         return replace(process_config(machine, self.number, sponsor=given.sponsor), machine=given.machine)
 
     def unix_socket(self) -> socket.socket | None:
-        """Take the Unix socket that all processes accept on."""
+        """Take ownership of the inherited Unix socket on which all processes accept clients."""
         if self.assignment.unix_socket is None:
             return None
         sock = socket.socket(fileno=self.assignment.unix_socket)
@@ -106,17 +106,18 @@ class Supervision:
         return sock
 
     def say(self, word: str, text: str = "") -> None:
-        """Tell the supervisor, if it is still there."""
+        """Send a message to the supervisor, ignoring errors in case it has exited."""
         with suppress(OSError):
             line = f"{word} {' '.join(text.splitlines())}\n"
             os.write(self.assignment.reports, line.encode(errors="replace"))
 
     def say_changed(self, changed: ChangedSettings) -> None:
-        """Have the supervisor keep settings for the processes that it starts from now on."""
-        self.say(CHANGED, json.dumps(msgspec.to_builtins(changed)))  # in ASCII: no other kinds of line breaks
+        """Report CONFIG SET changes to the supervisor, which passes them to processes that start later."""
+        # `json.dumps` emits ASCII, so the text contains no Unicode line breaks.
+        self.say(CHANGED, json.dumps(msgspec.to_builtins(changed)))
 
     async def obey(self, stop: trio.Event) -> None:
-        """Carry out the supervisor's orders, and stop when it has ended."""
+        """Handle the supervisor's messages, and set `stop` when the supervisor requests it or exits."""
         while True:
             *orders, self._input = self._input.split(b"\n")
             if PING.encode() in orders:
@@ -133,7 +134,10 @@ class Supervision:
         stop.set()
 
     async def attend(self, node: Node, wake: Callable[[], None]) -> None:
-        """Report that the node serves.  When told to leave, ask for its removal until that has begun."""
+        """Tell the supervisor that the node is serving.
+
+        After a `leave` order, keep requesting the node's removal until it begins.
+        """
         self.say(SERVING, machine_of(node.topology.current, node.context.node_id))
         await self._leave.wait()
         logged = ""
@@ -147,12 +151,13 @@ class Supervision:
 
 
 def _ask_for_removal(node: Node) -> str:
-    """Submit the command, unless something speaks against it; return what does."""
+    """Request this node's removal and return "", or return the reason why it can't be removed yet."""
     topology, own = node.topology.current, node.context.node_id
     silent = tuple(
         each.node_id for each in topology.nodes if not node.heartbeat.contact(each.node_id).answers
     )
-    for each in processes_of(topology, own):  # they are to get its replicas
+    # The sibling processes must be up, because they will receive this node's replicas.
+    for each in processes_of(topology, own):
         if each.node_id in silent and each.process < node.context.config.processes and not each.leaving:
             return f"Process {each.process} (node {each.node_id}) does not answer."
     command = Remove(own, silent)

@@ -1,18 +1,18 @@
 """The supervisor of `redraft server --processes`: runs the nodes of a machine as one service.
 
-It starts them, starts them again, passes signals on, and never sees a client or a key.  What it has to
-remember is in the directory (`redraft.node.startup.machine_directory`), so it may be killed at any moment.
+The supervisor starts and restarts the nodes and forwards signals, but never handles clients or keys.  Its
+durable state is in the directory (`redraft.node.startup.machine_directory`), so it may be killed at any time.
 
 Rules:
-1. Every process that has a directory is run, also beyond the number that is set.
-2. A process that is no member waits until another one serves, and joins through that.  Only process 0 founds
-   or joins a cluster by the settings, and only if no other process is a member.
-3. Surplus processes are told to leave once all that stay are serving, if any stays.  One that was told so
-   leaves in any case; if its number is wanted again, it then joins as a new node.
-4. A directory is deleted when its process has reported its removal, if that process was surplus or leaving.
-   Other removed processes stay down, as a removed node does.  With `auto_join` a process may set its
-   directory aside instead (`redraft.cli.serve.rejoining`); it is then started again as a new one.
-5. The machine ends when no process can serve: all are removed, can't start, or wait for one of those.
+1. Every process that has a directory is started, including *surplus* processes beyond the configured count.
+2. A process that is not a member waits until a sibling is serving, and joins through that *sponsor*.  Only
+   process 0 uses the settings to bootstrap or join a cluster, and only if no other process is a member.
+3. Surplus processes are ordered to leave once all remaining processes, at least one, are serving.  The order
+   is final: if the count is raised again, the process still leaves, and then joins as a new node.
+4. The directory of a surplus or leaving process is deleted when the process reports its removal.  Other
+   removed processes stay down, like any removed node.  With `auto_join`, a process may instead move its files
+   aside (`redraft.cli.serve.rejoining`) and be restarted as a new node.
+5. The supervisor exits when no process can serve: each is removed, can't start, or is waiting for a sponsor.
 6. A process that hangs after it has begun to serve is killed (`redraft.cli.serve.watchdog`).
 """
 
@@ -60,9 +60,9 @@ from redraft.node.transport.listening import close_listener, listen_unix, reserv
 RESTART_FIRST_S: Final = 0.1
 RESTART_LAST_S: Final = 30.0
 STEADY_S: Final = 10.0
-"""A process that has served this long is started again after the shortest pause."""
+"""A process's restart backoff is reset once it has served for this many seconds."""
 _PINNED: Final = ("listen", "dir", "processes")
-"""A process that is started again reads the configuration file anew, but for these settings."""
+"""The settings that keep their original values when a restarted process rereads the config file."""
 _READ_BY_EACH: Final = ("file", "requirepass_file", "aclfile")
 
 log = logging.getLogger("redraft.supervisor")
@@ -75,7 +75,10 @@ def supervise(
     stop_with_stdin: bool,
     serving: Callable[[], None] = lambda: None,
 ) -> int:
-    """Run a machine until it is stopped, and return the exit code; raises a RedraftError if it can't run."""
+    """Run a machine's nodes until stopped, and return the exit code.
+
+    Raises RedraftError if they can't run.
+    """
     if config.processes == AUTO:
         config = replace(config, processes=min(usable_cores(), PROCESSES_MAX))
     assignment = _assignment(config, flags)
@@ -121,46 +124,49 @@ def _assignment(config: Config, flags: Mapping[str, str | None]) -> Assignment:
 
 
 def _can_be_read_again(path: Path) -> bool:
-    """Whether a child finds the same in a file: not in a pipe, nor behind a descriptor of this process."""
+    """Return whether a child can reread a file, which must not be a pipe or one of our descriptors."""
     return path.is_file() and not str(path).startswith(("/dev/fd/", "/dev/stdin", "/proc/self/"))
 
 
 class _Process(ChildProcess):
-    """The machine's process with this number, over all its starts."""
+    """A supervised process and its state, which persists across restarts."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
         self.number = number
         self.machine = ""
-        """The id of its machine while it serves, else ""."""
+        """The machine ID that the process reported, or "" while the process is not serving."""
         self.serving_since_s = 0.0
         self.sponsor: _Process | None = None
         self.is_new = False
-        """Whether it was no member when it was last started."""
+        """Whether the process was not yet a cluster member when it was last started."""
         self.waits = False
-        """Whether it waits for a sponsor."""
+        """Whether the process is waiting for a serving sibling through which to join."""
         self.orders: set[str] = set()
-        """What it was told since its start.  A ping is removed when it is answered."""
+        """The orders sent to the process since it started.  A ping is removed once it is answered."""
         self.watchdog = Watchdog()
         self.last_word = ""
         self.failure = ""
-        """Why it could not start, until it does."""
+        """The reason why the process failed to start.  Cleared once the process is serving."""
         self.removed = False
 
     def order(self, order: str) -> None:
-        """Give an order once.  So the pipe can't fill up, even if the process hangs."""
+        """Send an order unless it was already sent, so that the pipe can't fill up if the process hangs."""
         if self.running and order not in self.orders:
             self.orders.add(order)
             self.tell(order.encode())
 
     @property
     def is_no_sponsor(self) -> bool:
-        """Whether a process that joins through this one would wait in vain."""
+        """Whether siblings can't join through this process, because it is removed, failing or joining."""
         return self.last_word == REMOVED or bool(self.failure) or (self.is_new and not self.machine)
 
 
 class Supervisor:
-    """The processes of one machine; `count` of them are wanted, `numbers` includes the surplus ones."""
+    """Runs a machine's processes.
+
+    `count` is the configured number, and `numbers` also lists any processes beyond that count.
+    """
 
     def __init__(
         self,
@@ -179,12 +185,15 @@ class Supervisor:
         self._stop = trio.Event()
         self._is_ready = False
         self.on_ready: Callable[[], None] = lambda: None
-        """Is called once, when the machine begins to serve."""
+        """A callback that runs once, when the machine begins to serve."""
         self._error: RedraftError | None = None
         self._exit_code = 0
 
     async def run(self, stop_with_stdin: bool = False) -> int:
-        """Run until all processes have ended; return the exit code, or raise why none can serve."""
+        """Run until all processes have exited, and return the exit code.
+
+        Raises RedraftError if no process can serve.
+        """
         async with background_tasks() as background:
             await background.start(self._take_signals)
             if stop_with_stdin:
@@ -212,7 +221,7 @@ class Supervisor:
                 process.removed = not await self._makes_room(process)
             elif process.last_word == RETIRED:
                 for each in self._processes:
-                    each.waits = False  # process 0 may be the first one now
+                    each.waits = False  # If no member is left, process 0 may now start without a sponsor.
             elif self._stop.is_set():
                 if code and self._error is None:
                     log.error("process %d did not stop cleanly (%s)", process.number, describe_exit(code))
@@ -230,7 +239,7 @@ class Supervisor:
             self._notice_change()
 
     async def _may_start(self, process: _Process) -> bool:
-        """Wait until a process is a member or has a way to become one; False if it is not to run again."""
+        """Wait until a process is a member or can become one.  Return False if it should not run again."""
         while not (self._stop.is_set() or process.removed):
             process.is_new = not self._directory.is_member(process.number)
             is_first = not process.number and not any(
@@ -314,7 +323,10 @@ class Supervisor:
         return trio.lowlevel.FdStream(ours)
 
     async def _makes_room(self, process: _Process) -> bool:
-        """Delete the directory of a removed process if it was to leave; return whether a new one follows."""
+        """Delete a removed process's directory if the supervisor wanted the process to leave.
+
+        Return whether a new node should start under the same process number.
+        """
         number = process.number
         if number < self._count and not self._directory.is_leaving(number):
             log.warning("process %d was removed from the cluster, and stays down", number)
@@ -335,7 +347,7 @@ class Supervisor:
         self._changed = trio.Event()
 
     async def _direct(self) -> None:
-        """Give the orders that follow from the state of the processes, whenever that has changed."""
+        """Send any necessary `stop` and `leave` orders whenever the state of a process changes."""
         while True:
             if not self._stop.is_set():
                 self._report_readiness()
@@ -375,7 +387,10 @@ class Supervisor:
                 process.order(LEAVE)
 
     def _report_readiness(self) -> None:
-        """The machine is ready when its members serve, as far as they can; new processes may take long."""
+        """Report the machine as ready once each existing member is serving, removed or unable to start.
+
+        Processes that are still joining don't count, because joining may take a long time.
+        """
         serving = sum(bool(each.machine) for each in self._processes)
         if serving and not self._is_ready:
             self._is_ready = all(
@@ -396,14 +411,17 @@ class Supervisor:
         )
 
     def stop(self, reason: str) -> None:
-        """Have all processes stop cleanly."""
+        """Ask all processes to stop cleanly."""
         log.info("%s: stopping", reason)
         notify_systemd("STOPPING=1")
         self._stop.set()
         self._notice_change()
 
     async def _take_signals(self, task_status: trio.TaskStatus[None]) -> None:
-        """Pass SIGHUP on.  Stop cleanly at the first other signal, at once at the second."""
+        """Forward SIGHUP to the children.
+
+        Stop them on the first SIGINT or SIGTERM, and kill them on the second.
+        """
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
             task_status.started()

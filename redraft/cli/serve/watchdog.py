@@ -17,21 +17,24 @@ CHECK_S: Final = 1.0
 IDLE_CHECKS_MAX: Final = 10
 BUSY_CHECKS_MAX: Final = 300
 STEADY_CHECKS: Final = 3600
-"""The limits return to their first values when a process has answered this often since its last kill."""
+"""The watchdog's doubled timeouts are reset once a process has answered this many pings since a kill."""
 IDLE_TICKS_MAX: Final = 2
-"""The timers of a hung process's other threads may use this many CPU ticks (of 10 ms) between two checks."""
+"""A process counts as idle if it uses at most this many 10 ms CPU ticks between two checks.
+
+This allows for timers in a hung process's other threads.
+"""
 
 
 class Activity(NamedTuple):
-    """What the kernel reports about a process."""
+    """A process's CPU usage and scheduling state, as reported by the kernel."""
 
     cpu_ticks: int
     is_held_up: bool
-    """Whether it needs a core, or waits for a disk or a debugger.  A restart would not help with those."""
+    """Whether the process is runnable, or waiting for a disk or a debugger.  A restart wouldn't help then."""
 
 
 def activity_of(pid: int) -> Activity:
-    """Read /proc.  A process counts as held up if that fails."""
+    """Read a process's activity from /proc.  If that fails, assume that the process is busy."""
 
     def fields(folder: Path) -> list[bytes]:
         return (folder / "stat").read_bytes().rpartition(b")")[2].split()
@@ -47,21 +50,21 @@ def activity_of(pid: int) -> Activity:
 
 
 class Watchdog:
-    """Counts the unanswered checks of one process, over all its starts."""
+    """Counts the liveness checks that a process has missed.  The watchdog persists across restarts."""
 
     def __init__(self) -> None:
         self._patience = 1
         self._answers = self._silent_checks = self._idle_checks = self._cpu_ticks = 0
 
     def answered(self) -> None:
-        """Record a check at which the process has no ping left to answer."""
+        """Record that the process has answered its last ping."""
         self._silent_checks = self._idle_checks = 0
         self._answers += 1
         if self._answers >= STEADY_CHECKS:
             self._patience = 1
 
     def missed(self, activity: Activity) -> bool:
-        """Record a check without an answer, and return whether the process must be killed."""
+        """Record an unanswered liveness check, and return whether the process is hung and must be killed."""
         is_busy = activity.is_held_up or activity.cpu_ticks - self._cpu_ticks > IDLE_TICKS_MAX
         self._cpu_ticks = activity.cpu_ticks
         self._silent_checks += 1

@@ -88,8 +88,8 @@ async def serve(
 ) -> None:
     """Run a node until `stop` is set, then transfer the leadership of its groups and close it.
 
-    `serving` is called when clients can connect.
-    Raises a RedraftError, or a group of them, if the node can't start or can't go on.
+    `serving` is called when clients can connect.  Raises a RedraftError, or an exception group of them, if
+    the node can't start or continue.
     """
     security = security or Security(config)
     trio.socket.set_custom_hostname_resolver(Resolver())
@@ -103,7 +103,7 @@ async def serve(
         if supervision is not None:
             raise RetiredError("This process joins as a new node.")
         security.forget_watchers()
-        gc.unfreeze()  # the former node's data
+        gc.unfreeze()  # Let the collector free the previous node's data.
 
 
 async def _serve_as_one_node(
@@ -116,7 +116,7 @@ async def _serve_as_one_node(
 ) -> None:
     with (
         rejoining.open_directory() as directory,
-        # First the log: then a node whose identity says that it is a member has one, wherever it crashed.
+        # Create the log before joining, so that a member always has a log, whenever it crashes.
         closing(_open_log(config, directory)) as node_log,
         ExitStack() as after_worker,
         closing(Worker()) as worker,
@@ -197,7 +197,7 @@ async def _open_http_port(
 
 
 def _end_soon(error: Exception) -> None:
-    """End the process in any case: its threads may wait for ever for a disk that does not answer."""
+    """Force the process to exit after CLOSE_S, in case its threads are stuck on an unresponsive disk."""
 
     def end() -> None:
         log.error("closing the node's files is taking too long, so it exits without waiting: %s", error)
@@ -210,7 +210,10 @@ def _end_soon(error: Exception) -> None:
 
 
 def _users(config: Config, directory: DataDirectory) -> Users | None:
-    """Return the users of the settings; a mistake in them does not keep a member from starting."""
+    """Return the ACL users defined in the settings.
+
+    If they are invalid, an existing member only logs a warning.
+    """
     try:
         return configured_users(config)
     except ConfigError as error:
@@ -267,11 +270,12 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
 
 
 def _open_log(config: Config, directory: DataDirectory) -> WriteAheadLog:
-    """Recover the log; a member without one has lost its disk and must not vote again."""
+    """Recover the write-ahead log.  A member with no log has lost its disk, and must not vote again."""
     path = directory.log_path
     if directory.identity.stage != BootstrapStage.NEW.value and not WriteAheadLog.exists(path):
         advice = f"empty {directory.path} and add the node as a new one with --join"
-        if config.machine_dir is not None:  # the directory of process 0 holds the data of the others
+        # Don't suggest emptying process 0's directory, which also contains the other processes' data.
+        if config.machine_dir is not None:
             advice = f"run `redraft rebuild` on {directory.path} if other machines have its groups"
         raise DirectoryError(f"The log of this node is missing from {path}: restore it, or {advice}.")
     options = WalOptions(segment_bytes=config.log_segment_bytes, cache_bytes=config.log_cache_bytes)
@@ -291,7 +295,7 @@ def _open_snapshots(directory: DataDirectory, worker: Worker) -> SnapshotStore:
 async def _form_or_join(
     bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event
 ) -> InitialCluster | None:
-    """Form a cluster with the other initial nodes, or join one by a member; None if stopped before."""
+    """Bootstrap a cluster with the other initial nodes, or join one.  Return None if stopped first."""
     async with move_on_when(stop.wait):
         if config.auto_join:
             return await find_cluster(bootstrap, peers, config.join)
@@ -372,7 +376,7 @@ def _block_cache(config: Config) -> SharedCache:
 
 
 async def _convert_engines(config: Config, directory: DataDirectory, stop: trio.Event) -> None:
-    """Convert the data of other engines that the node was started with before into snapshots."""
+    """Convert any data left by a previously configured storage engine into snapshots."""
     with closing(Worker(threaded=False)) as worker:
         store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
         dropped = directory.dropped
@@ -430,7 +434,8 @@ async def _run(
                 )
                 nursery.start_soon(node.archiver.ship, writer, reactor.wake, node.gateways.keys())
             _log_ports(node.context.config)
-            notify_systemd("READY=1")  # A supervisor hides the socket from its processes.
+            # This does nothing in a supervised process, which doesn't inherit NOTIFY_SOCKET.
+            notify_systemd("READY=1")
             serving()
             if supervision is not None:
                 nursery.start_soon(supervision.attend, node, reactor.wake)
@@ -444,14 +449,17 @@ async def _run(
 
 
 def _sync_command(config: Config) -> list[str]:
-    """The child knows its node by the address that a backup uses for it (`redraft.tools.backup.sources`)."""
+    """Return the command line of the child process that answers SYNC.
+
+    The child recognizes its parent by address, which must match that in `redraft.tools.backup.sources`.
+    """
     own = config.own_address
     address = Address(own.host, config.primary_port) if config.processes else own
     return [sys.executable, "-P", "-m", "redraft.cli.sync_child", str(config.dir), str(address)]
 
 
 def _new_addresses(config: Config) -> list[Address]:
-    """Return where a node that has moved looks for the others, which may have moved too."""
+    """Return where a node whose address has changed should look for peers, which may have moved too."""
     listed = (*config.cluster, config.join) if config.previous_address is not None else ()
     return [each for each in listed if each is not None and each.client != config.own_address.client]
 
