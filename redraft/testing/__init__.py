@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from redraft.testing._cluster import Cluster, Node
     from redraft.testing._node import NodeError
     from redraft.testing._server import Server
-else:  # a type checker would accept any name from a module with `__getattr__`
+else:  # Hide `__getattr__` from type checkers, which would otherwise accept any name.
     _MODULES = {"Cluster": "_cluster", "Node": "_cluster", "NodeError": "_node", "Server": "_server"}
 
     def __getattr__(name: str) -> type:

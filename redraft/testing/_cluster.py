@@ -1,4 +1,4 @@
-"""`Cluster` and its `Node`s: several nodes for tests, linked through a network that can be cut."""
+"""`Cluster` and `Node`: a test cluster whose nodes are linked by a network that can be partitioned."""
 
 from __future__ import annotations
 
@@ -16,13 +16,16 @@ from redraft.testing._settings import checked_settings
 from redraft.testing._workspace import temporary_workspace
 
 SIZE_MAX: Final = 9
-"""The network has a relay for each ordered pair of nodes, and all run in the test's process."""
+"""The largest test cluster.  Each ordered pair of nodes needs a relay in the test's own process."""
 DEFAULTS: Final = {"controller": "no"}
-"""The controller would move leaders and slots while a test relies on where they are."""
+"""The default settings of a test cluster.
+
+The controller is off, so that leaders and slots don't move during a test.
+"""
 
 
 class Node(BaseNode):
-    """A node of a `Cluster`, which creates it."""
+    """A node of a test cluster.  Only `Cluster` creates instances."""
 
     def __init__(self, cluster: Cluster, settings: Mapping[str, str]) -> None:
         super().__init__(settings)
@@ -40,13 +43,13 @@ class Node(BaseNode):
         wait_for([self], self._status, "the node answers")
 
     def cut_off(self) -> None:
-        """Hold back all traffic between this node and the others.  Its clients still reach it."""
+        """Partition this node from its peers by holding back their traffic.  Clients can still reach it."""
         self._check_in_use()
         self._is_cut_off = True
         self._cluster._update_network()
 
     def reconnect(self) -> None:
-        """Undo `cut_off`.  What was held back is delivered, late."""
+        """Heal the partition made by `cut_off`, and deliver the traffic that was held back."""
         self._check_in_use()
         self._is_cut_off = False
         self._cluster._update_network()
@@ -59,8 +62,8 @@ class Node(BaseNode):
 class Cluster:
     """A cluster of `size` nodes on free ports and in a temporary directory, which runs inside a `with` block.
 
-    `settings` apply to all nodes, and have the names and values of docs/reference/configuration.md; wrong
-    ones raise ValueError.  Entering the block returns when all nodes take writes, or raises NodeError.
+    `settings` apply to all nodes, and use the names and values of docs/reference/configuration.md.  Invalid
+    settings raise ValueError.  Entering the block waits until all nodes accept writes, or raises NodeError.
 
     A node is *healthy* unless it was killed, paused or cut off.
     """
@@ -80,7 +83,7 @@ class Cluster:
             raise RuntimeError("This Cluster is already running.")
         with ExitStack() as resources:
             workspace = resources.enter_context(temporary_workspace())
-            ports = sorted(hold_ports(resources) for _ in self._nodes)  # the order of the nodes' ids
+            ports = sorted(hold_ports(resources) for _ in self._nodes)  # Node IDs are assigned in port order.
             self._network = resources.enter_context(Network(HOST, len(ports)).running())
             for number, node in enumerate(self._nodes):
                 flags = ("--cluster", self._network.members(number, ports))
@@ -113,7 +116,7 @@ class Cluster:
         def find() -> Node | None:
             with healthy[0]._connect() as client:
                 slot = client.call("CLUSTER", "KEYSLOT", key)
-            # A leader that was paused or cut off may not know of its successor, whose term is higher.
+            # A leader that was paused or partitioned may not know of its successor, whose term is higher.
             views = [(_group_of(slot, node._status()), node) for node in healthy]
             newest = max(group["term"] for group, _ in views)
             leaders = (node for group, node in views if (group["role"], group["term"]) == ("leader", newest))
@@ -143,7 +146,7 @@ class Cluster:
 
 
 def led_by_first_voters(status: Mapping[str, Any]) -> bool:
-    """Whether a node's status has each group led by its first voter, to which other leaders hand it over."""
+    """Return whether a status report shows every group led by its preferred leader, the first voter."""
     return all(group["leader"] == group["voters"][0] for group in status["groups"])
 
 

@@ -1,7 +1,7 @@
 """Shows the logs of nodes when a test fails.
 
-The report of a failed test gets the logs of the nodes that are still in use (`_plugin`).  Those of a `with`
-block inside the test are gone by then, so they are added to the exception that leaves the block.
+The pytest plugin adds the logs of running nodes to a failed test's report.  Nodes from a `with` block inside
+the test are gone by then, so their logs are attached to the exception that leaves the block.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def shown_on_failure(processes: _Processes) -> Iterator[None]:
         yield
     except (KeyboardInterrupt, SystemExit, GeneratorExit):
         raise
-    except BaseException as error:  # that of `pytest.fail` is no Exception
+    except BaseException as error:  # `pytest.fail` raises a BaseException.
         for title, text in _sections(processes()):
             error.add_note(f"\n{title}:\n{text}")
         raise
@@ -33,7 +33,7 @@ def shown_on_failure(processes: _Processes) -> Iterator[None]:
 
 
 def sections() -> list[tuple[str, str]]:
-    """Return a title and the end of the log for each process in use."""
+    """Return a title and the log's tail for each test node in use, for a failure report."""
     return _sections(process for processes in _in_use for process in processes())
 
 

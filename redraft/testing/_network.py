@@ -1,9 +1,8 @@
-"""A network between the nodes that can be cut, one direction of one pair at a time.
+"""A network between test nodes, in which each direction of each link can be cut separately.
 
-Every node is told, for each peer, the port of a relay of its own instead of the peer's (see
-`_relayed_node`).  A cut direction holds bytes back, as a network that drops packets
-does under TCP: connections stay open, new ones are accepted and nothing comes through; once healed,
-what was held back is delivered, late.
+A node reaches each peer through a dedicated relay (see `_relayed_node`).  A cut holds bytes back, which is
+how packet loss looks through TCP: connections stay open, new ones are accepted, and nothing arrives.  When
+the cut is healed, the held bytes are delivered.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ from redraft.base.limits import PEER_PORT_OFFSET
 from redraft.cli.serve.lifetimes import background_tasks
 
 RELAYED_NODE = "redraft.testing._relayed_node"
-"""The module to run in place of `redraft`."""
+"""The Python module that test nodes run instead of `redraft`, so that they connect through the relays."""
 RECEIVE_BYTES = 65_536
 START_S = 60.0
 Pair = tuple[int, int]
 
 
 class Network:
-    """Relays between `size` nodes, in a thread of their own; a pair is a direction (from, to)."""
+    """TCP relays between `size` nodes, run in a background thread.  A pair is (sender, receiver)."""
 
     def __init__(self, host: str, size: int) -> None:
         self._host = host
@@ -57,7 +56,7 @@ class Network:
 
     @contextmanager
     def running(self) -> Iterator[Self]:
-        """Relay until the block ends."""
+        """Run the relays for the duration of the `with` block."""
         thread = threading.Thread(target=lambda: trio.run(self._run), name="network", daemon=True)
         thread.start()
         token = self._token.result(START_S)
@@ -68,12 +67,12 @@ class Network:
             thread.join(START_S)
 
     def cut_only(self, *pairs: Pair) -> None:
-        """Hold back all that the first node of each pair sends to the second, and heal all other pairs."""
+        """Block traffic for the given (sender, receiver) pairs, and restore it for all other pairs."""
         self.cut_pairs = pairs
         self._token.result().run_sync_soon(self._changed.unpark_all)
 
     def isolating(self, number: int) -> list[Pair]:
-        """Both directions between a node and all others."""
+        """Return the (sender, receiver) pairs to cut in order to isolate a node."""
         others = [other for other in range(self._size) if other != number]
         return [pair for other in others for pair in ((number, other), (other, number))]
 
@@ -110,5 +109,5 @@ class Network:
                 await sink.send_all(received)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
-        await self._until_open(pair)  # the end of a connection does not come through a cut network either
+        await self._until_open(pair)  # A partition also delays the closing of a connection.
         scope.cancel()

@@ -1,6 +1,6 @@
-"""What a `Server` and a node of a `Cluster` have in common: an address, a log, and a process that can fail.
+"""The base of `Server` and a cluster's `Node`: an address, a log, and a process that can fail.
 
-A node is asked as its local user, which needs no quorum and works whatever a test does to the users.
+Queries log in as the node's local user, which needs no quorum and is unaffected by a test's ACL changes.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ from redraft.tools.client import Client, Endpoint, TransferError
 
 HOST: Final = "127.0.0.1"
 WAIT_S: Final = 60.0
-"""How long a start, an election or a recovery may take."""
+"""How long a test waits for a node's startup, an election or a recovery."""
 ANSWER_S: Final = 2.0
 """How long a node may take to answer one command."""
 NO_ANSWER: Final = (TransferError, ConfigError)
-"""What asking a node may raise; ConfigError means that it has not written its password yet."""
+"""The errors that querying a node may raise.  ConfigError means that its password file isn't written yet."""
 
 T = TypeVar("T")
 
 
 class NodeError(Exception):
-    """A node did not start, has ended by itself, or did not get ready in time.  The message has its log."""
+    """A node failed to start, exited unexpectedly or wasn't ready in time.  The message includes its log."""
 
 
 def hold_ports(held: ExitStack) -> int:
-    """Choose a client port, and hold all ports of its node until the stack is closed."""
+    """Choose a node's client port, and reserve all of the node's ports until `held` is closed."""
 
     def ports_for(port: int) -> list[int]:
         return list(load_config({"listen": Address(HOST, port)}).open_ports.values())
@@ -53,7 +53,7 @@ def hold_ports(held: ExitStack) -> int:
 
 
 class BaseNode:
-    """A node's process.  The members with an underscore are for this package."""
+    """A test node's process.  Attributes with a leading underscore are internal to this package."""
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         self._settings = settings
@@ -78,7 +78,7 @@ class BaseNode:
 
     @property
     def url(self) -> str:
-        """`redis://HOST:PORT`, with the password if the settings have `requirepass`."""
+        """The node's `redis://HOST:PORT` URL, including the password if `requirepass` is set."""
         password = self._settings.get("requirepass", "").strip()
         login = f"default:{quote(password, safe='')}@" if password else ""
         return f"redis://{login}{self.host}:{self.port}"
@@ -129,10 +129,10 @@ class BaseNode:
     def _started(
         self, workspace: Workspace, port: int, module: str = "redraft", flags: Sequence[str] = ()
     ) -> Iterator[None]:
-        """Run the node during the block; it may not answer yet when the block begins."""
+        """Run the node for the duration of the block, without waiting for it to become ready."""
         self._port, self._directory = port, workspace.directory / str(port)
         own = ("--listen", f"{HOST}:{port}", "--dir", str(self._directory))
-        # -P: the modules in a project's working directory must not replace those that the node imports.
+        # -P keeps modules in a project's working directory from shadowing the node's imports.
         command = [sys.executable, "-P", "-m", module, "server", *own, *flags]
         log, environment = self._directory.with_suffix(".log"), node_environment(self._settings)
         self._attached = Process(
@@ -156,18 +156,18 @@ class BaseNode:
         return status
 
     def _serves(self) -> bool:
-        """Whether the node can reach a leader of every group, and has the users of its settings."""
+        """Return whether the node can reach every group's leader and has loaded its ACL users."""
         if not self._status()["ready"]:
             return False
         with self._connect() as client:
-            client.call("DBSIZE")  # it goes to every group
-        # Whatever a client without a password is told, it waits until the node knows its users.
+            client.call("DBSIZE")  # DBSIZE queries every group.
+        # An unauthenticated command waits until the node knows its users, so even NOAUTH shows readiness.
         with Client(Endpoint(Address(HOST, self._port), timeout_s=ANSWER_S)) as stranger:
             return not str(stranger.pipeline([("PING",)])[0]).startswith(NOT_CURRENT)
 
 
 def wait_for(nodes: Sequence[BaseNode], condition: Callable[[], T | None], what: str) -> T:
-    """Return the first true value of a condition that asks these nodes; raises NodeError."""
+    """Poll a condition and return its first true value.  Raises NodeError on a timeout or if a node dies."""
 
     def attempt() -> T | None:
         for node in nodes:

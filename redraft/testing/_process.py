@@ -1,4 +1,4 @@
-"""A child process that a test may pause and kill.  Any other end is an error, which shows its log."""
+"""A child process that a test may pause and kill.  Any other exit raises an error that shows the log."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from redraft.cli.serve.child_process import LOG_TAIL_BYTES, ChildProcess, descri
 
 
 class DiedError(AssertionError):
-    """A process ended that nobody had ended; the message holds the end of its log."""
+    """A process exited unexpectedly.  The message includes the end of its log."""
 
 
 class Process(ChildProcess):
-    """A command that is run, again and again, with its output appended to one log file.
+    """A restartable command whose output is appended to one log file.
 
-    It joins the process `group`, or else has a session of its own; either way Ctrl-C does not reach it.
+    The process joins the process group `group`, or else starts its own session, so Ctrl-C never reaches it.
     """
 
     log: Path
@@ -39,7 +39,6 @@ class Process(ChildProcess):
         self._group = group
 
     def start(self) -> None:
-        """Run the command."""
         self.log.parent.mkdir(parents=True, exist_ok=True)
         self.spawn(
             self.command,
@@ -50,7 +49,7 @@ class Process(ChildProcess):
         )
 
     def check(self) -> None:
-        """Raise `DiedError` if the process has ended by itself."""
+        """Raise `DiedError` if the process has exited unexpectedly."""
         if self.running and self._popen.poll() is not None:
             raise DiedError(f"{self.name} exited unexpectedly ({describe_exit(self.wait())}):\n{self.tail()}")
 
@@ -66,11 +65,11 @@ class Process(ChildProcess):
         self.signal(signal.SIGCONT)
 
     def discard(self) -> None:
-        """End the process, whatever its state."""
+        """Kill the process if it is running or paused, and wait for it to exit."""
         if self.running:
             self.signal(signal.SIGKILL)
             self.wait(None)
 
     def tail(self) -> str:
-        """Return the end of its log, for a message."""
+        """Return the end of the process's log, for use in an error message."""
         return self.output(LOG_TAIL_BYTES) or "(no output)"

@@ -1,7 +1,7 @@
-"""`redraft server`, but all connections to a peer go to the port that `--cluster` has after its @.
+"""Runs `redraft server` with all peer connections sent to the ports that follow `@` in `--cluster`.
 
-An ordinary node uses that port only until the peer has told it its real one, which would lead past the relays
-of `_network`.
+An ordinary node uses such a port only until the peer announces its real port, and would then bypass the
+relays of `_network`.
 """
 
 from __future__ import annotations

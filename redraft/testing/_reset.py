@@ -1,8 +1,8 @@
-"""Takes a running single node back to the state in which it started, as far as commands can.
+"""Resets a running single node to its initial state, using only commands.
 
 Keys, scripts, functions, clients and statistics are simply cleared.  Settings and users are compared with a
-record of the start, and changed back.  The comparison is then repeated, so the caller learns if something is
-left, and can start a new node instead.
+record made at startup, and changed back.  The comparison is then repeated, so that the caller can start a new
+node if any difference remains.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ class State(NamedTuple):
 
     settings: dict[bytes, bytes]
     users: dict[bytes, list[bytes]]
-    """The rules of each user."""
+    """Maps each user's name to its ACL rules."""
     members: list[tuple[int, bool, bool]]
     """The id of each node of the cluster, and whether it is draining or leaving."""
 
 
 def read_state(client: Client) -> State:
-    """Ask a node for its state; raises TransferError."""
+    """Read a node's settings, users and membership.  Raises TransferError."""
     words, lines, status = client.call_all([("CONFIG", "GET", "*"), ("ACL", "LIST"), ("REDRAFT", "STATUS")])
     settings = dict(zip(words[::2], words[1::2], strict=True))
-    settings.pop(b"requirepass", None)  # it is a view of the default user
+    settings.pop(b"requirepass", None)  # `requirepass` only reflects the default user's password.
     return State(
         settings,
         {name: rules for _, name, *rules in (line.split(b" ") for line in lines)},
@@ -49,7 +49,7 @@ def read_state(client: Client) -> State:
 
 
 def reset(client: Client, clean: State) -> bool:
-    """Clear a node, and return whether it has the state `clean` again; raises TransferError."""
+    """Reset a node, and return whether it is back in the state `clean`.  Raises TransferError."""
     client.call_all(_DISCONNECT)
     state = read_state(client)
     if state != clean:
@@ -57,7 +57,7 @@ def reset(client: Client, clean: State) -> bool:
         if read_state(client) != clean:
             return False
     client.call_all(_FLUSH)
-    # A script outlives its client, and others may be queued behind it.
+    # A script keeps running after its client is killed, and more scripts may be queued behind it.
     if not all(str(reply).startswith("NOTBUSY") for reply in client.pipeline(_KILL_SCRIPTS)):
         return False
     clear_statistics(client)
@@ -65,7 +65,7 @@ def reset(client: Client, clean: State) -> bool:
 
 
 def clear_statistics(client: Client) -> None:
-    """Remove the traces of earlier commands; raises TransferError."""
+    """Reset a node's statistics and its ACL, latency and command logs.  Raises TransferError."""
     client.call_all(_FORGET)
 
 

@@ -1,4 +1,4 @@
-"""`Server`: a single node for tests, which can be made clean again without a restart."""
+"""`Server`: a single node for tests, which can be reset without a restart."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from redraft.testing._workspace import temporary_workspace
 class Server(BaseNode):
     """A single redraft node on free ports and in a temporary directory, which runs inside a `with` block.
 
-    `settings` has the names and values of docs/reference/configuration.md; wrong ones raise ValueError.
-    Entering the block returns when the node takes writes, or raises NodeError.
+    `settings` uses the names and values of docs/reference/configuration.md.  Invalid settings raise
+    ValueError.  Entering the block waits until the node accepts writes, or raises NodeError.
     """
 
     def __init__(self, *, settings: Mapping[str, object] | None = None) -> None:
@@ -27,7 +27,7 @@ class Server(BaseNode):
         self._resources = ExitStack()
         self._clean: State | None = None
         self._is_idle = False
-        """The plugin keeps it for later tests, so its log says nothing about a failure."""
+        """Whether the server is only being kept for later tests, so failure reports should omit its log."""
 
     def __enter__(self) -> Self:
         if self._attached is not None:
@@ -46,20 +46,20 @@ class Server(BaseNode):
         self._resources.__exit__(kind, error, trace)
 
     def restart(self) -> None:
-        """Start the node again with its ports and data, and return when it takes writes.
+        """Restart the node with the same ports and data, and wait until it accepts writes.
 
-        If it is still running, it is killed first.
+        If the node is still running, it is killed first.
         """
         self.kill()
         self._process.start()
         wait_for([self], self._serves, "the server accepts writes")
 
     def reset(self) -> None:
-        """Make the server as good as new, at the same URL.
+        """Reset the server to its initial state, at the same URL.
 
         This removes all keys, scripts and functions, disconnects all clients, restores the settings and
-        users, and clears the statistics and the log.  It takes a few commands.  If these are not enough, as
-        for a server that is dead or busy with an endless script, a new process takes its place.
+        users, and clears the statistics and the log.  A few commands usually suffice.  Otherwise, for example
+        if the server is dead or stuck in a script, a new process replaces it.
         """
         self._process.forget_output()
         if not self._reset_by_commands():
@@ -79,7 +79,7 @@ class Server(BaseNode):
         return False
 
     def _first_state(self) -> State | None:
-        """Return the state of a new node once it serves, and leave no trace of asking."""
+        """Return a new node's initial state and clear its statistics, or return None if it isn't ready."""
         if not self._serves():
             return None
         with self._connect() as client:

@@ -19,11 +19,11 @@ RESERVED: Final = frozenset((
     "listen", "advertise", "announce", "previous_address", "cluster", "join", "dir", "processes",
     "primary_port", "replica_port", "peer_port", "plain_ports", "logfile",
 ))  # fmt: skip
-"""The addresses, files and processes of the nodes are this package's choice."""
+"""The settings that tests may not pass, because this package chooses addresses, files and processes."""
 
 
 def checked_settings(settings: Mapping[str, object] | None) -> dict[str, str]:
-    """Return settings as text, by their names with underscores; raises ValueError."""
+    """Validate settings and return them as strings, with underscores in their names.  Raises ValueError."""
     checked = {name.replace("-", "_"): as_text(value) for name, value in (settings or {}).items()}
     for name in checked:
         if name not in SETTING_BY_NAME:

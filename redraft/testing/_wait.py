@@ -1,4 +1,4 @@
-"""Waiting for a condition with a deadline, so that no test has to sleep for a guessed time."""
+"""Polls for a condition with a timeout, so that no test has to sleep for a guessed time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ POLL_S = 0.02
 
 
 class DeadlineError(AssertionError):
-    """What was waited for did not come true in time; says what, and the last error met while asking."""
+    """A condition didn't become true in time.  The message names it and the last error from polling."""
 
 
 def wait_until(
@@ -23,7 +23,7 @@ def wait_until(
     poll_s: float = POLL_S,
     expected: tuple[type[Exception], ...] = (),
 ) -> T:
-    """Ask `condition` until it is true and return its value; exceptions in `expected` count as "not yet"."""
+    """Poll `condition` until it is true, and return its value.  Exceptions in `expected` count as false."""
     deadline = time.monotonic() + timeout_s
     last: Exception | None = None
     while True:

@@ -34,7 +34,8 @@ def temporary_workspace() -> Iterator[Workspace]:
         stderr=subprocess.DEVNULL,
         process_group=0,
     ) as janitor:
-        directory.mkdir(mode=0o700)  # only now, so that it never exists without a janitor
+        # Create the directory only after the process that will clean it up has started.
+        directory.mkdir(mode=0o700)
         try:
             yield Workspace(directory, janitor.pid)
         finally:
