@@ -1,4 +1,4 @@
-"""The RESP client of all commands and tools.  It blocks, and talks to redraft nodes and to Redis."""
+"""The blocking RESP client that all CLI commands and tools use, for both redraft and Redis."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RETRY_FIRST_SECONDS: Final = 0.02
 RETRY_LAST_SECONDS: Final = 1.0
 RECEIVE_BYTES: Final = 256 * KIB
 SEND_BYTES: Final = MIB
-"""The timeout counts for each part of this size, so a long request may take any time."""
+"""Requests are sent in chunks of this size, each with its own timeout, so large requests don't time out."""
 SCAN_KEYS: Final = 1000
 ERROR_CHARACTERS_MAX: Final = 400
 
@@ -38,15 +38,15 @@ T = TypeVar("T")
 
 
 class TransferError(RedraftError):
-    """Data can't be read or written."""
+    """A tool failed to read or write data."""
 
 
 class UnavailableError(TransferError):
-    """A server can't answer now, but may later.  What was sent may have been executed."""
+    """A server is temporarily unavailable.  Commands already sent may or may not have been executed."""
 
 
 class RefusedError(TransferError):
-    """A server has answered with an error that trying again does not cure."""
+    """A server replied with an error that retrying won't fix."""
 
     def __init__(self, message: str, reply: str) -> None:
         super().__init__(message)
@@ -62,25 +62,25 @@ class Endpoint:
     """The arguments of AUTH."""
     tls: ssl.SSLContext | None = None
     server_name: str | None = None
-    """The name in its certificate, if that is not its host."""
+    """The name expected in the server's certificate, if it differs from the host."""
     timeout_s: float = 60.0
-    """How long it may be silent, and how long `Client.retry` goes on."""
+    """How long to wait for a silent server, and how long `Client.retry` keeps trying."""
     role: str = "node"
-    """What messages call it."""
+    """The word for this server in error messages, such as "node" or "source"."""
     login_hint: str = ""
-    """The sentence that follows a refused login."""
+    """The advice appended to the error message when access is denied."""
     tls_hint: str = "If that is a TLS port, add --tls."
-    """The sentence that follows if a plain connection ends before the first reply."""
+    """The advice appended to the error message when a non-TLS connection closes before the first reply."""
     cluster_login: tuple[str, ...] | None = field(default=None, repr=False)
-    """For the other nodes of its cluster, if `login` is that of a local user; None if there is none."""
+    """The AUTH arguments for other nodes when `login` is a node's local user, or None if unknown."""
     password_file: Path | None = None
-    """Where the password of `login` is from, if it changes whenever the node starts."""
+    """The file from which to reread the password, if the node changes it at every start."""
     greeting: Command = ()
     """Each new connection sends this command after its login."""
 
     @property
     def login_elsewhere(self) -> tuple[str, ...] | None:
-        """The arguments of AUTH for a node on another machine; None if there are none that it accepts."""
+        """The AUTH arguments for a node on another machine, or None if no valid login is known."""
         return self.cluster_login if self.login[:1] == (LOCAL_USER.decode(),) else self.login
 
     def __str__(self) -> str:
@@ -88,7 +88,7 @@ class Endpoint:
 
 
 class Client:
-    """One connection in RESP2.  After a failure it is closed, and the next request opens a new one."""
+    """A blocking RESP2 connection.  It closes after a failure, and the next request reconnects."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
@@ -112,7 +112,10 @@ class Client:
         self._socket, self._reader, self._database = None, hiredis.Reader(), 0
 
     def select(self, database: int) -> None:
-        """Use a database until the connection ends.  Not pipelined: no write must follow a refusal."""
+        """Switch to a database for the rest of this connection.
+
+        SELECT is not pipelined, because after a refusal later writes would go to the wrong database.
+        """
         if database != self._database:
             self.checked(self.pipeline([("SELECT", database)])[0], f"database {database}")
             self._database = database
@@ -122,7 +125,7 @@ class Client:
         return self.checked(self.pipeline([words])[0])
 
     def pipeline(self, commands: Sequence[Command]) -> list[Any]:
-        """Return the replies to commands, error replies as `hiredis.ReplyError`."""
+        """Send commands and return their replies, with errors as `hiredis.ReplyError` objects."""
         self.send(encode(commands))
         return self.receive(len(commands))
 
@@ -131,16 +134,16 @@ class Client:
         return [self.checked(reply) for reply in self.pipeline(commands)]
 
     def info(self, *sections: str) -> dict[str, str]:
-        """Return the fields of sections of INFO."""
+        """Fetch the given INFO sections, and return their fields as a dict."""
         text = b"\n".join(self.call_all([("INFO", section) for section in sections])).decode(errors="replace")
         return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
     def call_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
-        """Do `call_all` in a database, with retries: the commands must be safe to repeat."""
+        """Run idempotent commands in a database, with retries.  Raises for the first permanent error."""
         return [self.checked(reply) for reply in self.pipeline_in(database, commands)]
 
     def pipeline_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
-        """Do `call_in`, but return the errors that trying again does not cure."""
+        """Run idempotent commands in a database, with retries.  Permanent errors are returned as replies."""
 
         def attempt() -> list[Any]:
             self.select(database)
@@ -154,7 +157,7 @@ class Client:
         return self.retry(attempt)
 
     def scan(self, database: int, *options: Word, cursor: int = 0) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield the keys of a database in pages, each with the cursor of the next; the last with 0."""
+        """Scan a database, yielding (next cursor, keys) for each page.  The last page's cursor is 0."""
         while True:
             [(following, keys)] = self.call_in(database, [("SCAN", cursor, "COUNT", SCAN_KEYS, *options)])
             cursor = int(following)
@@ -163,7 +166,10 @@ class Client:
                 return
 
     def checked(self, reply: Any, subject: str = "") -> Any:
-        """Return a reply that is no error, else raise; `subject` says what was asked for."""
+        """Return a successful reply, or raise UnavailableError or RefusedError for an error reply.
+
+        `subject` names the request in the error message.
+        """
         if not isinstance(reply, hiredis.ReplyError):
             return reply
         text = "".join(each if each.isprintable() else "?" for each in str(reply)[:ERROR_CHARACTERS_MAX])
@@ -176,7 +182,7 @@ class Client:
         raise RefusedError(message, text)
 
     def retry(self, attempt: Callable[[], T]) -> T:
-        """Return what `attempt` returns; repeat it on a new connection while the server is unavailable."""
+        """Call `attempt` and return its result, reconnecting and retrying while the server is unavailable."""
         deadline, pause_s = None, RETRY_FIRST_SECONDS
         while True:
             try:
@@ -197,7 +203,7 @@ class Client:
                 connection.sendall(view[start : start + SEND_BYTES])
 
     def receive(self, count: int) -> list[Any]:
-        """Return the next replies."""
+        """Read the next `count` replies."""
         replies: list[Any] = []
         with self._failures():
             while len(replies) < count:
@@ -209,7 +215,7 @@ class Client:
         return replies
 
     def receive_bytes(self, wait_s: float | None = None) -> bytes:
-        """Return the next bytes unparsed; with `wait_s`, return none after that many seconds of silence."""
+        """Read raw bytes from the connection.  With `wait_s`, return b"" if nothing arrives in that time."""
         with self._failures():
             if (connection := self._socket) is None:
                 raise ConnectionError("the connection was lost")
@@ -276,12 +282,12 @@ class Client:
 
 
 def encode(commands: Sequence[Command]) -> bytes:
-    """Return commands as clients send them."""
+    """Encode commands as RESP requests."""
     return b"".join(map(encode_command, commands))
 
 
 def encode_command(words: Command) -> bytes:
-    """Return one command as clients send it."""
+    """Encode one command as a RESP request."""
     return hiredis.pack_command(tuple(words))  # type: ignore[arg-type, no-any-return]  # a wrong stub
 
 

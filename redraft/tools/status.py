@@ -1,7 +1,7 @@
-"""The fields of the reply to REDRAFT STATUS, as all commands and tools read it.
+"""The structure of the reply to REDRAFT STATUS, as all commands and tools decode it.
 
-A report is one node's view: of a group that it leads it knows all replicas, of other groups only its own.
-The fields have defaults, because other releases may leave some out.
+A report is one node's view.  The node knows about all replicas of the groups that it leads, but only about
+its own replica of other groups.  The fields have defaults, because other releases may omit some.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ class NodeRow(msgspec.Struct):
     disk_full: bool = False
     over_memory: bool = False
     machine: str = ""
-    """Its id; "" in a cluster where each node is a machine of its own."""
+    """The ID of the node's machine, or "" in a cluster where every machine runs a single node."""
     process: int = 0
     refuses_login: bool = False
-    """Set by `merge_with_others`."""
+    """Whether the node rejected the CLI's login.  Set by `merge_with_others`, not by the server."""
 
     def own_address(self, *, tls: bool) -> Address:
-        """Return where a client reaches this very node, although a machine's client port is shared."""
+        """Return an address that reaches this specific node, rather than its machine's shared client port."""
         address = parse_address(self.address)
         if tls:
             return address._replace(port=self.tls_port)
@@ -58,14 +58,14 @@ class LockRow(msgspec.Struct):
     transaction: str
     slots: int = 0
     keys: int | None = 0
-    """None: all keys of the slots."""
+    """The number of locked keys, or None if whole slots are locked."""
     first_keys: list[str] = []
     waits_for: list[int] = []
-    """Those of its groups that have no leader."""
+    """The transaction's groups that have no leader."""
 
 
 class GroupRow(msgspec.Struct):
-    """A group; `leader` is 0 or null while none is known."""
+    """The status of a Raft group.  `leader` is 0 or None while no leader is known."""
 
     id: int
     slots: list[tuple[int, int]] = []
@@ -80,7 +80,7 @@ class GroupRow(msgspec.Struct):
     stored_bytes: int = 0
     snapshot_index: int = 0
     snapshot_sending: dict[int, tuple[int, int]] = {}
-    """By follower: (bytes received, size) of the snapshot that the reporting node sends."""
+    """Maps each follower to (bytes received, total size) of the snapshot that this node is sending it."""
     voters: list[int] = []
     reconfiguring: bool = field(name="moving", default=False)
     dropping: bool = False
@@ -88,7 +88,7 @@ class GroupRow(msgspec.Struct):
     digest_index: int = 0
     digest: str = ""
     lags: dict[int, int] | None = None
-    """By follower; set by `redraft.cli.client.status_lags` where they are known."""
+    """Maps each follower to its lag in entries, or is None if unknown.  Set by `cli.client.status_lags`."""
 
 
 class MigrationRow(msgspec.Struct):
@@ -110,7 +110,7 @@ class MigrationRow(msgspec.Struct):
 
 
 class SetAsideRow(msgspec.Struct):
-    """A replica that has stopped before an entry, because its node kept dying there."""
+    """A replica that has stopped applying its log, because the next entry kept crashing its node."""
 
     group: int
     node: int
@@ -133,24 +133,23 @@ class Report(msgspec.Struct):
     epoch: int = 0
     migrations: list[MigrationRow] = field(name="moves", default_factory=list)
     next_migration: int = field(name="next_move", default=0)
-    """Above the ids of all migrations that the node knows of."""
+    """A number greater than the ID of every migration that the node knows of."""
     operations: list[Operation] = []
     semantics: int = 0
     set_aside: list[SetAsideRow] = []
     replication: dict[str, str | int | float] = {}
-    """The fields of INFO about the cluster's role."""
+    """The INFO fields that describe the cluster's role as a primary or a standby."""
 
     def group(self, group_id: int) -> GroupRow | None:
-        """Return the group with that id, None if there is none."""
         return next((group for group in self.groups if group.id == group_id), None)
 
     def machines(self) -> list[list[NodeRow]]:
-        """Return the nodes of each machine, in the order of their processes' numbers."""
+        """Return the nodes grouped by machine, and ordered by process number within each machine."""
         found: dict[str | int, list[NodeRow]] = {}
         for row in self.nodes:
             found.setdefault(row.machine or row.id, []).append(row)
         return [sorted(rows, key=lambda row: row.process) for rows in found.values()]
 
     def machine_of(self, node_id: int) -> list[NodeRow]:
-        """Return the nodes of a member's machine, [] if there is no such member."""
+        """Return all nodes on the given node's machine, or [] if the node is not a member."""
         return next((rows for rows in self.machines() if any(row.id == node_id for row in rows)), [])

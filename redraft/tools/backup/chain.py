@@ -1,7 +1,7 @@
-"""A backup together with the earlier ones that it builds on: finds them, checks them, and reads through them.
+"""Finds, verifies and reads a chain of backups: a full backup and the incremental ones built on it.
 
-A backup names its parent by the checksum of that one's manifest, so a directory may have any name and place.
-Only the parents' snapshots are used, not their logs.  No file is ever changed for a later backup.
+A backup identifies its parent by the checksum of the parent's manifest, so backups can be renamed and moved.
+Only the parents' snapshots are used, not their logs.  A later backup never modifies an existing file.
 """
 
 from __future__ import annotations
@@ -36,29 +36,32 @@ from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.state import TOPOLOGY_GROUP
 
 OPEN_GROUPS_MAX: Final = 12
-"""Of each backup of a chain, the groups whose frames are known; as many frames stay decoded."""
+"""The number of group files whose frame index is cached, per backup in a chain.
+
+Twice as many decoded frames are cached.
+"""
 ITEM_BYTES: Final = 100
-"""The memory of a key or member besides its own bytes."""
+"""The estimated memory overhead of a key or collection member, in bytes."""
 EXPANSION: Final = 4
-"""How much more memory is assumed for data of which only the size in a file is known."""
+"""The assumed ratio of size in memory to size on disk, for data whose file size is all that is known."""
 
 
 class Link(NamedTuple):
-    """One backup of a chain."""
+    """A backup in a chain of full and incremental backups."""
 
     directory: Location
     manifest: Manifest
 
 
 class Extent(NamedTuple):
-    """How much a group has, without what its log adds and deletes."""
+    """The key count and estimated memory use of a group in a backup.  The count ignores the group's log."""
 
     keys: int
     memory_bytes: int
 
 
 class Chain:
-    """Methods raise CorruptionError and OSError."""
+    """A backup and all the parents that it builds on.  Methods raise CorruptionError and OSError."""
 
     def __init__(
         self,
@@ -67,15 +70,15 @@ class Chain:
         reporter: Reporter = SILENT,
         keys: Keys = NO_KEYS,
     ) -> None:
-        """Find the parents, also in `places`, and compare all files with their checksums.
+        """Find the backup's parents, searching `places` too, and verify the checksums of all files.
 
-        Raises BackupError and DecryptionError too.
+        Also raises BackupError and DecryptionError.
         """
         self.directory, self.manifest = directory, read_manifest(directory)
         self.keys = keys
         self.initial_topology = self.manifest.read_topology(keys, str(directory))
         self.links = [Link(directory, self.manifest)]
-        """The newest first."""
+        """The backups in the chain, newest first."""
         while parent := self.links[-1].manifest.parent:
             self.links.append(_find_parent(self.links[-1].directory, parent, places))
         self._checksums = [files_of(*link) for link in self.links]
@@ -98,7 +101,7 @@ class Chain:
         )
 
     def _lineage(self, group: int, part: int) -> Iterator[GroupFile]:
-        """Yield the files that a part is made of, the newest first."""
+        """Yield the files that contribute to a part (a slot's keys or members), newest backup first."""
         for level in range(len(self.links)):
             yield (file := self._file(level, group))
             if (group := file.bases.get(part, NO_BASE)) == NO_BASE:
@@ -108,7 +111,10 @@ class Chain:
 
     @cached_property
     def _groups_by_part(self) -> dict[int, int]:
-        """A slot that was migrating or being split off may be in two snapshots: the fuller one counts."""
+        """Maps each part (a slot's keys or members) to the group whose snapshot contains it.
+
+        A slot that was migrating or being split off may be in two snapshots, and the larger copy is used.
+        """
         best: dict[int, tuple[int, int]] = {}
         for group in self.manifest.indexes.keys() - {TOPOLOGY_GROUP}:
             for part, count in self._file(0, group).contents().counts.items():
@@ -116,7 +122,10 @@ class Chain:
         return {part: group for part, (_count, group) in best.items()}
 
     def base_of(self, group: int, part: int) -> tuple[int, FingerprintSet]:
-        """See `tools.backup.group_file.Earlier`.  The topology group has keys of its own in any slot."""
+        """Return the group in this backup to compare a slot's data with, and the data's fingerprints.
+
+        The topology group is compared only with itself, because its internal keys may be in any slot.
+        """
         base = group if group == TOPOLOGY_GROUP else self._groups_by_part.get(part, NO_BASE)
         fingerprints = FingerprintSet()
         for file in reversed(list(self._lineage(base, part))) if base != NO_BASE else ():
@@ -127,7 +136,6 @@ class Chain:
         return base, fingerprints
 
     def state_of(self, group: int) -> bytes:
-        """See `redraft.tools.backup.group_file.Earlier`."""
         links, state = list(takewhile(lambda link: group in link.manifest.indexes, self.links)), b""
         for level in reversed(range(len(links))):
             state = unpack_state(self._file(level, group).contents().state, state)
@@ -136,7 +144,7 @@ class Chain:
     # ---- for a restore ----
 
     def extent(self, group: int) -> Extent:
-        """Return it without reading keys; format 1 tells only the memory."""
+        """Estimate a group's size without reading its keys.  The key count is 0 for backups in format 1."""
         logged = EXPANSION * sum(path.stat().st_size for path in self.files(group, "log"))
         if not self.manifest.salt:
             size = max((frame.last for frame in frames_of(self.files(group, "snapshot")[0])), default=0)
@@ -179,14 +187,14 @@ class Chain:
 
 
 def parent_of(directory: Location, earlier: Chain) -> Parent:
-    """Return how a backup in `directory` names an earlier one."""
+    """Return the parent reference to `earlier` for the manifest of a new backup in `directory`."""
     here, there = directory.resolve(), earlier.directory.resolve()
     path = os.path.relpath(str(there), str(here)) if here.root == there.root else str(there)
     return Parent(earlier.manifest.checksum, earlier.manifest.unix_ms, path)
 
 
 def _find_parent(directory: Location, parent: Parent, places: Sequence[Location]) -> Link:
-    """Look where it was, relative to its child; then in `places` and beside the child, under any name."""
+    """Find a parent backup at its recorded path, or else under any name in `places` or beside its child."""
     is_relative = "://" not in parent.path and not parent.path.startswith("/")
     expected = (directory.resolve() / parent.path).resolve() if is_relative else location_of(parent.path)
     candidates = [expected, *places]

@@ -1,17 +1,17 @@
-"""Adds and deletes the backups of a rotation atomically, in a directory or in a bucket.
+"""Adds and deletes scheduled backups atomically, in a directory or in a bucket.
 
-In a directory, a lock keeps other runs out.  A backup is written, and deleted, under the name `SCRATCH`.
+In a directory, a lock keeps other runs out.  A backup has the name `SCRATCH` while it is written or deleted.
 
-A bucket has neither locks nor renaming, so a backup is named after the start of its run, and two objects give
-its state.  Each is written only once, so the state only moves down this table:
+A bucket has neither locks nor renames, so a backup is named after the start time of its run, and two marker
+objects record its state.  Each marker is written only once, so the state only moves down this table:
 
-    KEEP                its run is under way or was killed
-    KEEP and VERIFIED   it counts
-    no KEEP             it is being deleted, and any run may finish that
+    KEEP                the run is in progress or was killed
+    KEEP and VERIFIED   the backup is valid
+    no KEEP             the backup is being deleted, and any run may finish the deletion
 
-Overlapping runs are ordered by their names.  A run lists the others after writing each of the two objects, so
-of any two runs at least one sees the other.  It builds only on the last backup that counts, and only if that
-is earlier than its own.  It prunes only if it sees no later run, and first cancels the earlier ones.
+Overlapping runs are ordered by name.  A run lists the other runs after writing each marker, so of any two
+runs at least one sees the other.  A run builds only on the latest valid backup, and only if that backup is
+earlier than its own.  It prunes only if it sees no later run, and first cancels the earlier runs.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ from redraft.tools.backup.manifest import KEEP, VERIFIED, BackupError, Manifest
 
 SCRATCH: Final = ".redraft-incomplete"
 ABANDONED_MS: Final = 24 * 3600 * 1000
-"""A run that has written nothing to its bucket for this long is removed even if no later one succeeds."""
+"""An unverified backup in a bucket is deleted after this long with no write, even if later runs fail."""
 CLOCK_SKEW_MAX_MS: Final = 60_000
-"""A backup that is further in the future was taken under a wrong clock, and does not become a parent."""
+"""A backup dated more than this far in the future had a wrong clock, and is not used as a parent."""
 
 _TIME: Final = r"\d{4}-\d\d-\d\dT\d{6}\.\d{3}Z"
 
 Write = Callable[[Location, list[Location]], Manifest]
-"""Writes a backup to a place and verifies it, given the possible parents, oldest first."""
+"""A callback that writes and verifies a backup, given its location and candidate parents, oldest first."""
 
 
 def _name_at(unix_ms: int) -> str:
-    """Return ISO 8601 without colons, which some file systems refuse."""
+    """Format a time as a backup name: ISO 8601 without colons, which some file systems reject."""
     seconds, milliseconds = divmod(unix_ms, 1000)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H%M%S}.{milliseconds:03}Z"
 
 
 class DirectoryDestination:
-    """Serves one run, which holds the directory's lock."""
+    """A local directory of scheduled backups, used by one run while it holds the directory's lock."""
 
     def __init__(self, directory: Path, now_ms: int) -> None:
         self._directory = directory
@@ -57,7 +57,7 @@ class DirectoryDestination:
         self._last_name = _name_at(now_ms + CLOCK_SKEW_MAX_MS)
 
     def add(self, write: Write) -> Location:
-        """Remove what an interrupted run has left, and return a new backup."""
+        """Clean up after any interrupted run, write a new backup and return its location."""
         if self._scratch.exists():
             shutil.rmtree(self._scratch)
         dated = sorted(each for each in self._directory.iterdir() if re.fullmatch(_TIME, each.name))
@@ -67,19 +67,21 @@ class DirectoryDestination:
         return added
 
     def end_other_runs(self) -> Location | None:
-        """Return None, because the lock has kept them out."""
+        """Return None, because the directory's lock rules out concurrent runs."""
 
     def owns(self, backup: Location, manifest: Manifest) -> bool:
-        """Return whether a backup still has the name that a run gave it."""
+        """Return whether the rotation may delete a backup: it has its original name and is not a symlink."""
         return backup.name == _name_at(manifest.unix_ms) and not (self._directory / backup.name).is_symlink()
 
     def delete(self, backup: Location) -> None:
-        """Delete a backup."""
         shutil.rmtree((self._directory / backup.name).rename(self._scratch))
 
 
 class BucketDestination:
-    """Serves one run.  Its backup is named TIME-CLUSTER-RANDOM, so it ignores the runs of other clusters."""
+    """A bucket of scheduled backups, used by one run.
+
+    Backups are named TIME-CLUSTER-RANDOM, so that a run can ignore the backups of other clusters.
+    """
 
     def __init__(self, directory: ObjectPath, now_ms: int, cluster_id: str) -> None:
         cluster = hashlib.sha256(cluster_id.encode()).hexdigest()[:8]
@@ -87,10 +89,10 @@ class BucketDestination:
         self._place = directory / f"{_name_at(now_ms)}-{cluster}-{secrets.token_hex(3)}"
         self._now_ms = now_ms
         self._verified: dict[ObjectPath, bool] = {}
-        """For each backup that had `KEEP` at the last listing, in order, this tells whether it counts."""
+        """Maps each backup with a `KEEP` marker at the last listing to whether it is verified, in order."""
 
     def add(self, write: Write) -> Location:
-        """Remove what interrupted runs have left, and return a new backup."""
+        """Clean up after any interrupted runs, write a new backup and return its location."""
         (self._place / KEEP).write_bytes(b"Without this file, the next rotation deletes this backup.\n")
         try:
             self._list_and_clean()
@@ -120,7 +122,10 @@ class BucketDestination:
                 self.delete(backup)
 
     def end_other_runs(self) -> Location | None:
-        """Return a later run's backup, which forbids pruning, or else delete the unverified ones."""
+        """If a later run exists, return its backup's location: the caller must not prune.
+
+        Otherwise cancel earlier runs by deleting their unverified backups, and return None.
+        """
         if (last := max(self._verified)) != self._place:
             return last
         for backup in (each for each, is_verified in self._verified.items() if not is_verified):
@@ -128,10 +133,9 @@ class BucketDestination:
         return None
 
     def owns(self, backup: Location, _manifest: Manifest) -> bool:
-        """Return whether a run had verified the backup when this one added its own."""
+        """Return whether the rotation may delete a backup: it was marked as verified at the last listing."""
         return self._verified.get(self._place.parent / backup.name, False)
 
     def delete(self, backup: Location) -> None:
-        """Delete a backup."""
         delete_files([backup / KEEP])
         delete_files(list((self._place.parent / backup.name).objects()))

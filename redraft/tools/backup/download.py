@@ -1,11 +1,12 @@
-"""Takes a backup: the groups' snapshots, from several nodes at once, and then their logs up to one instant.
+"""Takes a backup: copies the groups' snapshots in parallel, and then their logs up to a consistent cut.
 
-The instant is chosen last, so it does not matter how long the snapshots take, or which slots migrate
-meanwhile.  A complete snapshot and its log outlast a failed node and an interrupted run; one that was being
-copied is begun anew.
+The cut is chosen last, so it doesn't matter how long the snapshots take, or which slots migrate or split off
+in the meantime.  A completed snapshot and its log survive a node failure or an interrupted run.  A partly
+copied snapshot starts over.
 
-A bucket has no locks, so several runs may write to one directory.  None of them overwrites a group's object
-or deletes one before the manifest exists, and only one can create the manifest.
+A bucket has no locks, so several runs may write to the same directory.  No run overwrites a group's object,
+or deletes one before the manifest exists.  The manifest is created with a conditional write, so only one run
+succeeds, and the others can't damage its backup.
 """
 
 from __future__ import annotations
@@ -64,49 +65,57 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 POLL_S: Final = 0.02
 COPIES_MAX: Final = 8
-"""Snapshots that are copied at once, each from another node."""
+"""The number of snapshots that a backup copies concurrently, each from a different node."""
 FOLLOW_S: Final = 1.0
-"""How often the logs of finished groups are copied meanwhile, so that their nodes need not keep them; and for
-how long, unless one request for each takes longer."""
+"""The interval, and time budget, for copying finished groups' logs while other snapshots are still running.
+
+Copying them early lets the nodes compact their logs.
+"""
 LOG_S_MAX: Final = 10.0
-"""How long the logs are copied before the instant is chosen, and how long a node may lag."""
+"""The time limit for catching up on logs before a backup's cut, and for waiting on a lagging node."""
 FOLLOWED_BYTES_MIN: Final = 64 * KIB
-"""A shorter reply means that the end of a log is near."""
+"""A BACKUP-LOG reply smaller than this means that the backup has nearly caught up with the log."""
 UNSENT_BYTES_MAX: Final = 16 * MIB
-"""An object can't be appended to, so this much of all logs is collected before it goes to a bucket."""
+"""The total bytes of log to buffer before uploading to a bucket, whose objects can't be appended to."""
 RESTARTS_MAX: Final = 3
-"""How often a group is copied anew because its node has not kept what was needed."""
+"""The number of times a group's copy may restart because its snapshot or log was gone or damaged."""
 GROWTHS_MAX: Final = 16
-"""How often besides because its store needed room.  Each time a B+ tree gets a map of several times the size,
-so a later copy ends however much clients write; the limit is for a disk that keeps filling up."""
+"""The number of additional times a group's copy may restart because the node's store had to grow.
+
+A B+ tree's memory map grows several-fold each time, so a copy eventually finishes however much clients write.
+The limit guards against a disk that keeps filling up.
+"""
 
 log = logging.getLogger("redraft.backup")
 
 OnProgress = Callable[[int, int, str], None]
-"""Takes the keys that were read so far, about how many there are, and a note."""
+"""A progress callback that receives the number of keys read, the estimated total and a status note."""
 
 
 class _Snapshot(msgspec.Struct):
-    """A complete one."""
+    """The record of a group's fully copied snapshot, saved so that a backup can resume."""
 
     node: int
     index: int
-    """This is its last entry, or the last one in `objects`."""
+    """The snapshot's last log index, or in a bucket the last log index uploaded."""
     keys: int
     sha256: str
     objects: dict[str, str] = {}
-    """In a bucket, this has the SHA-256 of each of the group's objects, by name."""
+    """Maps the name of each of the group's objects in a bucket to its SHA-256."""
 
 
 class _Unfinished(msgspec.Struct):
     cluster_id: str
     name: str
-    """By which nodes know this backup."""
+    """The random ID by which nodes identify this backup."""
     salt: bytes
-    """Empty for format 1."""
+    """The salt of the backup's key fingerprints.  Empty for format 1."""
     parent: str | None
-    """The checksum of its manifest.  A full backup has "", or None if it is encrypted: release 0.3 rejects
-    None, and would otherwise resume without encryption."""
+    """The checksum of the parent backup's manifest.
+
+    A full backup has "", or None if it is encrypted.  Release 0.3 rejects None, and would otherwise resume
+    the backup without encryption.
+    """
     snapshots: dict[int, _Snapshot] = {}
     recipients: tuple[str, ...] = ()
 
@@ -116,10 +125,11 @@ def _no_progress(_done: int, _total: int, _note: str) -> None:
 
 
 class InterruptedBackupError(BackupError):
-    """The cluster was unavailable for too long; what has been copied so far is kept."""
+    """A backup stopped because the cluster was unavailable for too long.  It can be resumed."""
 
     def __init__(self, cause: str) -> None:
-        super().__init__(f"{cause} The same command goes on with this backup.")  # also a reply to SYNC
+        # This text is also sent as a reply to SYNC.
+        super().__init__(f"{cause} The same command goes on with this backup.")
         self.cause = cause
 
 
@@ -134,10 +144,10 @@ def take_backup(
     connect: Callable[[Endpoint], Client] = Client,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Manifest:
-    """Write a backup to a new directory, or complete one; raises a RedraftError or OSError.
+    """Write a backup to a new directory, or resume an interrupted one.  Raises RedraftError or OSError.
 
-    It leaves out what the backup `since` has.  Unless it `spreads` its reading over the nodes, it takes from
-    the endpoint's node all that that one has, one request at a time: its clients may share a socket.  The
+    With `since`, only the changes since that backup are stored.  If `spreads` is false, the endpoint's node
+    supplies every group that it hosts, one request at a time, so that its clients can share a socket.  The
     backup is encrypted if `keys` has recipients.
     """
     if keys.identities and not keys.recipients:
@@ -158,7 +168,7 @@ def take_backup(
 def pinned_backup(
     sources: Sources, directory: Path, timeout_s: float, sleep: Callable[[float], None], *, spreads: bool
 ) -> Iterator[str]:
-    """Write or complete a backup; within this, the nodes keep the later logs under the yielded name."""
+    """Take or resume a backup, and yield the ID under which nodes retain later log entries in the block."""
     directory.mkdir(0o700, exist_ok=True)
     download = _Download(sources, directory, timeout_s, sleep, since=None, spreads=spreads)
     try:
@@ -186,7 +196,7 @@ def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
 
 @contextmanager
 def locked(directory: Location) -> Iterator[None]:
-    """Make a local directory if necessary, and keep other backups out of it; raises BackupError."""
+    """Create a local directory if needed, and lock it against other backups.  Raises BackupError."""
     if isinstance(directory, ObjectPath):
         yield
         return
@@ -198,7 +208,7 @@ def locked(directory: Location) -> Iterator[None]:
         except BlockingIOError:
             raise BackupError(f"Another backup is being written to {directory}.") from None
         except OSError:
-            pass  # NFS can't lock directories
+            pass  # NFS can't lock directories.
         yield
     finally:
         os.close(fd)
@@ -213,7 +223,8 @@ def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None,
     if not path.exists():
         if {each.name for each in directory.iterdir()} - {"lost+found", KEEP, "unfinished.new"}:
             raise BackupError(f"{directory} is not empty: choose a new directory.")
-        salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
+        # Use format 1, which has no salt, while the cluster can still roll back to release 0.2.
+        salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""
         salt = (since.manifest.salt if since else None) or salt
         write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent, recipients=keys.labels))
     try:
@@ -239,7 +250,7 @@ def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None,
 
 
 def _cut_after_intact(path: Path) -> int:
-    """Remove what an interruption has torn; return `last` of the last frame, 0 if there is none."""
+    """Truncate a log file after its last intact frame.  Return its last log index, or 0 if it is empty."""
     last = deque(intact_frames(path), maxlen=1)
     with open_to_append(path) as file:
         file.truncate(last[0].end if last else 0)
@@ -247,7 +258,7 @@ def _cut_after_intact(path: Path) -> int:
 
 
 def _resumed_indexes(directory: Location, snapshots: dict[int, _Snapshot]) -> Iterator[tuple[int, int]]:
-    """Yield each group whose files an interrupted run has left, with the last entry in them."""
+    """Yield (group, last log index) for each group that an interrupted backup has already copied."""
     names = {path.name for path in directory.iterdir()}
     for group, snapshot in snapshots.items():
         if isinstance(directory, Path) and snapshot_path(directory, group).name in names:
@@ -270,7 +281,7 @@ def _commit(directory: Location, manifest: Manifest) -> None:
     unused = [name for name in listed.keys() - stored.files if name.startswith(("group-", UNFINISHED))]
     try:
         delete_files([listed[name] for name in unused])
-    except OSError as error:  # Credentials may be allowed only to add objects.
+    except OSError as error:  # The bucket's credentials may allow creating objects but not deleting them.
         log.warning("The backup is complete, but its temporary files remain: %s.", error.strerror)
     if stored != manifest:
         raise BackupError(f"Another run has completed its backup in {directory} first, which is kept.")
@@ -299,16 +310,16 @@ class _Download:
         self._state = _begin_or_resume(directory, sources, since, keys)
         self.name = self._state.name
         self._unsent: dict[int, bytearray] = {}
-        """These frames of each group's log have yet to go to the bucket."""
+        """Maps each group to its encoded log frames that have not been uploaded to the bucket yet."""
         self._indexes = dict(_resumed_indexes(directory, self._state.snapshots))
-        """By group with a complete snapshot, the last entry that its files have."""
+        """Maps each group with a complete snapshot to the last log index copied."""
         sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
         self._copies: dict[int, SnapshotCopy] = {}
-        """By node."""
+        """The snapshot copies in progress, keyed by source node."""
         self._waiting: list[int] = []
-        """Groups whose copy has not begun."""
+        """The groups whose snapshot copy has not started."""
         self._restarts: Counter[tuple[int, bool]] = Counter()
-        """By group, and by whether its store needed room."""
+        """Counts the restarts of snapshot copies by (group, whether the cause was the store's growth)."""
         self._bytes = 0
         self._followed_at = time.monotonic()
         self._failing_since: float | None = None
@@ -334,7 +345,7 @@ class _Download:
                 self._sleep(10 * POLL_S)
 
     def _attempt(self) -> Manifest:
-        while self._find_waiting() or self._copies:  # groups may be made while the others are copied
+        while self._find_waiting() or self._copies:  # New groups may appear during the copy.
             self._copy_snapshots()
         self._follow_logs(LOG_S_MAX)
         unix_ms, topology, pairs = self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), "BACKUP-INSTANT")
@@ -359,7 +370,7 @@ class _Download:
         return (manifest.encrypted(self._keys) if self._keys.recipients else manifest).sealed()
 
     def _finish_files(self) -> tuple[dict[str, str], int]:
-        """Make all files durable; return their checksums by name, and the format that they have."""
+        """Make all backup files durable.  Return their checksums by name, and the backup's format version."""
         snapshots = {group: self._state.snapshots[group] for group in sorted(self._indexes)}
         if isinstance(self._directory, ObjectPath):
             self._send_logs()
@@ -426,7 +437,7 @@ class _Download:
 
     @contextmanager
     def _ending_on_failure(self, copy: SnapshotCopy) -> Iterator[None]:
-        """The other copies go on after the failure of one."""
+        """Abandon a snapshot copy if the block fails, leaving the other copies running."""
         try:
             with self._restarting_if_gone(copy.group):
                 try:
@@ -479,7 +490,7 @@ class _Download:
                 raise UnavailableError(f"Node {node} lags behind in group {group}.")
 
     def _copy_entries(self, group: int, last: int) -> int:
-        """Copy the next entries, if there are any; return their bytes."""
+        """Copy a group's next log entries, up to index `last`.  Return the number of bytes copied."""
         after, node = self._indexes[group], self._sources.node_of(group)
         with self._restarting_if_gone(group):
             index, body = self._sources.call(node, "BACKUP-LOG", self.name, group, after, last, group=group)
@@ -512,7 +523,7 @@ class _Download:
         write_json(self._directory / UNFINISHED, self._state)
 
     def _send(self, group: int, kind: str, data: bytes, index: int) -> None:
-        """Add an object to a group's snapshot, with which the bucket has the entries through `index`."""
+        """Upload one of a group's objects, and record that the bucket has the group's log through `index`."""
         (path := _new_file(self._directory, f"group-{group}.{kind}")).write_bytes(data)
         self._state.snapshots[group].objects[path.name] = hashlib.sha256(data).hexdigest()
         self._state.snapshots[group].index = index
@@ -540,7 +551,8 @@ class _Download:
 
     def _discard(self, group: int) -> None:
         if self._state.snapshots.pop(group, None):
-            write_json(self._directory / UNFINISHED, self._state)  # before another file takes the name
+            # Forget the snapshot durably before a new file reuses its name.
+            write_json(self._directory / UNFINISHED, self._state)
         self._indexes.pop(group, None)
         self._unsent.pop(group, None)
         if isinstance(self._directory, Path):

@@ -1,4 +1,4 @@
-"""Writes an RDB file of a running cluster, by way of a backup."""
+"""Exports a running cluster to an RDB file, by taking a backup and converting it."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ def export(
     *,
     spreads: bool = True,
 ) -> int:
-    """Write a file in a temporary directory, and the backup beside it; return the number of keys.
+    """Export the cluster to an RDB file, and return the number of keys.  Raises RedraftError or OSError.
 
-    Raises a RedraftError or OSError.  `work_directory` is as for `open_backup`, `spreads` as for
-    `take_backup`.
+    `path` must be in a temporary directory, because a backup is left beside it.  `work_directory` is passed
+    to `open_backup`, and `spreads` to `take_backup`.
     """
     backup, count, modules = path.with_name("backup"), 0, set[str]()
 
@@ -74,7 +74,10 @@ def export(
 
 
 def exported_records(state: BackupState, recipient: Recipient) -> Iterator[KeyRecord]:
-    """Yield all keys; raises TransferError, also if they are those of an unfinished import."""
+    """Yield all keys in the recipient's format.
+
+    Raises TransferError if a key is unsupported or the cluster has an unfinished import.
+    """
     for record in state.records():
         if is_position(record):
             raise TransferError(

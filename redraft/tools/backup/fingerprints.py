@@ -1,8 +1,8 @@
-"""Fingerprints of keys and members, by which a backup finds what an earlier one has.
+"""Fingerprints of keys and collection members, which an incremental backup uses to detect changes.
 
     fingerprint = the first 12 bytes of the SHA-256 of: salt, collection id u64, key length u32, key, record
 
-The salt is random, and the same for a chain of backups, so no client can choose values that collide.
+The salt is random, so no client can choose values that collide.  All backups in a chain share it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from redraft.storage.engine.interface import Chunk
 
 FINGERPRINT_BYTES: Final = 12
 IN_MEMORY_MAX: Final = 200_000
-"""A set with more fingerprints moves to a temporary file; these take 20 MB."""
+"""The number of fingerprints, about 20 MB, above which a set spills to a temporary file.
+
+Comparisons then take a few microseconds per fingerprint.
+"""
 PIECE_MAX: Final = 20_000
 
 _PLACE: Final = struct.Struct("<QI")
@@ -28,7 +31,10 @@ _ONE: Final = struct.Struct(f"{FINGERPRINT_BYTES}s")
 
 
 def fingerprints_of(chunk: Chunk, salt: bytes) -> list[bytes]:
-    """Return that of each key, or member.  A collection keeps its id when its slot moves to another group."""
+    """Return the fingerprint of each key or member in a snapshot chunk.
+
+    Fingerprints survive a slot migration, because a collection keeps its ID when it moves to another group.
+    """
     number, pack = chunk.id, _PLACE.pack
     return [
         sha256(b"".join((salt, pack(number, len(key)), key, record))).digest()[:FINGERPRINT_BYTES]
@@ -37,12 +43,15 @@ def fingerprints_of(chunk: Chunk, salt: bytes) -> list[bytes]:
 
 
 def split_fingerprints(joined: bytes) -> list[bytes]:
-    """Undo `b"".join`."""
+    """Split concatenated fingerprints into a list."""
     return [each for (each,) in _ONE.iter_unpack(joined)]
 
 
 class FingerprintSet:
-    """Those of one slot, in bounded memory: a slot may have any size.  Methods raise OSError."""
+    """A set of one slot's fingerprints, which spills to disk because a slot can be of any size.
+
+    Methods raise OSError.
+    """
 
     def __init__(self) -> None:
         self._set: set[bytes] = set()
@@ -52,7 +61,6 @@ class FingerprintSet:
         return bool(self._set) or self._file is not None
 
     def add(self, fingerprints: Sequence[bytes]) -> None:
-        """Add some."""
         self._set.update(fingerprints)
         if self._file is not None or len(self._set) > IN_MEMORY_MAX:
             with self._opened() as file:
@@ -60,7 +68,7 @@ class FingerprintSet:
             self._set.clear()
 
     def remove(self, fingerprints: Sequence[bytes]) -> None:
-        """Remove those of them that it has."""
+        """Remove fingerprints from the set, ignoring any that are absent."""
         if self._file is None:
             self._set.difference_update(fingerprints)
             return
@@ -68,7 +76,7 @@ class FingerprintSet:
             file.executemany("DELETE FROM kept WHERE fingerprint = ?", zip(sorted(fingerprints)))
 
     def lacks(self, fingerprints: Sequence[bytes]) -> list[bool]:
-        """Return for each whether it is missing."""
+        """Return, for each given fingerprint, whether it is absent from the set."""
         if self._file is None:
             kept = self._set
             return [each not in kept for each in fingerprints]
@@ -77,7 +85,7 @@ class FingerprintSet:
             return [file.execute(query, (each,)).fetchone() is None for each in fingerprints]
 
     def pieces(self) -> Iterator[list[bytes]]:
-        """Yield all of them."""
+        """Yield all fingerprints in the set, in batches."""
         if self._file is None:
             yield from _pieces(iter(self._set))
             return
@@ -85,7 +93,7 @@ class FingerprintSet:
             yield from _pieces(each for (each,) in file.execute("SELECT fingerprint FROM kept"))
 
     def close(self) -> None:
-        """Remove the file, if there is one."""
+        """Delete the temporary file, if the set has spilled to disk."""
         if self._file is not None:
             self._file.close()
 
@@ -93,7 +101,8 @@ class FingerprintSet:
     def _opened(self) -> Iterator[sqlite3.Connection]:
         try:
             if self._file is None:
-                self._file = sqlite3.connect("")  # in TMPDIR or /var/tmp, and gone when it is closed
+                # SQLite creates a temporary database in TMPDIR or /var/tmp, and deletes it on close.
+                self._file = sqlite3.connect("")
                 self._file.executescript(
                     "PRAGMA journal_mode = OFF; PRAGMA cache_size = -20000;"
                     "CREATE TABLE kept (fingerprint BLOB PRIMARY KEY) WITHOUT ROWID"

@@ -1,17 +1,17 @@
-"""A group's snapshot in a backup, whole or as the difference from an earlier backup.
+"""A group's snapshot file in a backup, either full or as the difference from the parent backup.
 
     file     = { KEYS | ADDED | REMOVED } CONTENTS      frames of `redraft.storage.archive.frames`
     KEYS     = msgpack of [[part, collection id, keys, records], ...]
-    ADDED    = msgpack of [[part, fingerprints], ...]   of all that is in KEYS
-    REMOVED  = the same                                 of what the base has, and this snapshot has not
+    ADDED    = msgpack of [[part, fingerprints], ...]   for everything in KEYS
+    REMOVED  = msgpack of [[part, fingerprints], ...]   for what is in the base but not in this snapshot
     CONTENTS = msgpack of `Contents`
 
-A *part* is the keys of a slot (2 * slot), or the members of its collections (2 * slot + 1).  `first` and
-`last` of a frame are its lowest and its highest part.  A part is its *base*, less REMOVED, plus KEYS.  The
-base is the same part in any one group of the earlier backup, so it does not matter where slots have moved.
+A *part* is either the keys of a slot (2 * slot) or the members of its collections (2 * slot + 1).  A frame's
+`first` and `last` are its lowest and highest part.  A part's data is its *base*, minus REMOVED, plus KEYS.
+The base is the same part in any one group of the parent, so it doesn't matter where slots have moved.
 
-A slot is a hash of a key's name.  An encrypted file therefore numbers its frames in `first` and `last`, and
-keeps their parts in `Contents.spans`.
+Slot numbers leak hashes of key names.  An encrypted file therefore puts a sequence number in each frame's
+`first` and `last`, and keeps the real range in `Contents.spans`.
 """
 
 from __future__ import annotations
@@ -40,58 +40,63 @@ from redraft.tools.backup.fingerprints import FingerprintSet, fingerprints_of
 
 FRAME_BYTES: Final = 256 * KIB
 SYNC_BYTES: Final = 4 * MIB
-"""One large sync at the end would delay a node on the same disk."""
+"""The bytes written between syncs of a backup file.  One large sync would stall a node on the same disk."""
 NO_BASE: Final = -1
 
 Rows = dict[int, list[list[Any]]]
-"""Those of a frame by part, without the part."""
+"""A decoded frame: maps each part number (a slot's keys or members) to its rows."""
 
 
 class Contents(msgspec.Struct, array_like=True, omit_defaults=True):
-    """What a snapshot has, with all that its bases contribute."""
+    """The summary at the end of a snapshot file.  Its totals include data inherited from parent backups."""
 
     counts: dict[int, int] = {}
-    """By part that is not empty, its keys or members."""
+    """Maps each non-empty part (a slot's keys or members) to its number of items."""
     bases: dict[int, int] = {}
-    """By part that has a base, the group of that."""
+    """Maps each part (a slot's keys or members) to the group in the parent backup that it builds on."""
     size: int = 0
-    """The bytes of all keys and records."""
+    """The total size of the snapshot's keys and records, in bytes."""
     state: bytes = b""
-    """The blocks of the snapshot (`storage.snapshot.format`) without keys, members and footer, compressed
-    with those of the same group in the earlier backup as a dictionary: what WATCH needs has megabytes."""
+    """The snapshot's blocks (`storage.snapshot.format`) other than keys, members and the footer.
+
+    They are compressed with the parent backup's blocks for the same group as a dictionary, because the state
+    needed for WATCH can take megabytes.
+    """
     spans: list[tuple[int, int]] = []
-    """An encrypted file has the lowest and the highest part of each frame here."""
+    """The range of part numbers in each frame of an encrypted file, whose headers must not reveal slots."""
 
     @property
     def keys(self) -> int:
-        """Without members."""
+        """The number of keys in the snapshot, not counting collection members."""
         return sum(count for part, count in self.counts.items() if not part % 2)
 
 
 class Earlier(Protocol):
-    """The backup that a new one builds on."""
+    """The parent that an incremental backup is compared with."""
 
     def base_of(self, group: int, part: int) -> tuple[int, FingerprintSet]:
-        """Return the group with the base for a part of `group`, or NO_BASE, and its fingerprints."""
+        """Look up a part (a slot's keys or members) in the parent backup.
+
+        Return the group that holds the part, or NO_BASE, and the part's fingerprints.
+        """
 
     def state_of(self, group: int) -> bytes:
-        """Return `Contents.state`, unpacked; b"" if it has no such group."""
+        """Return a group's uncompressed non-key state in the parent backup, or b"" if the group is absent."""
 
 
 class FrameFile:
-    """Appends the frames of a snapshot to a new file, and syncs it in steps.  Methods raise OSError."""
+    """Appends a snapshot's frames to a new file, syncing periodically.  Methods raise OSError."""
 
     def __init__(self, path: Location, group: int, keys: Keys) -> None:
         self.path, self._group, self._encryption = path, group, keys
         self.headers = bytearray()
         self.keys = 0
-        """A subclass counts the snapshot's keys here."""
+        """The number of keys received so far, which subclasses maintain."""
         self._file = open_to_append(path) if isinstance(path, Path) else Upload(path)
         self._sha256 = hashlib.sha256()
         self._unsynced_bytes = 0
 
     def append(self, frame: Frame) -> None:
-        """Write the next one."""
         data = frame.encode(self._encryption)
         self.headers += data[:HEADER_BYTES]
         self._file.write(data)
@@ -101,37 +106,36 @@ class FrameFile:
             self.sync()
 
     def sync(self) -> str:
-        """Make it durable, which ends an upload; return its SHA-256."""
+        """Sync the file or finish the upload, and return the SHA-256 of the contents."""
         if isinstance(self._file, Upload):
             self._file.finish()
         else:
             self._file.flush()
             os.fdatasync(self._file.fileno())
-            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # a node may share the cache
+            # Free the page cache, which a node may be sharing.
+            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         self._unsynced_bytes = 0
         return self._sha256.hexdigest()
 
     finish = sync
 
     def close(self) -> None:
-        """Close it."""
         self._file.close()
 
 
 class PlainWriter(FrameFile):
-    """Does what `GroupWriter` does in format 1, which 0.2 restores: the snapshot's bytes in frames."""
+    """Writes a snapshot in backup format 1, which release 0.2 can restore: its raw bytes in frames."""
 
     _offset = 0
 
     def take(self, data: bytes, items: Iterable[Item]) -> None:
-        """See `GroupWriter.take`."""
         self.keys += sum(len(item.keys) for item in items if isinstance(item, Chunk) and not item.id)
         self.append(Frame(Kind.SNAPSHOT, data, self._group, self._offset, self._offset + len(data)))
         self._offset += len(data)
 
 
 class GroupWriter(FrameFile):
-    """Takes the items of a snapshot as they arrive.  Methods raise OSError."""
+    """Writes a snapshot as it arrives, omitting what the parent backup contains.  Methods raise OSError."""
 
     def __init__(
         self, path: Location, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
@@ -144,10 +148,10 @@ class GroupWriter(FrameFile):
         self._row_bytes = dict.fromkeys(self._rows, 0)
         self._part = -1
         self._unseen = FingerprintSet()
-        """What the base of that part has, and has not arrived yet."""
+        """The parent backup's fingerprints for the current slot that the new snapshot has not matched yet."""
 
     def take(self, _data: bytes, items: Iterable[Item]) -> None:
-        """Take the next bytes of the snapshot, with the items that they complete."""
+        """Add the next decoded snapshot items.  Only the writer for format 1 needs the raw bytes."""
         for item in items:
             if not isinstance(item, Chunk | Footer):
                 self._state.append(item)
@@ -175,7 +179,11 @@ class GroupWriter(FrameFile):
             self._add_fingerprints(Kind.ADDED, fingerprints)
 
     def _begin_part(self, part: int) -> None:
-        """The rest of a part that comes a second time was taken for removed, and so is stored anew."""
+        """Start comparing a new part (a slot's keys or members) with the parent backup.
+
+        If the part has appeared before, its remaining items were recorded as removed, so they are stored
+        again.
+        """
         self._end_part()
         self._part = part
         if self._earlier is not None and part not in self._contents.counts:
@@ -212,7 +220,7 @@ class GroupWriter(FrameFile):
             self._rows[kind], self._row_bytes[kind] = [], 0
 
     def finish(self) -> str:
-        """Make the file durable after the last item; return its SHA-256."""
+        """Write the remaining frames, make the file durable and return its SHA-256."""
         self._end_part()
         for kind in self._rows:
             self._flush(kind)
@@ -222,7 +230,6 @@ class GroupWriter(FrameFile):
         return self.sync()
 
     def close(self) -> None:
-        """Close the files, finished or not."""
         self._unseen.close()
         super().close()
 
@@ -236,7 +243,7 @@ def _pack_state(state: bytes, before: bytes) -> bytes:
 
 
 def unpack_state(packed: bytes, before: bytes) -> bytes:
-    """Return the blocks of `Contents.state`, given those of the earlier backup."""
+    """Decompress a snapshot's non-key state, using the parent backup's state as the dictionary."""
     return zstandard.ZstdDecompressor(dict_data=_dictionary(before)).decompress(packed)
 
 
@@ -245,7 +252,7 @@ def _dictionary(data: bytes) -> zstandard.ZstdCompressionDict | None:
 
 
 def rows_of(frame: StoredFrame) -> Rows:
-    """Read a frame other than CONTENTS."""
+    """Decode a KEYS, ADDED or REMOVED frame into its rows, grouped by part number."""
     rows: Rows = {}
     for part, *row in msgspec.msgpack.decode(frame.read()):
         rows.setdefault(part, []).append(row)
@@ -253,7 +260,7 @@ def rows_of(frame: StoredFrame) -> Rows:
 
 
 class GroupFile:
-    """Reads one, a part at a time.  Raises CorruptionError and OSError."""
+    """Reads a group's snapshot file in a backup, one slot at a time.  Raises CorruptionError and OSError."""
 
     def __init__(
         self,
@@ -265,7 +272,7 @@ class GroupFile:
         self.path = path
         self._cached_rows_of = cached_rows_of
         self._runs: dict[int, list[list[tuple[int, int, StoredFrame]]]] = {}
-        """By kind: frames whose parts ascend, each after its lowest and its highest part."""
+        """The index of the file: maps each frame kind to sorted runs of (first part, last part, frame)."""
         frames = list(frames_of(path, keys=keys, headers=headers))
         if not frames or frames[-1].kind != Kind.CONTENTS:
             raise CorruptionError(f"{path} is damaged: it ends too early.")
@@ -280,11 +287,11 @@ class GroupFile:
             runs[-1].append((first, last, frame))
 
     def contents(self) -> Contents:
-        """Read the last frame."""
+        """Read the summary from the file's last frame."""
         return msgspec.msgpack.decode(self._last_frame.read(), type=Contents)
 
     def rows(self, kind: Kind, part: int) -> Iterator[list[Any]]:
-        """Yield the rows of a part."""
+        """Yield the rows for one part (a slot's keys or members) from the frames of the given kind."""
         for run in self._runs.get(kind, ()):
             for at in range(bisect_left(run, part, key=itemgetter(1)), len(run)):
                 first, last, frame = run[at]

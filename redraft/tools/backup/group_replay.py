@@ -1,4 +1,4 @@
-"""One group's state without a node: loaded from a backup, and advanced by the code that replicas run."""
+"""Replays one group outside any node: loads its snapshot and applies entries with the replicas' own code."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.CONFIGURATION)
 
 
 class GroupReplay:
-    """An applier, and the entries that it has not applied yet."""
+    """A group's state machine, and the log entries that it has yet to apply."""
 
     def __init__(self, applier: Applier) -> None:
         self.applier = applier
@@ -36,19 +36,19 @@ class GroupReplay:
         self._next: Entry | None = None
 
     def load(self, items: Iterable[Item]) -> None:
-        """Fill the empty state with a snapshot."""
+        """Load a snapshot into the empty state machine."""
         loader = SnapshotLoader(self.applier)
         for item in items:
             loader.take(item)
         self.keyspace.engine.finish_load()
 
     def follow(self, entries: Iterator[Entry]) -> None:
-        """Set the entries that come next."""
+        """Set the log entries that later calls to `step` apply."""
         self._entries, self._next = entries, next(entries, None)
 
     @property
     def next_ms(self) -> int | None:
-        """The Unix time of the next entry: 0 if it changes no keys, None if there is none."""
+        """The Unix time of the next log entry: 0 if it has no timestamp, or None if there is no entry."""
         entry, offset_ms = self._next, self.applier.clock_offset_ms
         if entry is None:
             return None
@@ -60,13 +60,16 @@ class GroupReplay:
 
     @property
     def floor_ms(self) -> int:
-        """No later entry executes a write before this Unix time.  A transaction has the time of its locks."""
+        """A lower bound on the Unix time of the group's future writes.
+
+        A pending transaction executes with the time at which it took its locks.
+        """
         votes = self.keyspace.transactions.votes.values()
         locked = (vote.clock_ms for vote in votes if vote.phase in {Phase.LOCKED, Phase.PREPARED})
         return min([self.applier.clock_ms, *locked]) - self.applier.clock_offset_ms
 
     def step(self) -> bool:
-        """Apply the next entry; False if there is none."""
+        """Apply the next log entry.  Return False if there is none."""
         if self._next is None:
             return False
         self.applier.apply_entries((self._next,))
@@ -76,7 +79,7 @@ class GroupReplay:
 
     @property
     def begun_split(self) -> tuple[int, int] | None:
-        """(migration, new group) if the last entry was the BEGIN of a split in place."""
+        """The pair (migration ID, child group) if the last entry began an in-place split, or else None."""
         ownership = self.keyspace.ownership
         for migration, each in ownership.outgoing.items() if ownership is not None else ():
             if each.split is not None and each.index == self.applier.applied_index:
@@ -84,12 +87,12 @@ class GroupReplay:
         return None
 
     def execute(self, words: list[bytes]) -> bytes:
-        """Execute a command as if the last entry had ended with it."""
+        """Execute a command as if it were the last command of the last applied entry."""
         context = self._context(self.applier.clock_ms, write=True)
         return execute_batch(context, encode_request(words), [(1, 2)])[0]
 
     def records(self, slots: Iterable[int], unix_ms: int) -> Iterator[KeyRecord]:
-        """Yield the keys of some slots that have not expired at a time."""
+        """Yield the keys in the given slots that have not expired by `unix_ms`."""
         keyspace, context = self.keyspace, self._context(0, write=False)
         keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
         for slot in filter(keyspace.engine.slot_size, slots):

@@ -1,7 +1,7 @@
-"""The commands that take a key of a Redis server from one state to the next, given the records and members.
+"""Builds the Redis commands that change a key from its old state to its new state.
 
-A large collection that stays the same collection is changed member by member.  Anything else is written
-whole.  No key is empty in between, as it would lose its deadline.
+A large collection that was modified in place is updated member by member.  Any other value is rewritten
+whole.  The key never becomes empty between commands, because it would lose its expiry time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from redraft.storage.engine.value_record import (
 
 
 def commands_for(ctx: Context, change: KeyDifference) -> list[Words]:
-    """Return the commands; `ctx` reads the new state, in the key's slot, and nothing has expired for it."""
+    """Return the commands that reproduce a change to a key.
+
+    `ctx` must read the new state in the key's slot, with expiry disabled.
+    """
     name, old, new = change.name, change.old, change.new
     if new is None:
         return [[b"DEL", name]]
@@ -39,7 +42,7 @@ def commands_for(ctx: Context, change: KeyDifference) -> list[Words]:
 
 
 def _edits(ctx: Context, change: KeyDifference, old: bytes, new: bytes) -> list[Words] | None:
-    """Return the commands that change the value; None: it has to be written whole."""
+    """Return commands that update a value in place, or None if it must be rewritten whole."""
     number = collection_id(new)
     if not change.old_members and body_of(old) == body_of(new) and (number or old != new):
         return []

@@ -1,16 +1,16 @@
-"""The files of a backup.
+"""The files of a backup, and the manifest that lists them.
 
-    group-N.snapshot    a snapshot of the group (`tools.backup.group_file`); format 1: its bytes in frames
-    group-N.log         its entries from there to the instant of the backup
-    group-N.headers     only in a bucket: a copy of the headers of the snapshot's frames
-    manifest.json       written last: a backup without it is not complete
-    unfinished.json     until then: what an interrupted backup needs to go on
-    rotation.*          in a bucket: the state of a scheduled backup (`tools.backup.destinations`)
+    group-N.snapshot    the group's snapshot (`tools.backup.group_file`); format 1: its raw bytes in frames
+    group-N.log         the group's entries from the snapshot to the backup's consistent cut
+    group-N.headers     only in a bucket: the snapshot's frame headers, to find a frame without a download
+    manifest.json       written last, so a backup without it is incomplete
+    unfinished.json     until the manifest exists: what an interrupted backup needs in order to resume
+    rotation.*          only in a bucket: the state of a scheduled backup (`tools.backup.destinations`)
 
-In a bucket, the name of each group file ends with `_` and random digits, so that two runs never write the
-same object.  A log is any number of such objects, in the order of the manifest.
+In a bucket, each group file's name ends with `_` and random digits, so that two runs never write the same
+object.  A log consists of any number of such objects, in the order of the manifest.
 
-Group 0 is the topology group.  The names of fields are a format.
+Group 0 is the topology group.  The field names of the structs below are part of the file format.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ from redraft.storage.archive.locations import Location, read_ahead
 
 FORMAT: Final = 2
 NEWEST_FORMAT: Final = 3
-"""Only encrypted backups and those in a bucket have this format, so release 0.3 still reads the others."""
+"""The format version of encrypted backups and backups in a bucket.
+
+Release 0.3 rejects it, so other backups keep the older format.
+"""
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
 KEEP: Final = "rotation.keep"
@@ -45,43 +48,47 @@ class BackupError(RedraftError):
 
 
 class Parent(msgspec.Struct, frozen=True):
-    """The earlier backup that has what a later one lacks."""
+    """An incremental backup's reference to the backup that it builds on."""
 
     checksum: str
-    """Of its manifest."""
+    """The checksum of the parent backup's manifest."""
     unix_ms: int
     path: str
-    """Where it was, relative to the later one; its whole path or URL if they were in different stores."""
+    """The parent backup's path relative to its child, or its full path or URL if it is in another store."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """What a complete backup has."""
+    """The contents of `manifest.json`, which describes a complete backup."""
 
     format: int
     cluster_id: str
     unix_ms: int
     initial_topology: bytes
-    """The state of the topology group before its first entry; an age file if there are `recipients`."""
+    """The topology group's state before its first entry.  Encrypted with age if there are `recipients`."""
     indexes: dict[int, int]
-    """By group, its last entry."""
+    """Maps each group to the index of its last log entry in the backup."""
     files: dict[str, str]
-    """By name, the SHA-256."""
+    """Maps the name of each file in the backup to its SHA-256."""
     checksum: str = ""
-    """The SHA-256 of all this."""
+    """The SHA-256 of the manifest, computed with this field empty."""
     salt: bytes | UnsetType = UNSET
-    """Of the fingerprints; format 1 has none."""
+    """The salt of the key fingerprints used for incremental backups.  Absent in format 1."""
     parent: Parent | UnsetType = UNSET
     recipients: tuple[str, ...] | UnsetType = UNSET
-    """An encrypted backup has the `Keys.labels` of its recipients here."""
+    """The labels of the public keys for which the backup is encrypted.  Absent if it is unencrypted."""
 
     def encrypted(self, keys: Keys) -> Manifest:
-        """Encrypt the topology, and bind all other fields to it, the files' checksums among them."""
+        """Return a copy whose topology is encrypted together with a hash of all other fields.
+
+        This binds the checksums of all files and of the parent, and reveals a wrong key before any other file
+        is read.
+        """
         labeled = msgspec.structs.replace(self, format=NEWEST_FORMAT, recipients=keys.labels)
         ciphertext = keys.encrypt(self.initial_topology, labeled._context())
         return msgspec.structs.replace(labeled, initial_topology=ciphertext)
 
     def read_topology(self, keys: Keys, place: str) -> bytes:
-        """Return the plain `initial_topology` of the backup in `place`; raises DecryptionError."""
+        """Return the backup's initial topology, decrypted if necessary.  Raises DecryptionError."""
         if not self.recipients and not self.initial_topology.startswith(AGE_MAGIC):
             return self.initial_topology
         subject = f"The backup in {place} (for {', '.join(self.recipients or ())})"
@@ -91,29 +98,27 @@ class Manifest(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, initial_topology=b"").sealed().checksum.encode()
 
     def sealed(self) -> Manifest:
-        """Return it with the right checksum."""
+        """Return a copy of the manifest with its checksum filled in."""
         encoded = msgspec.json.encode(msgspec.structs.replace(self, checksum=""))
         return msgspec.structs.replace(self, checksum=hashlib.sha256(encoded).hexdigest())
 
 
 def snapshot_path(directory: Path, group: int) -> Path:
-    """Return the file with a group's snapshot."""
     return directory / f"group-{group}.snapshot"
 
 
 def log_path(directory: Path, group: int) -> Path:
-    """Return the file with a group's entries."""
     return directory / f"group-{group}.log"
 
 
 def sha256_of(path: Path) -> str:
-    """Return what `sha256sum` prints."""
+    """Return a file's SHA-256 in hexadecimal."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def write_json(path: Location, content: msgspec.Struct, *, exclusive: bool = False) -> None:
-    """Replace a file atomically and durably.  `exclusive` applies to a bucket, which has no locks."""
+    """Write a JSON file atomically and durably.  In a bucket, `exclusive` fails if the object exists."""
     text = msgspec.json.format(msgspec.json.encode(content)) + b"\n"
     if isinstance(path, Path):
         replace_file(path, text, draft=path.with_suffix(".new"))
@@ -122,7 +127,7 @@ def write_json(path: Location, content: msgspec.Struct, *, exclusive: bool = Fal
 
 
 def read_manifest(directory: Location) -> Manifest:
-    """Return the manifest of a backup; see `check_files` too."""
+    """Read and validate a backup's manifest.  Use `check_files` to verify the files that it lists."""
     path = directory / MANIFEST
     if not path.exists():
         if (directory / UNFINISHED).exists():
@@ -131,7 +136,8 @@ def read_manifest(directory: Location) -> Manifest:
             )
         raise BackupError(f"{directory} is not a backup: {path} does not exist.")
     try:
-        fields = json.loads(path.read_bytes())  # also as an editor may have saved it
+        # `json` also accepts other encodings in which an editor may have saved the file.
+        fields = json.loads(path.read_bytes())
         if fields["format"] > NEWEST_FORMAT:
             raise OutdatedError(
                 f"The backup in {directory} was written by a newer release: use that release."
@@ -145,13 +151,16 @@ def read_manifest(directory: Location) -> Manifest:
 
 
 def files_of(directory: Location, manifest: Manifest) -> dict[Location, str]:
-    """Return the SHA-256 of each file of a backup.  One listing saves a bucket a request for each size."""
+    """Return the expected SHA-256 of each file in a backup.
+
+    The paths come from one directory listing, which in a bucket avoids a request for each file's size.
+    """
     listed = {path.name: path for path in directory.iterdir()}
     return {listed.get(name, directory / name): checksum for name, checksum in manifest.files.items()}
 
 
 def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, int], None]) -> None:
-    """Raise CorruptionError unless each file has its SHA-256; `on_progress` gets bytes done and in all."""
+    """Verify each file's SHA-256, or raise CorruptionError.  `on_progress` receives (bytes done, total)."""
     if missing := [path for path in checksums if not path.exists()]:
         raise CorruptionError(f"The backup in {missing[0].parent} is damaged: {missing[0]} is missing.")
     done, total = 0, sum(path.stat().st_size for path in checksums)
@@ -166,6 +175,6 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
 
 
 def show_time(unix_ms: int) -> str:
-    """Return a time as `redraft restore --to` takes it."""
+    """Format a time in the ISO 8601 form that `redraft restore --to` accepts."""
     time = datetime.fromtimestamp(unix_ms / 1000, UTC)
     return time.isoformat(timespec="milliseconds" if unix_ms % 1000 else "seconds").replace("+00:00", "Z")

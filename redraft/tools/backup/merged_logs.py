@@ -1,14 +1,14 @@
-"""Makes one sequence of what the logs of all groups do.
+"""Merges the writes in all groups' logs into one stream of *units*, each an atomic list of commands.
 
-Always true, whatever the clocks say:
+These rules hold regardless of clock skew:
 
-- Each group's order is kept, but for commands that can't have touched the keys of a transaction.
-- A transaction over several groups is one unit.  Its place is that of its last vote: then all its keys are
-  locked, no group has executed it, and no client was answered.
-- A slot's writes in the source of a migration or split come before those in the target.
+- Each group's order is preserved, except that a transaction may overtake commands that can't touch its keys.
+- A transaction over several groups is one unit, placed at its last vote.  At that point all its keys are
+  locked, no group has executed it, and no client has received a reply.
+- A slot's writes in the source group of a migration or split precede its writes in the target group.
 
-Otherwise the entry with the earlier time comes first.  None of these rules waits for something that happened
-later.  So the sequence stops for good only if it needs an entry of a group that is gone; then it raises.
+Otherwise entries are ordered by timestamp.  No rule waits for an event that happened later, so the merge
+can't deadlock.  If it needs an entry from a group that no longer exists, it raises StreamError.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 
 AHEAD_BYTES_MAX: Final = 256 * MIB
-"""Of a group's commands that wait while the end of a transaction is looked for in its log."""
+"""The most bytes of a group's commands to buffer while reading ahead for a transaction's outcome."""
 WORD_BYTES: Final = 48
-"""The memory of a word, besides its own bytes."""
+"""The estimated memory overhead of one command argument, in bytes."""
 
 
 class StreamError(RedraftError):
-    """The sequence can't go on without a gap."""
+    """The replication stream can't continue without missing some writes."""
 
 
 @dataclass(slots=True, eq=False)
 class _JointCommit:
     groups: list[int]
     votes: int = 0
-    """Those that the sequence has passed."""
+    """The number of the transaction's votes that the merge has consumed."""
     parts: dict[int, list[Effect]] = field(default_factory=dict)
     is_over: bool = False
-    """It is in the sequence, or was aborted."""
+    """Whether the transaction has been emitted or was aborted."""
 
 
 class _Step(NamedTuple):
-    """A group's yes to a transaction, or its COMMIT."""
+    """A group's yes vote on a multi-group transaction, or the group's COMMIT of it."""
 
     transaction: _JointCommit
     is_vote: bool
@@ -60,7 +60,7 @@ class _Item(NamedTuple):
     size: int
     event: list[Effect] | Handover | _Step
     floor_ms: int
-    """This was the group's `GroupReplay.floor_ms` before the entry."""
+    """The lower bound on the times of the group's future writes, as it was before this entry."""
 
 
 class _Group:
@@ -73,10 +73,10 @@ class _Group:
         self.prepared: dict[TransactionId, _JointCommit] = {}
 
     def take(self, parts: list[list[Effect]]) -> Iterator[list[list[Effect]]]:
-        """Remove the first item and yield its `parts`.
+        """Remove the group's first queued item and yield `parts`, its commands.
 
-        If it is a plain request, so are usually the next ones of its entry.  They follow at once, because
-        another comparison of all groups would have the same result.
+        After a plain request, also yield the plain requests that follow it in the same log entry, because
+        comparing all groups again would pick them anyway.
         """
         first = self.items.popleft()
         self.size -= first.size
@@ -92,34 +92,34 @@ class _Group:
 
 
 class MergedLogs:
-    """Applies the entries that the replays were given, as far as needed."""
+    """Merges the groups' writes into one stream, applying log entries only as they are needed."""
 
     def __init__(
         self, split_off: Callable[[GroupReplay, int, int], GroupReplay], *, for_redraft: bool
     ) -> None:
-        """`split_off` takes a parent, a migration and the new group, and returns that with its entries."""
+        """`split_off(parent, migration, group)` must return a split's child, ready to replay its log."""
         self._split_off, self._for_redraft = split_off, for_redraft
         self._groups: dict[int, _Group] = {}
         self._transactions: dict[TransactionId, _JointCommit] = {}
-        """Those that are not over, and that not all groups have executed."""
+        """The multi-group transactions that have neither aborted nor been executed by all their groups."""
         self._frozen: dict[int, int] = {}
-        """By migration, the last attempt whose FREEZE the sequence has passed."""
+        """Maps each migration to the latest attempt whose FREEZE the merge has consumed."""
         self._sources: dict[int, int] = {}
-        """By migration, its source."""
+        """Maps each migration to its source group."""
         self._topology: Topology | None = None
 
     def follow(self, topology: Topology) -> None:
-        """Take note of the topology, after each of its entries."""
+        """Record the current topology.  Call this after each entry of the topology group."""
         self._topology = topology
         self._sources.update((each.migration_id, each.source) for each in topology.migrations)
 
     def add(self, group: int, replay: GroupReplay) -> None:
-        """Begin with a group's next entry; no transaction or migration may be half done."""
+        """Add a group to the merge, from its next entry.  No transaction or migration may be half done."""
         self._groups[group] = _Group(replay, for_redraft=self._for_redraft)
         self._note(group, 0)
 
     def remove(self, group: int) -> bool:
-        """Forget a group that gets no more entries, if all of it is in the sequence."""
+        """Remove a dropped group if all its writes have been emitted.  Return whether it was removed."""
         if self._head(group) is not None:
             return False
         if self._groups.pop(group).replay.keyspace.served:
@@ -128,16 +128,16 @@ class MergedLogs:
 
     @property
     def floor_ms(self) -> int:
-        """No unit that is still to come was executed before this Unix time."""
+        """A lower bound on the Unix time of all writes that have not been emitted yet."""
         return min((group.items[0] if group.items else group).floor_ms for group in self._groups.values())
 
     def has_passed(self, indexes: Mapping[int, int]) -> bool:
-        """Whether the sequence has all that these entries, and those before them, have done."""
+        """Return whether all writes up to the given log index of each group have been emitted."""
         heads = ((self._head(group), indexes[group]) for group in self._all() if group in indexes)
         return all(head is None or head.entry > index for head, index in heads)
 
     def units(self, due: Mapping[int, int]) -> Iterator[list[Effect]]:
-        """Yield atomic units until `has_passed(due)`, or until later entries are needed."""
+        """Yield atomic lists of commands until the log indexes in `due` are reached or entries run out."""
         while not self.has_passed(due):
             heads = [(head.unix_ms, group, head) for group in self._all() if (head := self._head(group))]
             found = min((each for each in heads if self._may_pass(each[2])), default=None)
@@ -149,7 +149,7 @@ class MergedLogs:
             yield from filter(None, map(_combined, self._groups[group].take(parts)))
 
     def _all(self) -> Iterator[int]:
-        """Yield the groups, also those that a split adds meanwhile."""
+        """Yield all group IDs, including those that splits add during the iteration."""
         done: set[int] = set()
         while left := [group for group in self._groups if group not in done]:
             yield from left
@@ -169,14 +169,14 @@ class MergedLogs:
         return False
 
     def _expect_entries(self, group: int) -> None:
-        """The sequence needs more of a group than was read: raise if no more will come."""
+        """Raise StreamError if a group from which the merge needs more entries has been dropped."""
         topology = self._topology
         assert topology is not None
         if group < topology.next_group_id and all(each.group_id != group for each in topology.groups):
             raise StreamError(f"Group {group} was merged away before its log was read.")
 
     def _pass(self, item: _Item) -> list[list[Effect]] | None:
-        """Return what each group does at this place; None if that is not known yet."""
+        """Process a queued item and return each group's commands for it, or None if more log is needed."""
         match item.event:
             case Handover(migration, is_target=True):
                 del self._frozen[migration]
@@ -225,7 +225,7 @@ class MergedLogs:
         return True
 
     def _note(self, number: int, unix_ms: int) -> None:
-        """Queue what the last entry has done."""
+        """Queue the writes, votes and slot handovers of the entry that a group has just applied."""
         group = self._groups[number]
         entry, votes = group.replay.applier.applied_index, group.replay.keyspace.transactions.votes
 
@@ -256,7 +256,7 @@ class MergedLogs:
 
 
 def _combined(parts: list[list[Effect]]) -> list[Effect]:
-    """Return the commands of all groups; FLUSHALL and the like, which each has executed, only once."""
+    """Concatenate the groups' commands, keeping only one copy of cluster-wide commands like FLUSHALL."""
     if not any(each.slots for part in parts for each in part):
         return [*chain.from_iterable(parts)]
     unit: list[Effect] = []
@@ -271,7 +271,7 @@ def _combined(parts: list[list[Effect]]) -> list[Effect]:
 
 
 def _runs(effects: list[Effect]) -> list[list[Effect]]:
-    """Cut after each command on all keys."""
+    """Split a list of commands after each cluster-wide command, such as FLUSHALL."""
     runs: list[list[Effect]] = [[]]
     for each in effects:
         runs[-1].append(each)

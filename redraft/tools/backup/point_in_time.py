@@ -1,15 +1,15 @@
-"""Advances the state of a backup through the archived logs, to a point in time.
+"""Point-in-time recovery: advances a backup's state through the archived logs.
 
-Each group applies its entries up to that time by its own clock.  That may cut through what groups do
-together, so these things follow:
+Each group applies its entries up to the target time, measured by its own clock.  That time may fall in the
+middle of work that spans groups, so the replay then moves to a consistent state:
 
-- A migration may have left a slot with two groups, or with none.  Then all groups go on a little.
-- A group that is split off in place is made when its parent's BEGIN is applied.
-- A transaction is committed once all its groups have voted yes.  If one group has executed it, the others go
-  on until they have voted.  Then each transaction with all votes is executed where it was not yet, as a
-  leader would see to.  The others have changed nothing.
+- If a migration has left a slot in two groups or in none, all groups advance a little further.
+- The child of an in-place split is created when its parent's BEGIN is applied.
+- A transaction is committed once all its groups have voted yes.  If one group has executed it, the others
+  advance until they have voted.  Every transaction with all its votes is then executed in the remaining
+  groups, as recovery on a leader would do.  Other transactions have changed nothing.
 
-They apply only entries that were written before one that is in the state, or within the clocks' difference.
+These steps apply only entries written before one that is already applied, or within the groups' clock skew.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from redraft.topology.records import MigrationRecord
 from redraft.topology.state import TOPOLOGY_GROUP
 
 STEP_MS: Final = 1000
-"""How far one group is ahead of the others during the replay: it limits the transactions to remember."""
+"""How far one group's replay may run ahead of the others.  This bounds the transactions to track."""
 SKEW_MAX_MS: Final = 10_000
-"""By how much the groups' clocks, and the ends of their archived logs, may differ."""
+"""The largest tolerated difference between the groups' clocks, or the ends of their archived logs."""
 READ_BEYOND_MS: Final = 60_000
 """The archive is read this far beyond the requested time, for the entries that `Replay.settle` may need."""
 
@@ -40,7 +40,7 @@ READ_BEYOND_MS: Final = 60_000
 def read_archive(
     state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys = NO_KEYS
 ) -> Archive:
-    """Check the part of an archive that leads from a backup to a Unix time, or to the end."""
+    """Open and verify the archive from a backup's time to `to_ms`, or to its end if that is None."""
     living = {each.group_id for each in state.topology.groups}
     dropped = dict.fromkeys(set(range(state.topology.next_group_id)) - living, sys.maxsize)
     return Archive(
@@ -54,19 +54,19 @@ def read_archive(
 
 
 class Replay:
-    """Use it once: `advance`, then `settle`."""
+    """A single-use point-in-time replay of archived logs.  Call `advance` and then `settle`."""
 
     def __init__(self, state: BackupState, archive: Archive) -> None:
         self._state = state
         self._archive = archive
         self._logs = archive.logs
         self._half_done: dict[TransactionId, dict[int, Vote]] = {}
-        """Transactions that some groups have executed and others have not, with the votes of the former."""
+        """Maps each partly executed transaction to the votes of the groups that have executed it."""
         for group, replay in state.groups.items():
             replay.follow(self._logs[group].entries())
 
     def advance(self, to_ms: int | None, on_progress: Callable[[int], None] = lambda _unix_ms: None) -> None:
-        """Go to a Unix time, or to the end of the archive; raises BackupError at a hole."""
+        """Replay up to a Unix time, or to the archive's end if None.  Raises BackupError at a gap."""
         state = self._state
         if to_ms is not None and to_ms < state.unix_ms:
             raise BackupError(
@@ -79,7 +79,8 @@ class Replay:
                     return
                 raise self._missing(group)
             next_ms = self._next_ms()
-            # The topology and splits say which groups are needed, so a step ends where that may change.
+            # Topology changes and splits can change the set of groups needed, so end the step at the next
+            # one.
             limits = (
                 to_ms,
                 state.groups[TOPOLOGY_GROUP].next_ms,
@@ -90,7 +91,10 @@ class Replay:
             on_progress(state.unix_ms)
 
     def settle(self) -> None:
-        """Leave no transaction or migration half done; raises BackupError if entries are missing for that."""
+        """Advance until no transaction or migration is half done.
+
+        Raises BackupError if entries are missing.
+        """
         limit_ms = self._state.unix_ms + SKEW_MAX_MS
         while True:
             while (group := self._lacking_vote()) is not None:
@@ -120,7 +124,7 @@ class Replay:
         ]
 
     def _is_cut_short(self, group: int) -> bool:
-        """Whether the archive lacks entries of a group, and does not simply end there."""
+        """Return whether a group's archived log ends because entries are missing, rather than normally."""
         log, last_ms = self._logs[group], max(each.complete_ms for each in self._logs.values())
         return (
             bool(log.resumes_at)
@@ -136,7 +140,7 @@ class Replay:
         state = self._state
         state.unix_ms = max(state.unix_ms, unix_ms)
         done: set[int] = set()
-        while left := [group for group in state.groups if group not in done]:  # splits add some
+        while left := [group for group in state.groups if group not in done]:  # Splits may add groups.
             for group in left:
                 while (next_ms := state.groups[group].next_ms) is not None and next_ms <= state.unix_ms:
                     self._step(group)
@@ -147,7 +151,10 @@ class Replay:
             del state.groups[group]
 
     def _step(self, group: int) -> bool:
-        """Apply an entry, and note the transactions that it executes."""
+        """Apply a group's next entry and record the transactions that it commits.
+
+        Return False at the log's end.
+        """
         replay, prepared = self._state.groups[group], self._prepared(group)
         if not replay.step():
             return False
@@ -168,7 +175,7 @@ class Replay:
         return {each: vote for each, vote in votes.items() if vote.phase is Phase.PREPARED}
 
     def _lacking_vote(self) -> int | None:
-        """Return a group that has not voted yet on a transaction that another one has executed."""
+        """Return a group that has yet to vote on a transaction that another group has executed, or None."""
         for transaction_id, votes in self._half_done.items():
             for group in next(iter(votes.values())).groups:
                 if (

@@ -1,13 +1,14 @@
-"""What the entries of a group do, as the commands that a Redis master would send to its replicas.
+"""Translates a group's log entries into the commands that a Redis master would send to its replicas.
 
-A command is passed on as it is, or rewritten, if its row says so (`Command.verbatim`, `Command.rewrite`).
-Everything else, scripts too, is sent as the difference of the keys (`key_differences`).  A key that expires
-or is evicted is deleted by DEL, and an expired field by HDEL, as a replica removes none itself.
+A command is forwarded unchanged or rewritten if the command table says so (`Command.verbatim`,
+`Command.rewrite`).  Everything else, including scripts, is sent as changes to keys (`key_differences`).
+Expired and evicted keys become DEL, and expired fields HDEL, because a replica never removes them itself.
 
-The commands of modules mean different things to different servers, so they are never passed on as they are.
-The replica gets the new value, or the rewrite of a command that has changed only a part of a large value.
+Module commands behave differently on different servers, so they are never forwarded unchanged.  The replica
+gets the new value, or a rewritten command if only part of a large value changed.
 
-It observes a copy of a group outside of any node, and must not change it: later entries depend on it.
+This code observes a copy of a group outside any node.  It must not modify the copy, on which later entries
+depend.
 """
 
 from __future__ import annotations
@@ -37,24 +38,24 @@ from redraft.topology.slots import SLOTS, decode_slots
 
 
 class Effect(NamedTuple):
-    """A command for a replica."""
+    """A command to send to a Redis replica."""
 
     database: int | None
-    """None: any."""
+    """The database in which to run the command, or None if it doesn't matter."""
     words: Words
     slots: int = 0
-    """For FLUSHALL and the like: in how many slots this group has executed it."""
+    """The number of slots in which this group ran a cluster-wide command like FLUSHALL, or else 0."""
 
 
 class Committed(NamedTuple):
-    """The group has executed its part of a transaction over several groups."""
+    """The event that a group has executed its part of a multi-group transaction."""
 
     transaction: TransactionId
     effects: list[Effect]
 
 
 class Handover(NamedTuple):
-    """The source of a migration has frozen the slots, or its target has begun to serve them."""
+    """The event that a migration's source has frozen the slots, or its target has begun to serve them."""
 
     migration: int
     attempt: int
@@ -62,7 +63,7 @@ class Handover(NamedTuple):
 
 
 Event = list[Effect] | Committed | Handover
-"""A list: what one request has done at once."""
+"""An event produced by applying a log entry.  A list holds the atomic effects of one request."""
 
 
 class Propagation:
@@ -74,14 +75,14 @@ class Propagation:
         self._keyspace, self._for_redraft = keyspace, for_redraft
         self._reader = Context(keyspace)
         self._effects: list[Effect] | None = None
-        """Those of the request that is being executed."""
+        """The replica commands produced so far by the current request, or None between requests."""
         self._written: Journal = []
         self._events: list[Event] = []
         self._failure: Exception | None = None
         keyspace.interceptor, keyspace.tracker = self._execute, self
 
     def take_events(self) -> list[Event]:
-        """Return what has happened since the last call; raises if something is missing."""
+        """Return the events since the last call.  If translating a write has failed, raise that error."""
         if self._failure is not None:
             raise self._failure
         events, self._events = self._events, []
@@ -108,7 +109,7 @@ class Propagation:
                 self._events.append(effects)
 
     def _migrate(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
-        """Keys that come or go with their slots do not change."""
+        """Execute a migration step and record any slot handover.  Moving keys is invisible to a replica."""
         assert command.handler is not None
         ownership = self._keyspace.ownership
         incoming = set(ownership.incoming) if ownership is not None else set()
@@ -122,11 +123,11 @@ class Propagation:
         return reply
 
     def _execute_part(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
-        """Execute a request, or one of the commands that it consists of."""
+        """Execute a request or one of its nested commands, and record the effects."""
         assert command.handler is not None
         sent = words.copy()
         reply = command.handler(ctx, words)
-        if ctx.keyspace is not self._keyspace:  # A rehearsal changes nothing.
+        if ctx.keyspace is not self._keyspace:  # A dry run on another keyspace changes nothing.
             return reply
         try:
             self._record(ctx, command, sent, reply)
@@ -153,7 +154,7 @@ class Propagation:
 
     @contextmanager
     def _reading(self, ctx: Context) -> Iterator[None]:
-        """Within it, `_reader` finds expired keys too, and takes nothing from the entry's limits."""
+        """Within the block, let `_reader` see expired keys and read without using the entry's work budget."""
         keyspace = self._keyspace
         before = keyspace.now_ms, keyspace.writing, keyspace.budget
         keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, Budget()
@@ -207,7 +208,6 @@ class Propagation:
         return effects
 
     def on_write(self, journal: Journal) -> None:
-        """See `WriteObserver`."""
         self._written += journal
         first = {key: (slot, old) for slot, key, old in reversed(journal) if type(slot) is int}
         for key, (slot, old) in first.items():
@@ -215,12 +215,10 @@ class Propagation:
                 self.on_key_deleted(slot, key)
 
     def on_key_deleted(self, _slot: int, key: bytes, /) -> None:
-        """See `WriteObserver`."""
         if not is_upload(key):
             self._add_removal(Effect(database_of(key), [b"DEL", name_of(key)]))
 
     def on_fields_expired(self, _slot: int, key: bytes, fields: list[bytes], _journal: Journal, /) -> None:
-        """See `WriteObserver`."""
         self._add_removal(Effect(database_of(key), [b"HDEL", name_of(key), *fields]))
 
     def _add_removal(self, effect: Effect) -> None:
@@ -230,13 +228,13 @@ class Propagation:
             self._effects.append(effect)
 
     def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
-        """The record of its key shows that."""
+        """Do nothing, because the write to the key's record already reveals the replaced collection."""
 
     def on_collection_dropped(self, slot: int, number: int) -> None:
-        """The record of its key shows that."""
+        """Do nothing, because the write to the key's record already reveals the dropped collection."""
 
     def on_slot_emptied(self, slot: int) -> None:
-        """The command shows that."""
+        """Do nothing, because the command that emptied the slot is handled directly."""
 
 
 def _is_sent_as_command(command: Command, change: KeyDifference) -> bool:
@@ -247,7 +245,10 @@ def _is_sent_as_command(command: Command, change: KeyDifference) -> bool:
 
 
 def _meets_expiring_fields(command: Command, change: KeyDifference) -> bool:
-    """A replica sees the expired fields that are not removed yet, so the command may do something else."""
+    """Return whether a command works on a hash with expiring fields.
+
+    A replica still sees expired fields until they are removed, so the command could behave differently there.
+    """
     return command.group == "hash" and change.old is not None and has_expiring_fields(change.old)
 
 

@@ -1,7 +1,7 @@
-"""The server that gets an RDB file or a replication stream: keys and commands are fitted to what it takes.
+"""Adapts keys and commands to the server that receives an RDB file or a replication stream.
 
-A replica only logs a command that it can't execute, and goes on without that write.  So what it may not take
-is never sent: the file or the stream ends with an error instead.
+A Redis replica merely logs a command that it can't execute, and continues without the write.  Anything that
+the recipient might not support is therefore never sent, and the file or stream ends with an error instead.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from redraft.tools.client import TransferError
 from redraft.tools.transfer.records import KeyRecord, quoted
 
 _TYPES_OF_VALKEY: Final = ("ReJSON-RL",)
-"""Valkey's other modules have the commands of Redis's modules, but can't load their values."""
+"""The module types that Valkey can load.  Its other modules share Redis's commands, but not the encodings."""
 
 
 class Recipient(NamedTuple):
-    """The methods raise TransferError."""
+    """The capabilities of a receiving server.  Methods raise TransferError for data that it can't accept."""
 
     dialect: Dialect = Dialect.REDIS
     modules: Container[str] | None = None
-    """The types of modules that it has; None: it gets all."""
+    """The module types that the receiving server supports, or None to send all types unchecked."""
 
     def record(self, record: KeyRecord) -> KeyRecord:
-        """Return a key for its file."""
+        """Return a key with its value encoded for the recipient's RDB dialect."""
         payload = self._payload(record.key, record.payload)
         return record if payload is record.payload else record._replace(payload=payload)
 
     def command(self, words: Words) -> Words:
-        """Return a command for its stream."""
+        """Return a replicated command in a form that the recipient can execute."""
         name = words[0].lower()
         if name == b"restore":
             return [*words[:3], self._payload(words[1], words[3]), *words[4:]]
@@ -67,7 +67,7 @@ class Recipient(NamedTuple):
 
 
 def module_of(payload: bytes) -> str | None:
-    """Return the name of a payload's type, if that is a module's."""
+    """Return the module type name of a DUMP payload, or None for a built-in type."""
     if payload[0] != MODULE_VALUE:
         return None
     reader = PayloadReader(payload)

@@ -1,9 +1,9 @@
-"""What a Redis replica gets: an RDB file of one instant, then every later write of the cluster, once.
+"""Feeds a Redis replica: a consistent RDB file, followed by every later write of the cluster exactly once.
 
-This process loads a backup and goes on applying the logs to it, as one more replica of every group would.
-Committed entries are the same on all nodes, so a failover changes nothing here.  It reads no faster than
-the replica does.  Where it can't go on without a gap it raises, and the replica has to start again.
-A standby gets the same `UnitStream` (`redraft.tools.standby.following`).
+This process loads a backup and keeps applying the logs to it, like an extra replica of every group.
+Committed entries are the same on all nodes, so a failover doesn't affect the stream.  The logs are read no
+faster than the Redis replica consumes them.  If a gap is unavoidable, the stream raises an error and the
+replica must resynchronize.  A standby cluster uses the same `UnitStream` (`redraft.tools.standby.following`).
 """
 
 from __future__ import annotations
@@ -36,22 +36,25 @@ from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 
 ROUND_S: Final = 0.025
-"""How often the groups are asked for new entries."""
+"""The interval at which the replication stream polls the groups for new entries."""
 PING_S: Final = 10.0
-"""A replica that gets nothing for its `repl-timeout` disconnects."""
+"""The interval between PINGs on an idle stream.  A replica disconnects after `repl-timeout` of silence."""
 LAG_S_MAX: Final = 5.0
-"""A node that lacks a committed entry for so long is not asked any more."""
+"""How long to wait for a node to supply a committed entry before switching to another node."""
 RENEW_S: Final = PIN_MS / 1000 / 10
-"""How often the nodes are told that their logs are still needed."""
+"""The interval at which the stream renews its request that the nodes retain their logs."""
 MISSES_MAX: Final = 7
-"""A log is gone after this many nodes in turn have said so.  One node may have kept what others lack."""
+"""The number of nodes to try before treating log entries as lost.
+
+One node may retain what others have compacted.
+"""
 
 T = TypeVar("T")
 
 
 @contextmanager
 def repeating(action: Callable[[], None], interval_s: float) -> Iterator[None]:
-    """Within it, a thread calls `action` after each interval."""
+    """Call `action` periodically in a background thread for the duration of the block."""
     done = threading.Event()
 
     def repeat() -> None:
@@ -75,7 +78,10 @@ def open_stream(
     recipient: Recipient,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Iterator[ReplicationStream]:
-    """Write the RDB file; the copy of the keys is kept beside it.  Raises a RedraftError or OSError."""
+    """Write an RDB file of the cluster, and yield the replication stream that follows it.
+
+    The working copy of the keys is stored beside the file.  Raises RedraftError or OSError.
+    """
     backup = path.with_name("backup")
     with (
         closing(Sources(endpoint, connect)) as sources,
@@ -84,14 +90,15 @@ def open_stream(
         cluster = LogReader(sources, name, backup, endpoint.timeout_s, sleep)
         with repeating(cluster.renew_pins, RENEW_S), open_backup(backup, path.parent) as state:
             shutil.rmtree(backup)
-            state.unix_ms = 0  # the groups may still prolong a key that has expired by this clock
+            # Include keys that look expired at the backup's time, because a group may still extend their TTL.
+            state.unix_ms = 0
             with path.open("wb") as file:
                 write_rdb(file, exported_records(state, recipient), state.libraries())
             yield ReplicationStream(state, cluster, recipient)
 
 
 class LogReader:
-    """Reads logs from whichever node has them."""
+    """Reads the groups' committed log entries from whichever node has them."""
 
     def __init__(
         self,
@@ -108,13 +115,13 @@ class LogReader:
         self._sleep, self._on_outage = sleep, on_outage
         self._needed_after = dict(read_manifest(backup).indexes)
         self._ahead: dict[int, list[Entry]] = {}
-        """These entries were read before anybody asked for them."""
+        """Maps each group to its prefetched log entries."""
         self._connections_lock = threading.Lock()
         self._failure: TransferError | None = None
-        """Of a renewal; the next read raises it."""
+        """The error from a background renewal of log retention, which the next read raises."""
 
     def renew_pins(self) -> None:
-        """Keep the nodes from dropping their logs while the file is made, sent and loaded, however long."""
+        """Renew log retention on the nodes, so that writing and loading the RDB file can take any time."""
         with self._connections_lock:
             try:
                 if self._failure is None:
@@ -131,23 +138,29 @@ class LogReader:
                 self._ahead[group], after[group] = entries_of(body, after[group] + 1), index
 
     def read_ahead(self, known: dict[int, int]) -> None:
-        """Ask for the next entries of all groups in one round trip.  `entries` deals with any failure."""
+        """Prefetch the next entries of all groups in one round trip.  `entries` retries any failed reads."""
         behind = (group for group, after in self._needed_after.items() if after < known.get(group, 0))
         with self._connections_lock:
             self._read_each({group: known[group] for group in behind if group not in self._ahead})
 
     def indexes(self, *, stamps: bool) -> dict[int, int]:
-        """Return the indexes of `news` from any node.  If it `stamps`, each group logs its time first."""
+        """Return, for each group, a log index that covers all acknowledged writes.
+
+        With `stamps`, each group first logs an entry with its current time.
+        """
         sources, words = self._sources, ["BACKUP-NEWS", "STAMP"] if stamps else ["BACKUP-NEWS"]
         return dict(self._retry(lambda: sources.call(sources.node_of(TOPOLOGY_GROUP), *words))[0])
 
     def news(self) -> tuple[dict[int, int], list[list[bytes]]]:
-        """Return an entry of each group that is after all acknowledged writes, and the published messages."""
+        """Return each group's log index that covers all acknowledged writes, and new Pub/Sub messages."""
         pairs, messages = self._retry(lambda: self._sources.first.call("REDRAFT", "BACKUP-NEWS"))
         return dict(pairs), messages
 
     def entries(self, group: int, after: int, last: int) -> list[Entry]:
-        """Return the next ones."""
+        """Return a group's next batch of entries in (`after`, `last`].
+
+        Raises StreamError if they are gone.
+        """
         if group in self._ahead:
             return self._ahead.pop(group)
         for _ in range(MISSES_MAX):
@@ -191,10 +204,10 @@ class LogReader:
 
 
 class UnitStream:
-    """The atomic units after a backup, in rounds.
+    """Produces the writes made after a backup, in rounds, as atomic lists of commands.
 
-    A round has the writes that were committed when the round before began, as far as they have ended.
-    Whatever was acknowledged before one of them began is known by now, so it can be put first.
+    A round emits the completed writes that were committed when the previous round began.  Any write
+    acknowledged before one of them started is known by then, and so can be ordered first.
     """
 
     def __init__(self, state: BackupState, cluster: LogReader, *, for_redraft: bool) -> None:
@@ -202,16 +215,19 @@ class UnitStream:
         self._cluster = cluster
         self.logs = MergedLogs(self._split_off, for_redraft=for_redraft)
         self._known: dict[int, int] = {}
-        """By group, the last entry that is known to be committed."""
+        """Maps each group to the highest log index known to be committed."""
         self.due: dict[int, int] = {}
-        """These entries were known in the round before."""
+        """Maps each group to its commit index from the previous round, which this round must reach."""
         self.logs.follow(state.topology)
         for group, replay in state.groups.items():
             if group != TOPOLOGY_GROUP:
                 self.logs.add(group, replay)
 
     def begin_round(self, known: dict[int, int]) -> bool:
-        """Add and remove groups, and return whether the topology group has applied entries."""
+        """Start a round with new commit indexes, adding and removing groups as the topology requires.
+
+        Return whether the topology group applied any entries.
+        """
         state, self.due, self._known = self._state, self._known, known
         self._cluster.read_ahead(known)
         topology = state.groups[TOPOLOGY_GROUP]
@@ -227,7 +243,7 @@ class UnitStream:
         return topology.applier.applied_index != before
 
     def units(self) -> Iterator[list[Effect]]:
-        """Yield the units of this round."""
+        """Yield this round's writes as atomic lists of commands."""
         for group, replay in list(self._state.groups.items()):
             if replay.next_ms is None:
                 replay.follow(self._entries(group, replay.applier.applied_index))
@@ -246,17 +262,17 @@ class UnitStream:
 
 
 class ReplicationStream(UnitStream):
-    """The commands after the RDB file."""
+    """The stream of commands that a Redis replica receives after the RDB file."""
 
     def __init__(self, state: BackupState, cluster: LogReader, recipient: Recipient) -> None:
         super().__init__(state, cluster, for_redraft=False)
         self._encoder = Encoder(recipient)
         self._libraries = state.libraries_by_name()
         self._messages: list[list[bytes]] = []
-        """They follow the writes that were acknowledged before they were published."""
+        """Pub/Sub messages that wait for the writes acknowledged before they were published."""
 
     def send(self, write: Callable[[bytes], object], flush: Callable[[], object]) -> None:
-        """Go on until something fails."""
+        """Stream commands to the replica until an error occurs."""
         sent_at = time.monotonic()
         while True:
             began_at = time.monotonic()
@@ -270,7 +286,7 @@ class ReplicationStream(UnitStream):
             time.sleep(max(0.0, began_at + ROUND_S - time.monotonic()))
 
     def round(self) -> Iterator[bytes]:
-        """Yield the changes of functions, the writes and the published messages of one round."""
+        """Yield one polling round's encoded function changes, writes and Pub/Sub messages."""
         known, messages = self._cluster.news()
         if self.begin_round(known) and (new := self._state.libraries_by_name()) != self._libraries:
             old, self._libraries = self._libraries, new
@@ -286,14 +302,14 @@ class ReplicationStream(UnitStream):
 
 
 class Encoder:
-    """Adds SELECT, and MULTI and EXEC."""
+    """Encodes commands for a Redis replica, adding SELECT and MULTI/EXEC where needed."""
 
     def __init__(self, recipient: Recipient) -> None:
         self._recipient = recipient
         self._database: int | None = None
 
     def encode(self, unit: list[Effect]) -> bytes:
-        """Return the requests for commands that are executed at once."""
+        """Encode a list of commands that the replica must execute atomically."""
         commands = [*self._select(unit[0])]
         if len(unit) == 1:
             commands.append(unit[0].words)

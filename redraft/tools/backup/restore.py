@@ -1,4 +1,4 @@
-"""Fills a running cluster with the state of a backup, as a client: its groups and engine do not matter."""
+"""Restores a backup into a running cluster as an ordinary client, so any layout and engine will do."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from redraft.tools.transfer.reporter import Reporter
 from redraft.topology.users import UserRecord
 
 _AFTER_KEYS: Final = ("maxmemory", "notify_")
-"""Settings that would evict or announce the keys while they are written."""
+"""The prefixes of settings that are restored after the keys, to avoid evictions and notifications."""
 _LAYOUT: Final = "controller_layout"
-"""It protects the placements of the old cluster, which are not restored."""
+"""A setting that is never restored, because it protects the old cluster's replica placements."""
 
 
 def check_is_empty(client: Client, verb: str = "Restore into") -> None:
@@ -39,7 +39,7 @@ def check_is_empty(client: Client, verb: str = "Restore into") -> None:
 
 
 def check_restorable(state: BackupState, reporter: Reporter) -> int:
-    """Return the number of keys, or raise a RedraftError if no cluster would take all of the state."""
+    """Dry-run a restore and return the number of keys.  Raises RedraftError if no cluster could accept it."""
     _check_users(state.topology.acl.users)
     with reporter.phase("verify", state.key_count, "keys") as meter:
         return Rehearsal(Capacity()).run(state.records(), meter.update)
@@ -53,7 +53,7 @@ def restore(
     with_configuration: bool,
     reporter: Reporter,
 ) -> int:
-    """Write keys, functions, scripts, indexes, and perhaps settings and users; return the number of keys."""
+    """Restore keys, functions, scripts, indexes and optionally settings and users.  Return the key count."""
     settings = (state.topology.settings or {}) if with_configuration else {}
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
     _check_users(users)
@@ -76,7 +76,8 @@ def restore(
             _call(client, "FUNCTION", "LOAD", "REPLACE", library)
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
-        for index in indexes:  # The drop makes the pipeline safe to repeat, and may find nothing.
+        # Dropping each index first makes a retry safe.  An error from the drop is ignored.
+        for index in indexes:
             client.checked(
                 client.pipeline_in(0, [("FT.DROPINDEX", index.name), create_words(index)])[1],
                 f"the index {quoted(index.name)}",
@@ -90,7 +91,7 @@ def restore(
 
 @contextmanager
 def _without_eviction(client: Client) -> Iterator[None]:
-    """Let a cluster that is too small refuse keys, instead of dropping others unnoticed."""
+    """Disable eviction in the block, so that an undersized cluster fails instead of silently losing keys."""
     name, policy = _call(client, "CONFIG", "GET", "maxmemory-policy")
     with ExitStack() as stack:
         if policy != b"noeviction":
@@ -106,7 +107,10 @@ def _configure(client: Client, settings: Mapping[str, str], *, after_keys: bool)
 
 
 def set_users(client: Client, users: Iterable[UserRecord]) -> None:
-    """The client's own user comes last, as it may lose its rights.  No password is ever taken away."""
+    """Create or replace ACL users, but never make a protected user accessible without a password.
+
+    The client's own user comes last, because it may lose its permissions.
+    """
     own = _call(client, "ACL", "WHOAMI")
     for user in sorted(users, key=lambda user: user.name == own):
         present = _call(client, "ACL", "GETUSER", user.name)
@@ -117,7 +121,11 @@ def set_users(client: Client, users: Iterable[UserRecord]) -> None:
 
 
 def _rules_in_parts(user: UserRecord) -> Iterator[list[bytes]]:
-    """Yield the rules for each ACL SETUSER.  Those on commands come early, so that the client can go on."""
+    """Split a user's rules into batches that each fit into one ACL SETUSER.
+
+    Command permissions come first, so that a client that is replacing its own user can send the remaining
+    batches.
+    """
     part, count = [b"reset"], 1
     for rule in sorted(rules_of(user), key=lambda rule: rule[:1] in b"#~%&(" or rule == b"resetchannels"):
         words = 1 + rule.count(b" ")

@@ -1,8 +1,8 @@
 """Adds a backup to a directory of backups, and then prunes the oldest chains and the archive.
 
-Nothing is deleted before a new backup is verified, and only what an earlier run made of the same cluster.  So
-an empty cluster that has replaced a lost one never pushes out the backups from which it is to be restored.
-Children are deleted before their parents, and the archive after both, so a run may be killed at any point.
+Nothing is deleted until the new backup is verified, and only earlier runs' backups of the same cluster are
+deleted.  An empty replacement for a lost cluster therefore can't displace the backups needed to restore it.
+Children are deleted before their parents, and the archive last, so a run may be killed at any point.
 """
 
 from __future__ import annotations
@@ -36,29 +36,29 @@ from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.state import TOPOLOGY_GROUP
 
 _GROUP_OBJECT: Final = r"group-\d+\.[a-z]+_[0-9a-f]{16}"
-"""A backup that could not clean up has such objects besides those in its manifest."""
+"""Matches group objects in a bucket.  A backup that couldn't clean up has some that its manifest omits."""
 
 
 @dataclass(frozen=True)
 class Rotation:
-    """Describes one run of a schedule."""
+    """One run of a scheduled backup, including the pruning of old backups."""
 
     directory: Location
     keep: int
-    """This many full backups stay, with all that follow them."""
+    """The number of full backups to keep, each with its incremental backups."""
     cluster_id: str
     now_ms: int
     take: Callable[[Location, Chain | None], None]
-    """Writes a backup with the given parent to the given place, and verifies it."""
+    """A callback that writes and verifies a backup, given its location and its parent."""
     record: Callable[[int], None]
-    """Receives the time of the new backup as soon as it counts."""
+    """A callback that receives the new backup's time once the backup is verified and in place."""
     full_every_ms: int = 0
     archives: Sequence[Location] = ()
     keys: Keys = NO_KEYS
     reporter: Reporter = SILENT
 
     def run(self) -> Location:
-        """Return the new backup; raises a RedraftError or OSError."""
+        """Take a backup, prune old ones, and return the new location.  Raises RedraftError or OSError."""
         assert self.keep >= 1
         destination = (
             DirectoryDestination(self.directory, self.now_ms)
@@ -90,7 +90,7 @@ class Rotation:
         return manifest
 
     def _parent(self, earlier: list[Location]) -> Chain | None:
-        """Return the cluster's last backup, unless it is unusable or a full backup is due."""
+        """Return the latest backup to use as a parent, or None if it is unusable or a full backup is due."""
         try:
             own = (each for each in reversed(earlier) if read_manifest(each).cluster_id == self.cluster_id)
             if (last := next(own, None)) is None:
@@ -103,7 +103,11 @@ class Rotation:
         return chain if abs(self.now_ms - chain.links[-1].manifest.unix_ms) < self.full_every_ms else None
 
     def _backups(self) -> dict[Location, Manifest]:
-        """Return the cluster's backups.  A passing I/O error is raised, because it could hide a child."""
+        """Return the cluster's backups.
+
+        Transient I/O errors are raised, because overlooking an incremental backup could get its parent
+        deleted.
+        """
         backups: dict[Location, Manifest] = {}
         for each in self.directory.iterdir():
             with suppress(RedraftError, PermissionError, FileNotFoundError, IsADirectoryError):
@@ -114,7 +118,7 @@ class Rotation:
     def _expired(
         self, backups: dict[Location, Manifest], added: Location, owns: Callable[[Location, Manifest], bool]
     ) -> Iterator[Location]:
-        """Yield what precedes the kept chains, newest first.  `added` stays whatever its time is."""
+        """Yield the backups older than the retained chains, newest first.  `added` is always kept."""
         earlier = [
             path
             for path, manifest in backups.items()
@@ -131,7 +135,10 @@ class Rotation:
                 chains += 1
 
     def _prune_archives(self, kept: list[Manifest]) -> None:
-        """Keep what any backup needs.  After a clock was set back, the oldest lacks the earliest time."""
+        """Delete the archive files that no retained backup needs.
+
+        The oldest backup is found by log index, because the clock may have been set back between backups.
+        """
         oldest = min(kept, key=lambda each: (each.indexes[TOPOLOGY_GROUP], sum(each.indexes.values())))
         unix_ms = min(each.unix_ms for each in kept)
         for archive in self.archives:

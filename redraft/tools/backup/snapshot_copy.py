@@ -1,6 +1,6 @@
-"""Copies the snapshot of one group from one node into a backup, a request at a time.
+"""Copies one group's snapshot from one node into a backup, one request at a time.
 
-The next request is sent before a reply is worked on, so several nodes read while one thread writes.
+The next request is sent before a reply is processed, so several nodes can read while one thread writes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from redraft.tools.backup.sources import Sources
 
 
 class SnapshotCopy:
-    """Methods raise TransferError, SnapshotCorruptionError and OSError."""
+    """A snapshot download in progress.  Methods raise TransferError, SnapshotCorruptionError and OSError."""
 
     def __init__(
         self,
@@ -26,10 +26,10 @@ class SnapshotCopy:
         *,
         reads_ahead: bool,
     ) -> None:
-        """`name` is that of the backup.  Unless it `reads_ahead`, no request is under way between calls."""
+        """`name` is the backup's ID.  Without `reads_ahead`, no request stays in flight between calls."""
         self.group, self.node, self.writer = group, node, writer
         self.index = 0
-        """The last entry in the snapshot; 0 until the node has begun it."""
+        """The snapshot's last log index, or 0 until the node has started the snapshot."""
         self._sources, self._name = sources, name
         self._decoder = Decoder()
         self._offset = 0
@@ -38,11 +38,11 @@ class SnapshotCopy:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the writer has all of it."""
+        """Whether the entire snapshot has been received."""
         return self._decoder.ended
 
     def ask(self) -> None:
-        """Send the next request ahead of `take_reply`, if it may."""
+        """Request the next piece of the snapshot early, if read-ahead is enabled."""
         if self._reads_ahead:
             self._post()
 
@@ -60,7 +60,7 @@ class SnapshotCopy:
         return self._sources.reply(self.node, self.group)
 
     def take_reply(self) -> int | None:
-        """Wait for the reply, and write it; return its bytes, or None if the snapshot has not begun."""
+        """Receive and store the next piece.  Return its size, or None if the snapshot hasn't started."""
         reply = self._reply()
         if not self.index:
             self.index = reply[0] if reply else 0
@@ -71,12 +71,12 @@ class SnapshotCopy:
         self.ask()
         self.writer.take(reply, self._decoder.feed(reply))
         if self.is_complete:
-            self._reply()  # empty: it lets the node close the snapshot
+            self._reply()  # The final, empty read lets the node close the snapshot.
         return len(reply)
 
     def close(self) -> None:
-        """End it, complete or not."""
+        """Close the snapshot file and abandon any request in flight."""
         if self._is_asking:
             self._sources.drop_reply(self.node)
-        with suppress(OSError):  # a complete file is durable already
+        with suppress(OSError):  # A complete file is already durable.
             self.writer.close()

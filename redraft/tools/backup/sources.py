@@ -1,4 +1,4 @@
-"""The nodes that a backup reads from: for each group one with a replica, and another if that one fails."""
+"""Chooses the node from which a backup reads each group, and fails over to another replica."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from redraft.tools.status import Report
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SILENCE_MAX_S: Final = 20.0
-"""After this time without an answer another node is asked."""
+"""How long a backup waits for a node's reply before it tries another node."""
 
 
 def _status_of(client: Client) -> Report:
-    """Ask a node who it is; the connection stays open unless that fails."""
+    """Fetch a node's status report.  The connection is closed only on failure."""
     try:
         return msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=Report)
     except TransferError:
@@ -37,10 +37,11 @@ def _status_of(client: Client) -> Report:
 
 
 class Sources:
-    """Prefers the node that the user has named, which may be the only one that can be reached.
+    """A backup's connections to the nodes.  The node that the user named is preferred.
 
-    That address may be a load balancer, where the next connection reaches another node.  So a client is kept
-    open from the moment its node has said who it is, and is replaced once its connection has failed.
+    That node may be the only reachable one.  Its address may also be a load balancer, where a reconnect
+    reaches a different node.  A client is therefore kept open once its node has identified itself, and is
+    replaced if its connection fails.
     """
 
     def __init__(
@@ -56,11 +57,11 @@ class Sources:
         self._first = self._status.node
         self._clients = {self._first: client}
         self._streams: dict[int, Client] = {}
-        """A second connection, on which a request may be under way."""
+        """A second connection to each node, on which a snapshot request may stay in flight."""
         self._failed_at: dict[tuple[int, int | None], float] = {}
-        """By node and group; None stands for all groups."""
+        """Maps (node, group) to the time of the last failure.  The group is None if the whole node failed."""
         self.holders: dict[int, int] = {}
-        """By group, the node that keeps its log for this backup."""
+        """Maps each group to the node that retains its log for this backup."""
         self._keys: dict[int, int] = {}
         self._voters: dict[int, list[int]] = {}
         self._learn(self._status)
@@ -68,8 +69,8 @@ class Sources:
         self._machine = [
             each.id for each in self._status.nodes if each.machine and each.machine == first.machine
         ]
-        """The processes that share the first node's client port, and its local user."""
-        if len(self._machine) > 1:  # a new connection must not arrive at another one
+        """The nodes that share a client port and a local user with the node that the user named."""
+        if len(self._machine) > 1:  # Use the process's own port, so that a reconnect can't reach a sibling.
             self._endpoint = replace(
                 self._endpoint, address=first.own_address(tls=self._endpoint.tls is not None)
             )
@@ -82,12 +83,12 @@ class Sources:
         self._voters[TOPOLOGY_GROUP] = [member.id for member in self._status.nodes]
 
     def keys_of(self, groups: list[int]) -> int:
-        """Return about how many keys some groups have; one that no node has told of counts as average."""
+        """Estimate the number of keys in the given groups.  A group of unknown size counts as average."""
         average = sum(self._keys.values()) // max(1, len(self._keys))
         return sum(self._keys.get(group, average) for group in groups if group != TOPOLOGY_GROUP)
 
     def refresh(self) -> list[int]:
-        """Ask where the replicas are now; return the groups."""
+        """Fetch the current placement of replicas, and return all group IDs."""
         self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=Report)
         if self._status.cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered: the backup can't go on.")
@@ -96,7 +97,7 @@ class Sources:
 
     @property
     def groups(self) -> list[int]:
-        """As of the last `refresh`."""
+        """The IDs of all groups as of the last `refresh`, including the topology group."""
         return [TOPOLOGY_GROUP, *(group.id for group in self._status.groups)]
 
     @property
@@ -106,7 +107,7 @@ class Sources:
             return client
 
     def nodes_of(self, group: int) -> list[int]:
-        """Return the nodes with a replica that have never failed, or else the one that did longest ago."""
+        """Return a group's voters that have never failed, or else the voter that failed least recently."""
         nodes = self._voters.get(group) or self._voters[TOPOLOGY_GROUP]
         failed_at = {
             node: max(self._failed_at.get((node, None), 0), self._failed_at.get((node, group), 0))
@@ -120,14 +121,17 @@ class Sources:
         return self.holders.get(group) or self.nodes_of(group)[0]
 
     def call(self, node: int, *words: Word, group: int | None = None) -> Any:
-        """Return a node's reply to REDRAFT with these words, which may concern only one group."""
+        """Send a REDRAFT subcommand to a node and return the reply.
+
+        With `group`, a temporary error reply makes the backup avoid the node for that group only.
+        """
         with self._using(self._clients, node) as client:
             (reply,) = client.pipeline([("REDRAFT", *words)])
         with self._avoiding(node, group):
             return client.checked(reply)
 
     def call_each(self, requests: dict[int, tuple[Word, ...]]) -> dict[int, Any]:
-        """Send REDRAFT for several groups in one round trip, and return the replies that are no errors."""
+        """Send one REDRAFT subcommand per group in a single round trip.  Return the successful replies."""
         groups_of: dict[int, list[int]] = {}
         for group in requests:
             groups_of.setdefault(self.node_of(group), []).append(group)
@@ -135,25 +139,29 @@ class Sources:
             with suppress(UnavailableError), self._using(self._clients, node) as client:
                 client.send(encode([("REDRAFT", *requests[group]) for group in groups]))
         replies: dict[int, Any] = {}
-        for node in groups_of.keys() & self._clients.keys():  # A failure has removed the node's client.
+        # Skip nodes whose client was removed by a failed send.
+        for node in groups_of.keys() & self._clients.keys():
             with suppress(UnavailableError), self._using(self._clients, node) as client:
                 replies.update(zip(groups_of[node], client.receive(len(groups_of[node])), strict=True))
         return {group: reply for group, reply in replies.items() if not isinstance(reply, Exception)}
 
     def post(self, node: int, *words: Word) -> None:
-        """Send REDRAFT with these words; `reply` or `drop_reply` must follow before the node's next one."""
+        """Send a REDRAFT subcommand without waiting.
+
+        Call `reply` or `drop_reply` before posting to the node again.
+        """
         with self._using(self._streams, node) as client:
             client.send(encode_command(("REDRAFT", *words)))
 
     def reply(self, node: int, group: int) -> Any:
-        """Return the reply to `post`."""
+        """Wait for a node's reply to the request sent by `post`."""
         with self._using(self._streams, node) as client:
             (reply,) = client.receive(1)
         with self._avoiding(node, group):
             return client.checked(reply)
 
     def drop_reply(self, node: int) -> None:
-        """Do not wait for the reply to `post`."""
+        """Abandon the request sent by `post`, by closing its connection."""
         self._streams.pop(node).close()
 
     @contextmanager
@@ -176,7 +184,7 @@ class Sources:
             raise
 
     def avoid(self, node: int, group: int | None = None) -> None:
-        """Ask the others first from now on, for one group or for all."""
+        """Prefer other nodes over this node from now on, for one group or, by default, for all."""
         self._failed_at[node, group] = time.monotonic()
         self.holders = {g: n for g, n in self.holders.items() if n != node or group not in (g, None)}
 
@@ -185,7 +193,8 @@ class Sources:
             client = self._connect(self._endpoint)
             if self._reaches(client, node):
                 return client
-            client.close()  # a load balancer, such as a Kubernetes Service: use the node's own address
+            # The endpoint is a load balancer, such as a Kubernetes Service, so use the node's own address.
+            client.close()
         member = next((each for each in self._status.nodes if each.id == node), None)
         if member is None:
             raise UnavailableError(f"Node {node} has left the cluster.")
@@ -206,7 +215,7 @@ class Sources:
         return True
 
     def release(self, name: str) -> None:
-        """Tell the nodes that a backup needs nothing more; those that miss it find out by themselves."""
+        """Tell the nodes to stop retaining data for a backup.  On unreachable nodes the retention expires."""
         for node in sorted({*self._clients, *self._streams, *self.holders.values()}):
             if (node, None) in self._failed_at and node not in self.holders.values():
                 continue
@@ -214,6 +223,5 @@ class Sources:
                 self.call(node, "BACKUP-END", name)
 
     def close(self) -> None:
-        """Close the connections."""
         for client in (*self._clients.values(), *self._streams.values()):
             client.close()

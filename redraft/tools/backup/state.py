@@ -1,7 +1,7 @@
 """The contents of a backup: the state of all groups, opened without a cluster.
 
-Memory is bounded: what does not fit into `MEMORY_BYTES_MAX` is unpacked into temporary files, and the keys
-of a large backup are read one group at a time, unless somebody asks for all `groups`.
+Memory use is bounded.  Data that exceeds `MEMORY_BYTES_MAX` is unpacked into temporary files, and a large
+backup is read one group at a time unless the caller accesses `groups`.
 """
 
 from __future__ import annotations
@@ -43,25 +43,25 @@ from redraft.topology.slots import SLOTS, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
 MEMORY_BYTES_MAX: Final = 192 * MIB
-"""For the keys of all groups that are open."""
+"""The memory budget for the keys of all open groups of a backup."""
 ENGINE_MEMORY_SHARE: Final = 6
-"""An engine on disk takes up to so many times the size of its memtable."""
+"""The maximum memory use of a disk engine, as a multiple of its memtable's size."""
 ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
 _NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
 
 
 @contextmanager
 def open_backup(backup: Location | Chain, work_directory: Path | None = None) -> Iterator[BackupState]:
-    """Verify a backup and open it; with `work_directory`, all keys are unpacked there, and none in memory."""
+    """Verify and open a backup.  With `work_directory`, keys are always unpacked there, not in memory."""
     with ExitStack() as stack:
         yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
 
 
 class BackupState:
-    """As of the backup, until `redraft.tools.backup.point_in_time` advances it."""
+    """The cluster's state at the time of a backup, which callers may advance by replaying later entries."""
 
     def __init__(self, backup: Chain, work_directory: Path | None, stack: ExitStack) -> None:
-        """`stack` closes the engines."""
+        """Open the backup.  Its storage engines stay open until `stack` is closed."""
         self.manifest = manifest = backup.manifest
         self.unix_ms = manifest.unix_ms
         self._backup, self._work_directory, self._stack = backup, work_directory, stack
@@ -76,7 +76,7 @@ class BackupState:
 
     @property
     def groups(self) -> dict[int, GroupReplay]:
-        """All of them, with the topology group."""
+        """All groups by ID, including the topology group.  Accessing this loads them all."""
         self._load_all()
         return self._groups
 
@@ -86,7 +86,9 @@ class BackupState:
             if record.group_id in self.manifest.indexes:
                 replay = self._groups[record.group_id] = _empty_group(record, self._new_engine())
                 self._load(replay, record.group_id)
-            elif record.birth is None:  # recorded just after the instant; a split makes its child itself
+            # The group was created just after the backup's cut.  A split's child is instead derived from its
+            # parent.
+            elif record.birth is None:
                 self.add_group(record)
 
     def _load(self, replay: GroupReplay, group: int) -> None:
@@ -106,7 +108,7 @@ class BackupState:
             )
 
     def _new_engine(self) -> Engine:
-        """Return one for a group that is open together with all others."""
+        """Return a storage engine for a group that shares the memory budget with all other groups."""
         return self._open_engine(self._stack, fits=self._is_small, sharers=len(self._extents))
 
     def _open_engine(self, stack: ExitStack, *, fits: bool, sharers: int) -> Engine:
@@ -118,37 +120,37 @@ class BackupState:
         return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
 
     def new_groups(self) -> list[GroupRecord]:
-        """Return the groups of the topology that are missing here, but for those that a split will make."""
+        """Return the topology's groups that have no state here yet, except the children of splits."""
         return [
             each for each in self.topology.groups if each.group_id not in self.groups and each.birth is None
         ]
 
     def dropped_groups(self) -> list[int]:
-        """Return the groups here that the topology has had, and has no more."""
+        """Return the loaded groups that have since been dropped from the topology."""
         topology = self.topology
         known = {TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)}
         return [group for group in self.groups if group < topology.next_group_id and group not in known]
 
     def split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
-        """Add the group of a split that a parent has begun, as it is before its first entry."""
+        """Add the child group of a split that `parent` has just begun, in its initial state."""
         child = Applier(Keyspace(self._new_engine(), (), (0, 0, 0)), None)
         divide(parent.applier, migration, child)
         replay = self.groups[group] = GroupReplay(child)
         return replay
 
     def add_group(self, record: GroupRecord) -> GroupReplay:
-        """Add a group as it is before its first entry."""
+        """Add an empty group, ready to apply its first log entry."""
         return self.groups.setdefault(record.group_id, _empty_group(record, self._new_engine()))
 
     @property
     def topology(self) -> Topology:
-        """Groups, users and settings."""
+        """The cluster's metadata: groups, users and settings."""
         return self._topology.topology
 
     def slots_by_group(self) -> dict[int, set[int]] | None:
-        """Return which group has the keys of each slot; None if the groups' states disagree about that.
+        """Return the slots owned by each group, or None unless every slot has exactly one owner.
 
-        A slot that a migration has frozen counts for its source until the target serves it.
+        A slot frozen by a migration belongs to the source group until the target serves it.
         """
         keyspaces = {group: each.keyspace for group, each in self.groups.items() if group != TOPOLOGY_GROUP}
         served = set[int]().union(*(keyspace.served for keyspace in keyspaces.values()))
@@ -162,25 +164,34 @@ class BackupState:
 
     @property
     def key_count(self) -> int:
-        """With expired keys that were not deleted yet; an estimate while the groups are not loaded."""
+        """The number of keys, including expired ones not yet deleted.
+
+        An estimate until the groups are loaded.
+        """
         if self._unloaded:
             return sum(each.keys for each in self._extents.values())
         return sum(replay.keyspace.count(slots) for replay, slots in self._slots())
 
     def records(self) -> Iterator[KeyRecord]:
-        """Yield all keys; those of different databases alternate."""
+        """Yield all unexpired keys.  Keys of different databases are interleaved."""
         for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():
             yield from replay.records(slots, self.unix_ms)
 
     def key_finder(self) -> Callable[[int, bytes], bool]:
-        """Return a function that says whether a database has a key.  It is valid until the next entry."""
+        """Return a function that tests whether a database contains a key.
+
+        It is valid until the next log entry is applied.
+        """
         engines = {slot: replay.keyspace.engine for replay, slots in self._slots() for slot in slots}
         return lambda database, key: (
             engines[slot := key_slot(key)].get(slot, prefix_of(database) + key) is not None
         )
 
     def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
-        """Yield what `_slots` returns, but keep a group open only while it is read, or has frozen slots."""
+        """Yield each group with its slots, loading one group at a time.
+
+        A group with slots frozen by a migration stays open until their owner is known.
+        """
         served: list[int] = []
         frozen: list[GroupReplay] = []
         with ExitStack() as kept:
@@ -200,11 +211,11 @@ class BackupState:
             yield from zip(frozen, rests, strict=True)
 
     def libraries(self) -> list[bytes]:
-        """Return the source of each library of functions."""
+        """Return the source code of each function library."""
         return list(self.libraries_by_name().values())
 
     def libraries_by_name(self) -> dict[bytes, bytes]:
-        """Return the same by the libraries' names."""
+        """Return the source code of each function library, keyed by name."""
         stored = self._read(b"HGETALL", stored_scripts.LIBRARIES)
         records = (msgspec.msgpack.decode(each, type=LibraryRecord) for each in stored[1::2])
         return {name: record.code for name, record in zip(stored[::2], records, strict=True)}
@@ -217,7 +228,7 @@ class BackupState:
         ]
 
     def standby_owner(self) -> str:
-        """Return who may write to the cluster if it is a standby, and otherwise ""."""
+        """Return the ID of the only permitted writer if the cluster is a standby, or else ""."""
         _, encoded = stored_scripts.versioned(stored_scripts.record_of(self._topology.keyspace, ROLE_KEY))
         return msgspec.msgpack.decode(encoded, type=ClusterRole).owner if encoded else ""
 

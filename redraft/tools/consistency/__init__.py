@@ -1,1 +1,4 @@
-"""Checkers of what clients have seen, for the simulator, `redraft verify` and tests of real clusters."""
+"""Consistency checkers for client histories, used by the simulator, `redraft verify` and cluster tests.
+
+Start with `history.py`, and then read `linearizability.py`.
+"""

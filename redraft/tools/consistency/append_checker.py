@@ -1,11 +1,11 @@
-"""Checks whether the history of a key that clients only append to is linearizable.
+"""Checks whether the history of an append-only key is linearizable.
 
-The value is a list of tokens.  Every append adds its own token, which ends with `TERMINATOR` and contains no
-other.  A read shows the order of all appends before it, and the reply to an append, the new length, gives its
-place.  So the order is known and needs no search.  It has to agree with the times (no operation takes effect
-before one that ended before it began), with the order in each session, and with the failed appends.
+The value is a sequence of tokens.  Every append adds a unique token, which contains `TERMINATOR` only at its
+end.  A read reveals the order of all earlier appends, and an append's reply, the new length, gives its
+position.  The order is therefore known without a search.  It must agree with real time (no operation takes
+effect before one that ended before it began) and with each session's order, and must omit failed appends.
 
-A pure function; its time is linear except for sorting.
+The check is a pure function, and takes linear time apart from sorting.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from redraft.tools.consistency.history import Kind, Operation, Outcome, Violatio
 
 TERMINATOR = ";"
 Place = tuple[int, int]
-"""The place of an operation in the order: the length of the value after it, appends before reads."""
+"""An operation's position in the history: (the value's length after it, 0 for an append or 1 for a read)."""
 
 
 def check_appends(key: str, operations: Iterable[Operation]) -> Violation | None:
@@ -66,7 +66,7 @@ def check_appends(key: str, operations: Iterable[Operation]) -> Violation | None
 
 
 def _check_times(key: str, placed: list[tuple[Place, Operation]]) -> Violation | None:
-    """Check that no operation began after a later one had ended."""
+    """Check that the order respects real time: no operation precedes one that ended before it began."""
     first_to_end: Operation | None = None
     for _place, operation in reversed(placed):
         if first_to_end is not None and operation.start > first_to_end.end:

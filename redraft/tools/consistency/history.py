@@ -14,14 +14,14 @@ from enum import Enum
 class Kind(Enum):
     """What an operation does to its key."""
 
-    READ = "read"  # result: the value, None if there is none
-    WRITE = "write"  # argument: the value
-    INCREMENT = "increment"  # argument: the increment; result: the new value
-    APPEND = "append"  # argument: the appended string; result: the new length
+    READ = "read"  # The result is the value, or None if the key doesn't exist.
+    WRITE = "write"  # The argument is the value to write.
+    INCREMENT = "increment"  # The argument is the increment, and the result is the new value.
+    APPEND = "append"  # The argument is the string to append, and the result is the new length.
 
 
 class Outcome(Enum):
-    """What the client knows from the reply, or from its absence."""
+    """Whether an operation took effect, as far as the client can tell from the reply or its absence."""
 
     OK = "ok"
     UNKNOWN = "unknown"
@@ -32,7 +32,10 @@ NOT_EXECUTED = frozenset((
     "ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "EXECABORT", "LOADING", "MASTERDOWN", "MISCONF", "MOVED",
     "NOAUTH", "NOPERM", "NOREPLICAS", "OOM", "READONLY", "TRYAGAIN",
 ))  # fmt: skip
-"""The errors of redraft and Redis which promise that a command took no effect.  Others leave that unknown."""
+"""The error codes of redraft and Redis that guarantee that a command had no effect.
+
+After any other error, the outcome is unknown.
+"""
 
 
 @dataclass(slots=True)

@@ -1,23 +1,22 @@
 """Checks whether a history is linearizable, with the algorithm of Wing and Gong and Lowe's memoization.
 
-It checks registers and counters; `append_checker` checks keys that clients only append to, which needs no
-search.  Histories may come from simulated or real clusters.
+This module checks registers and counters.  `append_checker` handles append-only keys, which need no search.
+Histories may come from simulated or real clusters.
 
-Linearizability is local (Herlihy and Wing, theorem 1): a history is linearizable if the history of each key
-is, so each key is searched alone.  The state of a key is one value.  A configuration of the search is the set
-of operations that have taken effect and the state after them.  The next operation may be any one that began
-before all other missing ones ended.  Configurations that were visited before are not searched again.  They
-are small: the first `first` operations have all taken effect, and a window of bits tells which later ones
-have.
+Linearizability is local (Herlihy and Wing, theorem 1): a history is linearizable if each key's history is, so
+each key is searched separately.  A *configuration* of the search is the set of operations linearized so far
+and the key's value after them.  The next operation may be any that began before all other remaining
+operations ended.  No configuration is visited twice.  Configurations are compact: all operations before index
+`first` are linearized, and a bit mask, `window`, marks the later ones that are.
 
-An UNKNOWN operation may take effect once at any time after its start, or never.  Each would double the
-search, so what is known about them is used first:
+An UNKNOWN operation may take effect once at any time after its start, or never.  Each would double the search
+space, so these facts are applied first:
 
-- A write whose value was never read can be left out, since values are unique (this is checked).
-- A write whose value was read took effect before the end of that read.
-- Of equal increments, the one that began first can stand for the others.
+- A write whose value was never read can be omitted, since values are unique (which is checked).
+- A write whose value was read took effect before that read ended.
+- Among equal increments, the one that began first can stand in for the others.
 
-A pure function.  Its time is linear in the length of the history for a few concurrent clients.
+The check is a pure function.  With few concurrent clients, it takes time linear in the history's length.
 """
 
 from __future__ import annotations
@@ -61,7 +60,10 @@ def check_key(
 
 
 def _settle_unknown_writes(operations: list[Operation]) -> list[Operation]:
-    """Remove operations that had no effect; end unknown writes where the reads of their values ended."""
+    """Drop operations with no visible effect, and resolve writes whose outcome is unknown.
+
+    If such a write's value was read, the write is treated as successful and as ending with the first read.
+    """
     first_read_end: dict[State, float] = {}
     writes: defaultdict[State, int] = defaultdict(int)
     increments = False
@@ -86,7 +88,8 @@ def _settle_unknown_writes(operations: list[Operation]) -> list[Operation]:
                 end = first_read_end.get(operation.argument)
                 if end is None:
                     continue
-                # An unknown operation may take effect later than the next ones of its session.
+                # Detach the write from its session, because it may take effect after the session's later
+                # operations.
                 settled.append(replace(operation, outcome=Outcome.OK, end=end, session=-1))
                 continue
         settled.append(operation)
@@ -94,7 +97,7 @@ def _settle_unknown_writes(operations: list[Operation]) -> list[Operation]:
 
 
 class _Search:
-    """Depth-first over configurations (first, window, unknown, state) of one key."""
+    """A depth-first search for a linearization of one key's history."""
 
     def __init__(self, key: str, operations: list[Operation], initial: State) -> None:
         self.key = key
@@ -105,7 +108,7 @@ class _Search:
         self.before = self._session_order()
 
     def _session_order(self) -> list[int]:
-        """Return for each known operation the index of the one before it in its session, or -1."""
+        """Return, for each successful operation, the index of its predecessor in its session, or -1."""
         last: dict[int, int] = {}
         before = [-1] * len(self.known)
         in_order = sorted(range(len(self.known)), key=lambda at: self.known[at].number)
@@ -145,7 +148,7 @@ class _Search:
         )
 
     def _open(self, first: int, window: int) -> list[int]:
-        """Return the known operations that may be next: those that began before a missing one ended."""
+        """Return the operations that can be linearized next without violating real-time or session order."""
         known = self.known
         found = []
         ends = float("inf")
@@ -162,7 +165,7 @@ class _Search:
         first, window, unknown, state = configuration
         open_ = self._open(first, window)
         for at in open_:
-            # A read that fits changes no state, so no other order has to be tried.
+            # A read that matches the current value changes nothing, so no other order needs to be tried.
             if self.known[at].kind is Kind.READ and self.known[at].result == state:
                 yield (*_mark(first, window, at), unknown, state)
                 return
@@ -189,7 +192,7 @@ def _depth(configuration: Configuration) -> int:
 
 def _mark(first: int, window: int, at: int) -> tuple[int, int]:
     window |= 1 << (at - first)
-    done = (~window & (window + 1)).bit_length() - 1  # the number of low bits that are set
+    done = (~window & (window + 1)).bit_length() - 1  # Count the trailing one bits.
     return first + done, window >> done
 
 
@@ -201,7 +204,7 @@ def _effect(operation: Operation, state: State) -> State:
 
 
 def _apply(operation: Operation, state: State) -> tuple[bool, State]:
-    """Return whether the result fits the state, and the state after the operation."""
+    """Return whether an operation's result is possible in the given state, and the resulting state."""
     if operation.kind is Kind.READ:
         return operation.result == state, state
     after = _effect(operation, state)

@@ -1,13 +1,13 @@
-"""Checks the history of queues: what clients have pushed, and what their pops have returned, and when.
+"""Checks a history of pushes and pops on queues.
 
-An element is *surely there* from the reply to its push until the start of the pop that has got it.
+An element is *certainly present* from the reply to its push until the start of the pop that returned it.
 
-- An element is popped once at most, from its own queue, and only if it was pushed.
-- A missing element may have been popped by a call whose outcome is unknown.
-- Elements leave a list in the order in which they came.
-- A nil is a read: it needs a moment without elements, for each key, between the call and its reply.
+- An element is popped at most once, from its own queue, and only if it was pushed.
+- An element may be missing only if a pop with an unknown outcome could have taken it.
+- Elements leave a list in the order in which they arrived.
+- A nil reply is a read: each of its keys must have been empty at some moment between the call and the reply.
 
-Pure functions.  Times may have any unit.
+All functions are pure, and times may use any unit.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from redraft.tools.consistency.history import Outcome
 
 @dataclass(slots=True)
 class Push:
-    """The push of one element; `is_ordered`: to a queue that is first in, first out."""
+    """The push of one element.  `is_ordered` is true if the queue is first in, first out."""
 
     key: bytes
     start: float
@@ -36,20 +36,20 @@ class Push:
 
 @dataclass(slots=True)
 class Pop:
-    """A command that takes from some keys.  It is a nil if it is OK and has no elements."""
+    """A pop from one or more keys.  A successful pop with no elements represents a nil reply."""
 
     command: bytes
     keys: Sequence[bytes]
     start: float
     end: float = math.inf
-    """When its reply came, or its connection ended."""
+    """The time at which the pop's reply arrived or its connection closed."""
     outcome: Outcome = Outcome.UNKNOWN
     elements: Sequence[bytes] = ()
-    """In the order in which they left."""
+    """The popped elements, in the order in which they left the queue."""
 
 
 class Rule(Enum):
-    """What has happened to an element that must not happen."""
+    """A way in which a queue can violate its guarantees for an element."""
 
     NOT_PUSHED = "was popped from a queue that it was not pushed to"
     TWICE = "was popped twice"
@@ -59,7 +59,7 @@ class Rule(Enum):
 
 
 class QueueViolation(NamedTuple):
-    """A broken rule, with the operations that show it."""
+    """A violation of a queue's guarantees, with the operations that prove it."""
 
     rule: Rule
     element: bytes
@@ -71,7 +71,7 @@ class QueueViolation(NamedTuple):
 
 
 class Stay(NamedTuple):
-    """An element whose push was acknowledged, and the pop that has got it."""
+    """An element's time in a queue: its acknowledged push and the pop that returned it."""
 
     element: bytes
     push: Push
@@ -81,7 +81,7 @@ class Stay(NamedTuple):
 def find_violation(
     pushes: Mapping[bytes, Push], pops: Sequence[Pop], *, is_drained: bool = True
 ) -> QueueViolation | None:
-    """Return a broken rule, None if there is none.  `is_drained`: the last pops have emptied the queues."""
+    """Return a violation in a queue history, or None.  `is_drained` means that the queues ended up empty."""
     stays = stays_by_key(pushes, pops)
     found = chain(
         _wrong_elements(pushes, pops),
@@ -94,7 +94,7 @@ def find_violation(
 
 
 def stays_by_key(pushes: Mapping[bytes, Push], pops: Sequence[Pop]) -> defaultdict[bytes, list[Stay]]:
-    """Return the stays in each queue, in the order in which their pushes were acknowledged."""
+    """Return each queue's popped elements with their pushes and pops, ordered by push acknowledgement."""
     takers = {element: pop for pop in pops for element in pop.elements}
     stays = defaultdict[bytes, list[Stay]](list)
     for element, push in sorted(pushes.items(), key=lambda item: item[1].end):
@@ -118,7 +118,7 @@ def _wrong_elements(pushes: Mapping[bytes, Push], pops: Sequence[Pop]) -> Iterat
 
 
 def _missing(pushes: Mapping[bytes, Push], pops: Sequence[Pop]) -> Iterator[QueueViolation]:
-    """Yield the elements for which no unknown pop is left."""
+    """Yield a violation for each lost element that no pop with an unknown outcome can account for."""
     taken = {element for pop in pops for element in pop.elements}
     spare = Counter(
         key for pop in pops if pop.outcome is Outcome.UNKNOWN and pop.end < math.inf for key in pop.keys
@@ -143,7 +143,10 @@ def _wrong_nils(stays: Mapping[bytes, Sequence[Stay]], pops: Sequence[Pop]) -> I
 
 
 def _overtaken(stays: Sequence[Stay]) -> Iterator[QueueViolation]:
-    """Compare each element with the one that stayed longest of those that were surely pushed before it."""
+    """Yield FIFO violations.
+
+    Each element is compared with the last to be popped among the elements certainly pushed before it.
+    """
     longest, passed = None, 0
     for later in sorted(stays, key=lambda stay: stay.push.start):
         while stays[passed].push.end < later.push.start:

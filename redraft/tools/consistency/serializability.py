@@ -1,16 +1,16 @@
 """Checks that a history of transactions over several keys is strictly serializable.
 
-There must be one order of all transactions in which each reads what the earlier ones have written, and which
-agrees with real time: a transaction that ended before another one began comes first.  As in Elle (Kingsbury
-and Alvaro, 2020), transactions append unique values to lists, so a read shows the order of all writes to its
-key.  From that follows which transaction depends on which:
+There must be a total order of transactions in which each reads what the earlier ones wrote, and which agrees
+with real time: a transaction that ended before another began comes first.  As in Elle (Kingsbury and Alvaro,
+2020), transactions append unique values to lists, so a read reveals the order of all writes to its key.
+Transaction B then depends on transaction A in these cases:
 
-    ww    it appended to a key right after the other one
-    wr    it read what the other one wrote
-    rw    it wrote what the other one had not read yet
-    time  it began after the end of the other one
+    ww    B appended to a key right after A
+    wr    B read what A wrote
+    rw    B wrote a value that A's read did not see yet
+    time  B began after A ended
 
-A cycle of dependencies is an anomaly, which is named after the weakest kinds that form it:
+A dependency cycle is an anomaly, named after the weakest kinds of dependency that form it:
 
     G0            ww only: writes are interleaved
     G1c           ww and wr: transactions see each other's writes
@@ -18,10 +18,10 @@ A cycle of dependencies is an anomaly, which is named after the weakest kinds th
     G2            several rw: write skew
     G-real-time   no cycle without time: a stale read
 
-Other anomalies need no cycle: `G1a`, a read of what a failed transaction wrote, and `order`, two reads that
+Two anomalies need no cycle: `G1a`, a read of what a failed transaction wrote, and `order`, two reads that
 disagree about the order of writes.
 
-A pure function.  Its time is linear in the length of the history, times the length of the lists.
+The check is a pure function.  Its time is proportional to the history's length times the lists' length.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Append(NamedTuple):
 
 
 class Read(NamedTuple):
-    """Reads a list."""
+    """A read of a whole list, with the values that it returned."""
 
     key: str
     values: tuple[str, ...]
@@ -72,7 +72,7 @@ class Dependency(Enum):
 
 
 class Anomaly(NamedTuple):
-    """What is wrong, with the transactions that show it, and how each depends on the one before."""
+    """A serializability violation, with the transactions involved and the dependencies between them."""
 
     name: str
     transactions: tuple[ObservedTransaction, ...]
@@ -94,11 +94,14 @@ _LEVELS: Final = (
 )
 
 Edges = defaultdict[int, dict[int, Dependency]]
-"""Transactions by number, with those that depend on them.  Numbers below 0 are moments in time."""
+"""The dependency graph: maps a transaction's number to its dependents.
+
+Negative numbers stand for points in time.
+"""
 
 
 def find_anomaly(history: Iterable[ObservedTransaction]) -> Anomaly | None:
-    """Return an anomaly of a history, None if it is strictly serializable."""
+    """Return an anomaly in a history, or None if the history is strictly serializable."""
     transactions = list(history)
     writers: dict[Append, int] = {}
     for number, transaction in enumerate(transactions):
@@ -116,7 +119,8 @@ def find_anomaly(history: Iterable[ObservedTransaction]) -> Anomaly | None:
         try:
             TopologicalSorter(graph).prepare()
         except CycleError as found:
-            start = max(found.args[1])  # This is a transaction, since moments in time are below 0.
+            # The largest vertex is a transaction, because points in time are negative.
+            start = max(found.args[1])
             return _describe(_shortest_cycle(graph, start), edges, level, transactions)
     return None
 
@@ -124,7 +128,7 @@ def find_anomaly(history: Iterable[ObservedTransaction]) -> Anomaly | None:
 def _orders(
     transactions: list[ObservedTransaction], writers: dict[Append, int]
 ) -> tuple[dict[str, tuple[str, ...]], Anomaly | None]:
-    """Return the longest value that was read of each key: the order of its writes, as far as it is known."""
+    """Return each key's write order, taken from its longest read, and any anomaly in the reads."""
     longest: dict[str, tuple[tuple[str, ...], ObservedTransaction]] = {}
     for transaction in transactions:
         if transaction.outcome is not Outcome.OK:
@@ -173,7 +177,7 @@ def _data_edges(
     for number, transaction in enumerate(transactions):
         if transaction.outcome is not Outcome.OK:
             continue
-        own: defaultdict[str, int] = defaultdict(int)  # values that it had appended before a read
+        own: defaultdict[str, int] = defaultdict(int)  # Count the transaction's own appends so far, per key.
         for operation in transaction.operations:
             if isinstance(operation, Append):
                 own[operation.key] += 1
@@ -191,7 +195,10 @@ def _data_edges(
 
 
 def _add_time(edges: Edges, transactions: list[ObservedTransaction]) -> None:
-    """Add the order in real time: each end leads to the next end, and to what began before that one."""
+    """Add real-time edges to the dependency graph.
+
+    Each end time is a vertex, with edges to the next end time and to the transactions that began in between.
+    """
     ended = sorted(
         (transaction.end, number)
         for number, transaction in enumerate(transactions)
@@ -208,7 +215,7 @@ def _add_time(edges: Edges, transactions: list[ObservedTransaction]) -> None:
 
 
 def _shortest_cycle(graph: dict[int, list[int]], start: int) -> list[int]:
-    """Return the shortest of the cycles that a transaction is on."""
+    """Return the shortest dependency cycle through the transaction `start`."""
     came_from: dict[int, int] = {}
     queue = deque([start])
     while start not in came_from:
@@ -226,7 +233,7 @@ def _shortest_cycle(graph: dict[int, list[int]], start: int) -> list[int]:
 def _describe(
     cycle: list[int], edges: Edges, level: Collection[Dependency], transactions: list[ObservedTransaction]
 ) -> Anomaly:
-    """Return the anomaly that a cycle shows, without the moments in time on it."""
+    """Convert a dependency cycle into an anomaly, omitting the vertices that stand for points in time."""
     dependencies = [edges[node][other] for node, other in zip(cycle, cycle[1:] + cycle[:1], strict=True)]
     on_cycle = [(node, dependency) for node, dependency in zip(cycle, dependencies, strict=True) if node >= 0]
     anti = dependencies.count(Dependency.RW)

@@ -1,1 +1,5 @@
-"""A standby cluster: following a primary one, and taking its place."""
+"""Keeps a standby cluster in sync with a primary cluster, and promotes it.
+
+Start with `following.py`.  The process that copies the data is the *follower*.  It registers as the standby's
+*owner*, the only client that may write.  docs/internals/standby.md explains how nodes enforce this.
+"""

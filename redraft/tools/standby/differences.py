@@ -1,4 +1,4 @@
-"""Finds what a standby lacks to equal a backup: keys, functions, scripts, search indexes and users."""
+"""Computes the changes that make a standby match a backup: keys, functions, scripts, indexes and users."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from redraft.transactions.scripting.programs import dump_libraries
 
 
 def differing_keys(state: BackupState, writer: Writer, meter: Meter) -> Iterator[Write]:
-    """Yield the writes that make the keys equal.  Deletions come first, because they make room."""
+    """Yield the writes that make a standby's keys match a backup.  Deletions come first, to free memory."""
     client, has_key, shared, done = writer.client, state.key_finder(), set(), 0
     for database in range(writer.capacity.databases):
         for key in (key for _, keys in client.scan(database) for key in keys):
@@ -42,7 +42,7 @@ def differing_keys(state: BackupState, writer: Writer, meter: Meter) -> Iterator
 
 
 class Definitions(NamedTuple):
-    """These parts of the topology group's state follow.  None stands for an unknown part."""
+    """The cluster metadata that is copied to a standby.  A field is None if its state is unknown."""
 
     libraries: list[bytes] | None = None
     scripts: frozenset[bytes] = frozenset()
@@ -50,7 +50,7 @@ class Definitions(NamedTuple):
     users: frozenset[UserRecord] = frozenset()
 
     def write(self, client: Client, old: Definitions, say: Callable[[str], None]) -> None:
-        """Change what differs from `old`, except the client's own user.  It is safe to repeat."""
+        """Apply the differences from `old` to a standby, except for the client's own user.  Idempotent."""
         if self.libraries != old.libraries:
             client.call_in(0, [("FUNCTION", "RESTORE", dump_libraries(self.libraries or ()), "FLUSH")])
         if was_flushed := old.scripts - self.scripts:
@@ -70,7 +70,7 @@ class Definitions(NamedTuple):
 def _write_indexes(
     client: Client, new: list[Definition], old: list[Definition], say: Callable[[str], None]
 ) -> None:
-    """An index that the standby already has is not rebuilt."""
+    """Make a standby's search indexes match `new`, without rebuilding those that already match."""
     drop_indexes(client, lambda name: all(each.name != name for each in new))
     for alias in {alias for each in old for alias in each.aliases}.difference(
         *(each.aliases for each in new)

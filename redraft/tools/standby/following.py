@@ -1,18 +1,20 @@
-"""Keeps a standby equal to an earlier state of its source: a backup, and then the replication stream.
+"""Keeps a standby equal to a recent state of its source, from a backup and then the replication stream.
 
 These rules hold whichever process or node stops, and whenever the link breaks:
 
-1. Readers see whole units of the stream, in order and each once, or they get -LOADING.
-2. No write that is still to come is older than the announced instant.  The standby expires keys by that
-   instant, so it never drops a key whose life the source has extended.
-3. The stored position names log indexes only after their writes and definitions have been applied.
-4. There is one way to start and to recover.  A new backup is compared with the standby, which stays readable
-   and can be promoted meanwhile, unless a command has failed.  Only the differences are written, in one
+1. Readers see each atomic unit of the stream whole, in order and exactly once, or else they get -LOADING.
+2. The follower announces an *instant*, and no write still to come is older.  The standby expires keys by that
+   instant, so it never drops a key whose TTL the source has extended.
+3. The stored position includes a log index only after its writes and metadata changes have been applied.
+4. Startup and recovery are the same procedure.  A new backup is compared with the standby, which meanwhile
+   stays readable and can be promoted, unless a command has failed.  Only the differences are written, in one
    transaction if they fit.
-5. Otherwise they are written under LOADING, which needs nothing more from the source.  The backup is kept
-   until the end, so a restarted follower can finish too.
-6. A cluster's data is replaced only if it is a standby of this very source, or if the operator says so.
-7. A follower becomes the owner once.  After a promotion or a takeover, it changes nothing more.
+5. Larger differences are written in the LOADING state, which needs nothing more from the source.  The backup
+   is kept until the load ends, so that a restarted follower can finish it.
+6. A cluster's data is replaced only if it is a standby of this same source, or if the operator asks for it.
+7. A follower becomes the owner only once.  After a promotion or a takeover, it makes no further changes.
+
+A round of the stream takes two round trips: one learns the commit indexes, and one reads all groups' logs.
 """
 
 from __future__ import annotations
@@ -49,13 +51,13 @@ from redraft.tools.transfer.target import Phase, Position
 from redraft.topology.state import TOPOLOGY_GROUP
 
 STAMP_S: Final = 1.0
-"""Each group of the source logs its time this often, so the instant advances without writes too."""
+"""The interval at which each source group logs its time, so that an idle standby's clock advances too."""
 ATOMIC_BYTES_MAX: Final = 16 * MIB
-"""Larger differences are not tried as one transaction."""
+"""The largest difference between a standby and a backup that is attempted as a single transaction."""
 PAUSE_S_MAX: Final = 60.0
-"""The pause between backups that lead nowhere doubles up to this time."""
+"""The upper limit of the backoff between attempts to resynchronize a standby from a new backup."""
 COMPLAINT_S: Final = 30.0
-"""An outage is reported again after this time."""
+"""The minimum interval between messages about an outage."""
 
 
 def follow(
@@ -67,7 +69,10 @@ def follow(
     flush: bool,
     confirmation: str | None,
 ) -> NoReturn:
-    """Follow until a promotion, which raises DismissedError.  Nothing else may use `directory`."""
+    """Keep a standby in sync until a promotion or takeover raises DismissedError.
+
+    `directory` is scratch space that nothing else may use.
+    """
     with Client(standby) as client:
         role = role_of(client)
     check_consent(role, role.source, confirmation)
@@ -78,7 +83,7 @@ def follow(
             with closing(follower.connect(role, flush=flush, confirmation=confirmation)) as sources:
                 follower.run(sources)
         except TransferError:
-            follower.writer.client.close()  # It may be within MULTI.
+            follower.writer.client.close()  # The connection may be in the middle of a MULTI.
             follower.writer.check_owner()
             raise
 
@@ -101,7 +106,7 @@ class _Follower:
         self.writer.check_owner()
 
     def finish_loading(self, role: Role) -> None:
-        """Clean up after the previous follower, and complete the load in which it was stopped."""
+        """Clean up after the previous follower process, and finish its load if it was interrupted."""
         shutil.rmtree(self._keys, ignore_errors=True)
         self._keys.mkdir(0o700)
         if role.loading and (self._backup / MANIFEST).exists():
@@ -113,7 +118,10 @@ class _Follower:
         shutil.rmtree(self._backup, ignore_errors=True)
 
     def connect(self, role: Role, *, flush: bool, confirmation: str | None) -> Sources:
-        """Check both clusters and take the standby over.  Only an existing standby waits for its source."""
+        """Check both clusters, become the standby's owner, and connect to the source.
+
+        An unavailable source is retried indefinitely only if the target is already a standby.
+        """
         connect = partial(PatientClient, on_outage=self._on_source_outage)
         with closing(connect(self._source)) if role.follows else Client(self._source) as client:
             primary = role_of(client)
@@ -128,7 +136,7 @@ class _Follower:
             return client.retry(partial(Sources, self._source, connect, primary.cluster_id))
 
     def run(self, sources: Sources) -> NoReturn:
-        """Start from a backup, and again whenever the stream can't go on."""
+        """Sync the standby from a backup and stream writes, starting over whenever the stream breaks."""
         pause_s = STAMP_S
         while True:
             before_ms = self.writer.instant_ms
@@ -162,7 +170,8 @@ class _Follower:
             raise StreamError(
                 f"The source's clock is {writer.clock_ms - instant_ms:,} ms behind the standby's."
             )
-        state.unix_ms = 0  # The source may still extend a key that has expired by the backup's time.
+        # Include keys that look expired at the backup's time, because the source may still extend their TTL.
+        state.unix_ms = 0
         writer.position = Position(Phase.SNAPSHOT, state.manifest.cluster_id, state.manifest.checksum)
         writer.commit()
         self._write_definitions(state)

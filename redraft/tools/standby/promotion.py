@@ -1,9 +1,9 @@
-"""Makes a standby the primary.
+"""Promotes a standby cluster to be the primary.
 
-In a planned switch, at most one cluster accepts writes, and no acknowledged write is lost.  The source is
-FENCED, the standby applies its logs through indexes that were read after that, the source is RETIRED, and
-the standby is promoted.  Each step can be repeated.  Retiring and cancelling both require that the source is
-still FENCED, so only one of them succeeds.
+In a planned switch, at most one cluster accepts writes, and no acknowledged write is lost.  First the source
+is FENCED, which stops its writes.  The standby then catches up to log indexes read after the fence, the
+source is RETIRED, and the standby is promoted.  Each step is safe to repeat.  Retiring and cancelling both
+require that the source is still FENCED, so only one of them can succeed.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from redraft.tools.standby.role import FENCED, RETIRED, Role, role_of, tell
 from redraft.tools.transfer.target import PositionKey
 
 NEAR_S: Final = 5.0
-"""The source is fenced only if a new entry of each group reaches the standby within this time."""
+"""A planned switch stops the source's writes only if the standby lags by less than this many seconds."""
 
 
 def switch(source: Client, standby: Client, say: Callable[[str], None]) -> str:
-    """Carry out or complete a planned switch, and return a sentence for the operator."""
+    """Perform or resume a planned switch to the standby, and return a message for the operator."""
     old, new = _roles(source, standby)
     if old.owner != RETIRED:
         if not old.follows and (new.loading or not _catches_up(source, standby, NEAR_S)):
@@ -51,7 +51,7 @@ def cancel_switch(source: Client, standby: Client) -> str:
 
 
 def promote_alone(standby: Client, *, force: bool) -> str:
-    """Promote a standby with the writes that it has."""
+    """Promote a standby without its source, accepting the loss of writes that it hasn't received."""
     role = role_of(standby)
     if not role.source:
         raise TransferError(f"The {standby.endpoint} is not part of a standby cluster.")
@@ -85,12 +85,13 @@ def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
 
 
 def _catches_up(source: Client, standby: Client, timeout_s: float) -> bool:
-    """Wait until the standby has all that the source has logged by now, and return whether it has."""
+    """Wait until the standby has applied everything that the source has logged.  Return False on timeout."""
     deadline, cut = time.monotonic() + timeout_s, dict[int, int]()
     while time.monotonic() < deadline:
         position = PositionKey(standby, STANDBY_KEY).position()
         applied = position.indexes if position else {}
-        if not cut or cut.keys() != applied.keys():  # After a split or merge, a later cut is as good.
+        # If a split or merge has changed the groups, newer indexes serve just as well.
+        if not cut or cut.keys() != applied.keys():
             cut = dict(source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP")])[0][0])
         elif all(applied[group] >= index for group, index in cut.items()):
             return True

@@ -1,4 +1,17 @@
-"""The role of a cluster as its nodes report it, and the rules for making it a standby."""
+"""The client side of REDRAFT STANDBY, and the checks before a cluster is made a standby.
+
+    STATE                           Return a `Role` as JSON.
+    BEGIN owner source [previous]   Make the cluster a standby with this owner, replacing `previous`.  Other
+                                    clients' writes and blocked pops get -READONLY.
+    ATTACH owner                    Let this connection read and write, until a takeover or a promotion.
+    LOADING owner                   Fail other clients' reads and backups with -LOADING, and close connections
+                                    that have a read in flight.
+    AT owner unix-time-ms           End loading, and publish the time through which all writes have arrived.
+    PROMOTE [owner]                 Make the cluster a primary.  This is refused during loading.
+
+The command needs the `@admin` category, and a wrong owner gets -NOTOWNER.  After -TRYAGAIN, -TIMEOUT or
+-CLUSTERDOWN, the role may have changed without a complete fence, so the command must be repeated.
+"""
 
 from __future__ import annotations
 
@@ -10,53 +23,56 @@ from redraft.base.errors import RedraftError
 from redraft.tools.client import Client, TransferError, Word
 
 FENCED: Final = "fenced"
-"""A primary has this owner during a planned switch, as long as the switch can be cancelled."""
+"""The placeholder owner that blocks a primary's writes while a planned switch can still be cancelled."""
 RETIRED: Final = "retired"
-"""It has this owner once the standby has all its writes and may be promoted."""
+"""The placeholder owner of an old primary once the standby has all its writes and may be promoted."""
 
 
 class DismissedError(RedraftError):
-    """The cluster no longer needs this follower, so a service manager must not restart it."""
+    """The standby was promoted or has a new follower, so a service manager must not restart this process."""
 
     exit_code = 0
 
 
 class Role(msgspec.Struct, frozen=True):
-    """This is the reply to REDRAFT STANDBY STATE."""
+    """The reply to REDRAFT STANDBY STATE."""
 
     cluster_id: str
     role: str
     owner: str
     source: str
-    """The cluster with this ID is followed, or was followed until a promotion."""
+    """The ID of the cluster that this cluster follows, or followed until it was promoted."""
     instant_ms: int
     loading: bool
 
     @property
     def follows(self) -> str:
-        """The ID of the source is empty for a primary."""
+        """The ID of the cluster that this standby follows, or "" if this cluster is a primary."""
         return self.source if self.owner else ""
 
 
 def tell(client: Client, *words: Word) -> Any:
-    """Return the reply to a subcommand of REDRAFT STANDBY.  All of them are safe to repeat."""
+    """Send a REDRAFT STANDBY subcommand and return the reply.  Retries are safe for all subcommands."""
     return client.call_in(0, [("REDRAFT", "STANDBY", *words)])[0]
 
 
 def role_of(client: Client) -> Role:
-    """Ask a cluster for its role."""
+    """Ask a cluster whether it is a primary or a standby."""
     [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "STATE")])
     return msgspec.json.decode(client.checked(reply, "REDRAFT STANDBY, which needs redraft 0.4"), type=Role)
 
 
 def check_is_source(owner: str) -> None:
-    """Raise if a follower owns the cluster, because its keys may be half loaded at any time."""
+    """Reject a source that is itself a standby, because its keys may be half loaded at any time."""
     if owner not in {"", FENCED, RETIRED}:
         raise TransferError("The source is itself a standby: follow its primary, or promote it first.")
 
 
 def check_consent(standby: Role, source_id: str, confirmation: str | None) -> None:
-    """Protect a cluster that was promoted or has another source from a --flush in an old unit file."""
+    """Require --confirm before overwriting a cluster that was promoted or follows another source.
+
+    This protects the data from a --flush left in an old unit file.
+    """
     if standby.source and standby.follows != source_id and confirmation != str(standby.instant_ms):
         advice = f"Nothing was changed. To replace its data, add --flush --confirm {standby.instant_ms}."
         if standby.follows:

@@ -1,4 +1,4 @@
-"""Writes to a standby as its owner, through whichever of its nodes answers."""
+"""Writes to a standby as its owner, the only permitted writer, through any available node."""
 
 from __future__ import annotations
 
@@ -33,24 +33,24 @@ from redraft.tools.transfer.replicated_commands import has_failed
 from redraft.tools.transfer.target import Phase, Position, PositionKey
 
 BATCH_SHARE: Final = 4
-"""A transaction gets this part of the loader's window, because readers of its keys wait while it runs."""
+"""The loader's batch size is divided by this for a standby's transactions, because they block readers."""
 _FULL: Final = (OVER_MEMORY.decode(), "MISCONF ")
 
 Write = tuple[int, Command]
-"""A write is a database and a command."""
+"""A database number and a command to run in that database."""
 Unit = Sequence[Write]
-"""Readers must see all of a unit or nothing."""
+"""A sequence of writes that readers must see either completely or not at all."""
 
 
 def size_of(unit: Unit) -> int:
-    """Return about how much memory a unit takes."""
+    """Estimate the memory used by a sequence of writes, in bytes."""
     return sum(
         WORD_BYTES + (0 if isinstance(word, int) else len(word)) for _, words in unit for word in words
     )
 
 
 class PatientClient(Client):
-    """This client never gives up, and tries its `spares` in turn."""
+    """A client that retries forever, rotating through the alternative endpoints in `spares`."""
 
     def __init__(self, endpoint: Endpoint, on_outage: Callable[[UnavailableError], None]) -> None:
         super().__init__(endpoint)
@@ -69,7 +69,7 @@ class PatientClient(Client):
             time.sleep(RETRY_LAST_SECONDS / (2 + len(self.spares)))
 
     def checked(self, reply: Any, subject: str = "") -> Any:
-        """Treat a lack of memory or disk space as an outage, which the operator can end."""
+        """Check a reply, treating a lack of memory or disk space as a temporary outage."""
         if isinstance(reply, Exception) and any(text in str(reply) for text in _FULL):
             raise UnavailableError(f"The {self.endpoint} is full: {reply}")
         if isinstance(reply, Exception) and str(reply).startswith("NOTOWNER"):
@@ -82,20 +82,20 @@ class PatientClient(Client):
 
 
 class Writer:
-    """A writer owns a standby from `take_over` until a promotion or the next follower."""
+    """The only writer of a standby, from `take_over` until a promotion or another follower's takeover."""
 
     def __init__(self, endpoint: Endpoint, on_outage: Callable[[UnavailableError], None]) -> None:
         self._owner = secrets.token_hex(8)
         self.client = PatientClient(endpoint, on_outage)
         self.key = PositionKey(self.client, STANDBY_KEY)
         self.position = Position(Phase.SNAPSHOT, "")
-        """Each transaction stores this position."""
+        """The replication position that is stored with each transaction."""
         self.capacity = Capacity.of(self.client, {})
         self.instant_ms = self.clock_ms = 0
-        """The standby's clocks had reached `clock_ms` at `take_over`.  It is 0 before that."""
+        """`clock_ms` is the standby's latest group clock when this writer took over, or 0 until then."""
 
     def take_over(self, before: Role, source_id: str) -> None:
-        """Become the owner, unless the role has changed since it was read."""
+        """Become the standby's only writer, provided that its owner is still the one in `before`."""
         status = msgspec.json.decode(self.client.call_in(0, [("REDRAFT", "STATUS")])[0], type=Report)
         self.clock_ms = tell(self.client, "BEGIN", self._owner, source_id, before.owner)
         own = self.client.endpoint = replace(
@@ -110,12 +110,12 @@ class Writer:
         self.key.own()
 
     def check_owner(self) -> None:
-        """Attach the connection, or raise DismissedError if this writer has lost the standby."""
+        """Authorize the connection to write, or raise DismissedError if we no longer own the standby."""
         if self.clock_ms:
             tell(self.client, "ATTACH", self._owner)
 
     def announce(self, instant_ms: int) -> None:
-        """Declare that the keys are consistent, and that no write before a time is still to come."""
+        """Declare that the standby is consistent and has all of the source's writes before `instant_ms`."""
         tell(self.client, "AT", self._owner, instant_ms)
         self.instant_ms = instant_ms
 
@@ -126,7 +126,7 @@ class Writer:
             self.apply(batch, is_loading=True)
 
     def apply(self, units: Sequence[Unit], *, is_loading: bool = False) -> None:
-        """Execute units exactly once, so that readers never see a part of one."""
+        """Execute each atomic sequence of writes exactly once, never exposing a partial one to readers."""
         if self.commit(chain.from_iterable(units)):
             return
         if middle := len(units) // 2:
@@ -135,7 +135,8 @@ class Writer:
         elif not is_loading:
             self.load(units[0])
             self.announce(self.instant_ms)
-        else:  # No transaction can hold this command.  If its reply is lost, the keys are compared again.
+        # The command is too large for a transaction.  If its reply is lost, the standby is resynchronized.
+        else:
             [[(database, words)]] = units
             self.client.select(database)
             self._check_replies([words], self.client.pipeline([words]))
@@ -157,7 +158,10 @@ class Writer:
         return True
 
     def _check_replies(self, commands: list[Command], replies: list[Any]) -> None:
-        """The rest of a failed command's unit was executed, so the keys are hidden until they are equal."""
+        """If any command failed, block reads on the standby and raise StreamError to force a resync.
+
+        The rest of the transaction was executed, so the standby no longer matches its source.
+        """
         for words, reply in zip(commands, replies, strict=False):
             if has_failed(reply):
                 tell(self.client, "LOADING", self._owner)

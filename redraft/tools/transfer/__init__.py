@@ -1,1 +1,4 @@
-"""Moves keys into and out of a running cluster, as its client: RDB files and live Redis servers."""
+"""Moves keys between a running cluster and RDB files, append-only files or live Redis servers.
+
+Start with `target.py`, which makes an import resumable, and then read `file_import.py` or `live_import.py`.
+"""

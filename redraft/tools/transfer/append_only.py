@@ -30,7 +30,7 @@ _CUT_OFF: Final = re.compile(rb"([*$]\d{0,12}\r?|\r)?\Z")
 
 
 class Commands(NamedTuple):
-    """The part of a file from `start` on; `name` begins sentences about the file."""
+    """The commands in a file from byte offset `start`.  `name` identifies the file in error messages."""
 
     name: str
     data: bytes | mmap.mmap
@@ -38,11 +38,14 @@ class Commands(NamedTuple):
 
 
 class _CutOffError(Exception):
-    """The file ends within a command."""
+    """The append-only file ends in the middle of a command."""
 
 
 def listed_files(path: Location) -> list[Location] | None:
-    """Return the files of a manifest or an appendonlydir, None for another file; raises OSError too."""
+    """Return the files listed by a manifest or an appendonlydir, or None if the path is neither.
+
+    Raises TransferError or OSError.
+    """
     if path.is_dir():
         manifests = _manifests_in(path)
         if len(manifests) != 1:
@@ -57,15 +60,16 @@ def listed_files(path: Location) -> list[Location] | None:
 
 
 def is_part(path: Location) -> bool:
-    """Whether a file is one of several that make up an append-only file, by its name or a manifest."""
+    """Return whether a file is one part of a multi-part append-only file."""
     if _PART_NAME.fullmatch(path.name):
         return True
-    manifest = path.parent / f"{path.name}.manifest"  # a file of Redis 6 keeps its name as the base
+    # An AOF from Redis 6 keeps its name when it becomes the base file.
+    manifest = path.parent / f"{path.name}.manifest"
     return manifest.is_file() and path in _read_manifest(manifest)
 
 
 def _manifests_in(directory: Location) -> list[Location]:
-    """A server leaves `temp-` files after a crash, and macOS adds `._` files to a copy."""
+    """Return a directory's AOF manifests, ignoring `temp-` files from crashes and macOS's `._` files."""
     found = [each for each in directory.iterdir() if each.name.endswith(".manifest")]
     return [each for each in found if not each.name.startswith(("temp-", "._"))]
 
@@ -106,12 +110,12 @@ def _read_manifest(path: Location) -> list[Location]:
 
 
 class CommandLog:
-    """The commands of some files, without the write that the last one has only a part of."""
+    """The commands in a sequence of append-only files, without any torn write at the very end."""
 
     def __init__(self, files: list[Commands]) -> None:
         self._files = files
         self.ignored_bytes = 0
-        """Of that write; known after an iteration."""
+        """The size of the torn write at the end of the last file.  Valid only after a full iteration."""
 
     def __iter__(self) -> Iterator[Words]:
         """Yield the commands with their names in lower case; raises TransferError."""
@@ -135,7 +139,7 @@ class CommandLog:
 
 
 def _parse(file: Commands) -> Iterator[tuple[Words, int]]:
-    """Yield each whole command, or no words for an annotation, and the offset of its end."""
+    """Yield (command, end offset) for each complete command.  An annotation yields an empty command."""
     data, at = file.data, file.start
     while at < len(data):
         words: Words = []

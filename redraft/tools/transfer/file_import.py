@@ -1,6 +1,7 @@
-"""Imports an RDB file or an append-only file.  All of it is checked before the first key is written.
+"""Imports an RDB file or an append-only file, validating all of it before the first key is written.
 
-An append-only file is imported like a running server: its keys, and then its commands, while no key expires.
+An append-only file is imported like a running server: first its keys and then its commands, with expiry
+suspended.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ _SEARCH_MODULES: Final = frozenset(("ft_index0", "Vk-Search"))
 
 
 def import_file(path: Location, target: Target, reporter: Reporter, *, flush: bool, replace: bool) -> None:
-    """Import a file, or the rest of it; raises TransferError."""
+    """Import a file, or resume its interrupted import.  Raises TransferError."""
     before = None if flush else target.position()
     if before is None and not (flush or replace):
         target.check_empty(
@@ -69,7 +70,9 @@ def import_file(path: Location, target: Target, reporter: Reporter, *, flush: bo
         if phase is Phase.FILE:
             target.spare_name = b"{%b}%016x" % (POSITION_KEY, job.checksum)
         if before is not None and before.history == position.history and before.phase in _LOADING:
-            target.claim()  # until then, a process that was killed could still move the position
+            # Claim the import before rereading its position, which a killed process's last write could still
+            # advance.
+            target.claim()
             position = target.position() or before
             reporter.say(f"Resuming after {position.offset:,} {job.unit_of(position)}.")
         elif before is not None and not (replace and before.phase is Phase.FILE):
@@ -82,7 +85,7 @@ def import_file(path: Location, target: Target, reporter: Reporter, *, flush: bo
 
 
 def open_rdb(data: bytes | mmap.mmap, name: str, target: Target, reporter: Reporter) -> RdbFile:
-    """Check the structure and the databases of a file, and say what is left out; raises TransferError."""
+    """Validate an RDB file's structure and databases, and report skipped data.  Raises TransferError."""
     with reporter.phase("Checking", len(data), "bytes") as meter:
         file = RdbFile(data, name, meter.update)
     target.check_database(file.last_database)
@@ -128,7 +131,8 @@ def _open(
 
 def _map(path: Location, stack: ExitStack) -> Commands:
     name = f"The file {str(path)!r}"
-    if isinstance(path, ObjectPath):  # the parsers need it mapped, and go through it several times
+    # Download the object, because the parsers make several passes over a memory map.
+    if isinstance(path, ObjectPath):
         copy = stack.enter_context(tempfile.TemporaryFile(dir=default_work_directory()))  # noqa: SIM115
         shutil.copyfileobj(stack.enter_context(path.open("rb")), copy)
         copy.flush()
@@ -146,7 +150,7 @@ def _only_a_part(file: Commands) -> TransferError:
 
 
 class _FileImport:
-    """The constructor checks the commands."""
+    """An import from an RDB or append-only file.  The constructor validates the file's commands."""
 
     def __init__(
         self, base: RdbFile | None, files: list[Commands], target: Target, reporter: Reporter
@@ -226,7 +230,10 @@ class _FileImport:
         self._reporter.say(f"The import is complete ({keys}, function libraries: {len(self._libraries)}).")
 
     def _records(self, start: int) -> Iterator[KeyRecord]:
-        """A key that has expired is needed if commands follow: one of them may have extended its life."""
+        """Yield the file's keys, skipping the first `start`.
+
+        Expired keys are kept if commands follow, because a command may have extended their TTL.
+        """
         now_ms, self._expired = 1000 * time.time(), 0
         for record in islice(self._base.records() if self._base else (), start, None):
             if self.command_bytes:
@@ -260,7 +267,7 @@ class _FileImport:
 
 
 class _Replayed:
-    """Commands as a `CommandStream`; offsets count only their bytes."""
+    """Presents an AOF's commands as a `CommandStream`, whose offsets count only the encoded commands."""
 
     def __init__(self, commands: Iterable[Words], history: str) -> None:
         self._requests = map(encode_command, commands)
@@ -284,7 +291,7 @@ def _databases_of(words: Words) -> list[int]:
 
 
 def _after(words: Words, libraries: list[bytes]) -> list[bytes]:
-    """Return the libraries after a FUNCTION command, so that all can be loaded at the start."""
+    """Apply a FUNCTION command to a list of libraries, so that the final set can be loaded up front."""
     [[_, subcommand, *arguments]] = translate(words, 0)
     try:
         named = {library_name(code): code for code in libraries}

@@ -1,9 +1,10 @@
 """Applies a replication stream or an append-only file to the cluster, each command exactly once.
 
-What has arrived becomes one transaction with its position (`redraft.tools.transfer.target`), which ends where
-a MULTI block of the source ends.  Some commands need a transaction of their own, and divide their block:
-FUNCTION, very long ones, and those that combine keys of several slots while large keys are involved, because
-the cluster may then read these keys whole.  A transaction that the cluster refuses as too large is halved.
+The commands received so far are applied in one transaction, which also stores the import's position
+(`redraft.tools.transfer.target`) and normally never splits a MULTI block of the source.  Some commands need
+their own transaction, and do split their block: FUNCTION, very long commands, and commands that combine
+several slots while large keys are involved, because the cluster may then read those keys whole.  A
+transaction that the cluster rejects as too large is halved.
 """
 
 from __future__ import annotations
@@ -43,29 +44,29 @@ COPIED_BYTES_MAX: Final = 256 * KIB
 OWN_COMMANDS: Final = (
     "SELECT 0 | MEMORY USAGE k | TYPE k | LLEN k | LRANGE k 0 0 | DUMP k | DBSIZE | SCAN 0 | PEXPIRETIME k"
 )
-"""What following a source and releasing its deadlines need besides the source's own commands."""
+"""Samples of the commands that the import itself sends, used to check the user's permissions."""
 
 _DELETIONS: Final = (key_commands.delete, hash_commands.hdel)
 OVER_A_LIMIT: Final = (KEYS_TOO_LARGE.decode(), TRANSACTION_TOO_LARGE.decode(), EXCEEDED.decode())
-"""The cluster has executed nothing of a transaction whose error contains one of these."""
+"""The error texts for a transaction that exceeded a limit, in which case none of it was executed."""
 
 Key = tuple[int, bytes]
-"""Database and name."""
+"""A database number and a key name."""
 
 
 class CommandStream(Protocol):
-    """Commands as clients send them."""
+    """A stream of RESP-encoded commands."""
 
     history: str
-    """What offsets refer to."""
+    """The replication ID or file checksum that identifies the stream to which offsets refer."""
     applied: int
 
     def read(self, size: int, /) -> bytes:
-        """Return about `size` more bytes, or none if there are none yet."""
+        """Read about `size` bytes of commands, or return b"" if none are available yet."""
 
 
 class Step(NamedTuple):
-    """A command of the source."""
+    """A command from the source, together with its translation into commands for the cluster."""
 
     words: Words
     commands: list[Words]
@@ -78,13 +79,13 @@ class Step(NamedTuple):
 
     @property
     def named_databases(self) -> list[int]:
-        """The databases among its arguments."""
+        """The database numbers among the command's arguments, as in MOVE or SWAPDB."""
         row = COMMANDS_BY_NAME.get(self.words[0])
         return [int(self.words[at]) for at in row.databases(self.words)] if row and row.databases else []
 
 
 class _Load:
-    """What steps ask of a transaction."""
+    """Tracks whether a growing list of commands still fits into one transaction."""
 
     def __init__(self, sizes: dict[Key, int]) -> None:
         self._sizes = sizes
@@ -106,7 +107,7 @@ class _Load:
 
 
 class Follower:
-    """Applies what a link receives after `position`; the link's first byte follows the offset `start`."""
+    """Applies a stream's commands after `position`.  `start` is the offset at which the stream begins."""
 
     def __init__(
         self,
@@ -119,7 +120,7 @@ class Follower:
     ) -> None:
         self.position = position
         self.writes = 0
-        """Commands that clients of the source have caused."""
+        """The number of writes seen from the source, excluding commands that reads or expiry can cause."""
         self._link, self._target, self._module, self._say = link, target, module, say
         self._reader = hiredis.Reader()
         self._parsed, self._database = start, position.database
@@ -128,7 +129,7 @@ class Follower:
         link.applied = position.offset
 
     def advance(self) -> None:
-        """Apply the next commands, or wait briefly for some."""
+        """Apply the next commands from the stream, or wait briefly if none have arrived."""
         data = self._link.read(READ_BYTES)
         if not data:
             self._target.check_owner()
@@ -145,7 +146,7 @@ class Follower:
             del steps[:end]
 
     def enter(self, phase: Phase) -> None:
-        """Store another phase."""
+        """Move the import to a new phase, and store that in the cluster."""
         self.position = replace(self.position, phase=phase)
         self._target.commit(self.position)
 
@@ -155,7 +156,7 @@ class Follower:
             size = len(encode_command(words))
             self._parsed += size
             if self._parsed <= self.position.offset:
-                continue  # a previous owner has applied it
+                continue  # An earlier import process has already applied this command.
             name = words[0] = words[0].lower()
             if name == b"select":
                 self._database = int(words[1])
@@ -189,7 +190,7 @@ class Follower:
             if row.has_patterns or (len(own) > 1 and not row.divides_by_key):
                 combines_keys |= len(set(map(key_slot, own))) > 1 or reads_other_slots(words)
             runs_alone = name == b"function" or size > BLOCK_BYTES_MAX or len(commands) > BLOCK_COMMANDS_MAX
-            # Readers cause these too: by expiry, and by the cached estimate of a HyperLogLog.
+            # Don't count deletions or HyperLogLog cache updates, which expiry and reads cause too.
             if not (row.handler in _DELETIONS or row.may_replicate):
                 self._count_write()
         for _, key in keys:
@@ -230,7 +231,10 @@ class Follower:
                     raise
 
     def _adapt(self, steps: list[Step]) -> list[Step]:
-        """Return the steps that remain to be applied, with commands that have the source's effect."""
+        """Rewrite JSON commands to behave as on the source, and return the steps still to be applied.
+
+        If a rewrite needs to read the cluster, the steps before it are applied first.
+        """
         waiting: list[Step] = []
 
         def ask(database: int, name: str, key: bytes, *arguments: bytes) -> Any:
@@ -260,7 +264,7 @@ class Follower:
                 self._commit([step._replace(commands=self._prepare(step))])
 
     def _apply_oversized(self, step: Step) -> None:
-        """Execute a command that no transaction can hold.  An interruption leaves the import failed."""
+        """Execute a command too large for a transaction.  If interrupted, the import can't be resumed."""
         client = self._target.client
         if commands := self._prepare(*self._adapt([step])):
             self._target.commit(replace(self.position, phase=Phase.DIVERGED))
@@ -280,7 +284,7 @@ class Follower:
                 yield step
 
     def _sizes(self, steps: list[Step]) -> dict[Key, int]:
-        """Estimate how large the keys are while the steps are applied."""
+        """Estimate the size in bytes of each key that a batch of commands uses."""
         sizes: dict[Key, int] = {}
         for database, own in groupby(sorted({key for step in steps for key in step.keys}), itemgetter(0)):
             keys = list(own)
@@ -292,7 +296,7 @@ class Follower:
         return sizes
 
     def _prepare(self, step: Step) -> list[Words]:
-        """Do the part of a command that is safe to repeat, and return the rest for a transaction."""
+        """Execute the idempotent part of a command now, and return the rest to run in a transaction."""
         self._target.check_owner()
         client, words = self._target.client, step.commands[0]
         name, row = words[0], COMMANDS_BY_NAME[words[0]]
@@ -348,7 +352,10 @@ class Follower:
 
 
 def _transactions(steps: list[Step], sizes: dict[Key, int]) -> Iterator[list[Step]]:
-    """Yield runs of steps that fit into a transaction, and alone each step that does not."""
+    """Split commands into batches that each fit a transaction.
+
+    A command that never fits is yielded alone.
+    """
     if _Load(sizes).add(steps).fits:
         yield steps
         return
@@ -364,7 +371,7 @@ def _transactions(steps: list[Step], sizes: dict[Key, int]) -> Iterator[list[Ste
 
 
 def _halves(steps: list[Step]) -> list[list[Step]]:
-    """Divide steps between two MULTI blocks, or within the block if there is only one."""
+    """Split a batch in two between MULTI blocks, or inside the block if there is only one."""
     units = list(_blocks(steps))
     middle = sum(map(len, units[: len(units) // 2])) or len(steps) // 2
     return [half for half in (steps[:middle], steps[middle:]) if half]

@@ -1,8 +1,8 @@
-"""Gives the cluster the search indexes of a source, and reports those that it can't have.
+"""Copies a source's search index definitions to the cluster, and reports those that are unsupported.
 
 The definitions are copied after the keys, kept up to date by the source's commands, and compared again at the
 cut-over.  They can't change in the transaction that stores the import's position, and the copy is ahead of
-the replication stream.  A command may therefore meet its own result, which is not an error.
+the replication stream.  A command may therefore find its change already made, which is not an error.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from redraft.tools.transfer.records import quoted
 _REPLICATED: Final = re.compile(
     rb"_?ft\._?(create|alter|dropindex|drop|alias(?:add|del|update)|synupdate|dict(?:add|del))(?:ifn?x)?"
 )
-"""Redis replicates internal variants of these commands, such as `_FT._CREATEIFNX`."""
+"""Matches commands that change search indexes, including Redis's internal forms like `_FT._CREATEIFNX`."""
 _ALREADY_DONE: Final = (
     "Index already exists", "Duplicate field in schema", "Unknown Index name", "Alias does not exist",
 )  # fmt: skip
 
 
 def index_command(words: list[bytes]) -> list[bytes] | None:
-    """Return the public form of a replicated command that changes only indexes, and None for any other."""
+    """Return the client form of a replicated command that changes only search indexes, or else None."""
     if (match := _REPLICATED.fullmatch(words[0])) is None or len(words) < 2:
         return None
     if match[1].startswith(b"drop"):
@@ -39,7 +39,7 @@ def index_command(words: list[bytes]) -> list[bytes] | None:
 
 
 def change_index(cluster: Client, database: int, words: list[Any], say: Callable[[str], None]) -> None:
-    """Execute a command, and report it if the cluster rejects it."""
+    """Execute a search index command, and print a note instead of failing if the cluster rejects it."""
     [reply] = cluster.pipeline_in(database, [words])
     if isinstance(reply, Exception) and not str(reply).startswith(_ALREADY_DONE):
         say(
@@ -48,7 +48,10 @@ def change_index(cluster: Client, database: int, words: list[Any], say: Callable
 
 
 def drop_indexes(cluster: Client, is_chosen: Callable[[bytes], bool] = lambda _name: True) -> None:
-    """Drop all indexes or the chosen ones, and keep their keys.  A flush in a transaction drops none."""
+    """Drop all or selected search indexes, keeping their keys.
+
+    A flush inside a transaction doesn't drop indexes.
+    """
     cluster.retry(
         lambda: [cluster.call("FT.DROPINDEX", name) for name in _names(cluster, 0) if is_chosen(name)]
     )
@@ -57,7 +60,7 @@ def drop_indexes(cluster: Client, is_chosen: Callable[[bytes], bool] = lambda _n
 def copy_indexes(
     source: Client, databases: Iterable[int], cluster: Client, say: Callable[[str], None]
 ) -> None:
-    """Make the cluster's definitions equal to the source's.  An index that is equal is not rebuilt."""
+    """Make the cluster's search indexes match the source's, without rebuilding those that already match."""
     [names] = source.pipeline_in(0, [("FT._LIST",)])
     if isinstance(names, Exception):
         if not str(names).startswith("ERR unknown command"):
@@ -83,7 +86,8 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
         )
         return
     if wanted != create_command(*cluster.pipeline_in(0, [("FT.INFO", name)])):
-        with suppress(CommandError):  # An index that the cluster will reject leaves its substitute in place.
+        # If the source's definition is unsupported, keep any index of that name in the cluster.
+        with suppress(CommandError):
             definition_of(wanted)
             drop_indexes(cluster, lambda each: each == name)
         change_index(cluster, 0, wanted, say)
@@ -117,7 +121,7 @@ _INDEX_OPTIONS: Final = {
     b"PUNCTUATION": (b"PUNCTUATION", rb""",.<>{}[]"':;!@#$%^&*()-+=~/\|?"""),
     b"MIN_STEM_SIZE": (b"MINSTEMSIZE", 4),
 }
-"""Each entry of the reply has a keyword in FT.CREATE, and a default that needs no keyword."""
+"""Maps each FT.INFO field to its FT.CREATE keyword and to the default for which the keyword is omitted."""
 _FIELD_FLAGS: Final = (
     b"CASESENSITIVE NOSTEM NO_STEM WITHSUFFIXTRIE WITH_SUFFIX_TRIE INDEXEMPTY INDEXMISSING "
     b"SORTABLE UNF NOINDEX"
@@ -132,7 +136,7 @@ _FIELD_OPTIONS: Final = {
 
 
 def create_command(reply: Any) -> list[Any] | None:
-    """Return FT.CREATE for a reply of Redis, Valkey or redraft, or None if it lacks a whole definition.
+    """Build FT.CREATE from an FT.INFO reply of Redis, Valkey or redraft.  Return None if it is incomplete.
 
     Options that redraft lacks are included, so that the cluster rejects them by name.
     """
@@ -154,13 +158,13 @@ def create_command(reply: Any) -> list[Any] | None:
 
 
 def definition_of(command: list[Any]) -> Definition:
-    """Parse what `create_command` has returned; raises CommandError."""
+    """Parse an FT.CREATE command into an index definition.  Raises CommandError."""
     return parse_create([word if isinstance(word, bytes) else str(word).encode() for word in command])
 
 
 def _field_words(field: dict[bytes, Any]) -> Iterator[Any]:
     yield from (field[b"IDENTIFIER"], b"AS", field[b"ATTRIBUTE"], field[b"TYPE"])
-    if b"INDEX" in field:  # Valkey nests the parameters of a vector.
+    if b"INDEX" in field:  # Valkey nests a vector field's parameters.
         field |= _entries(field[b"INDEX"])
         field |= _entries(field[b"ALGORITHM"])
     options = [(keyword, field[name]) for name, keyword in _FIELD_OPTIONS.items() if field.get(name)]
@@ -171,7 +175,10 @@ def _field_words(field: dict[bytes, Any]) -> Iterator[Any]:
 
 
 def _entries(reply: list[Any]) -> dict[bytes, Any]:
-    """Return the values by upper-case name.  Valkey gives a flag the value 0 or 1, and Redis does not."""
+    """Convert a flat FT.INFO list to a dict with upper-case keys.
+
+    Valkey follows each flag with 0 or 1, while Redis lists flags without a value.
+    """
     entries, rest = {}, reply[::-1]
     while rest:
         name = rest.pop().upper()

@@ -1,7 +1,7 @@
-"""Keeps the meaning of JSON from other servers, or raises TransferError with the name of the key.
+"""Preserves the meaning of JSON imported from other servers, or raises TransferError naming the key.
 
-An append-only file has the JSON commands as clients sent them, and no server can be asked for their results.
-A command is replayed only where its effect is known to be that of the module which logged it.
+An append-only file contains JSON commands as clients sent them, and there is no server to ask for the
+results.  A command is replayed only if it is known to have the same effect as in the module that logged it.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ _FILTER: Final = rb"\?\(%b(?:(?:&&|\|\|)%b)*\)" % (_COMPARISON, _COMPARISON)
 _PATH_OF_VALKEY: Final = re.compile(
     rb"\$(?:\.\*|\.\.?[^.\[*\\]+|\.?\[(?:\*|-?\d+|\d*:\d*|%b|%b)\])*" % (_QUOTED, _FILTER)
 )
-"""In valkey-json, these paths select the same values as here, provided that their filters apply to arrays."""
+"""Matches paths that select the same values in valkey-json and redraft, if their filters apply to arrays."""
 
 Ask = Callable[..., Any]
-"""Returns the cluster's reply to the words of a read, after all earlier commands of the file."""
+"""A callback that runs a read command on the cluster, after applying all earlier commands in the file."""
 
 
 class JsonModule(StrEnum):
-    """The module that has logged the commands."""
+    """The JSON module that wrote the commands in an append-only file."""
 
     REDIS_8 = "Redis 8"
     REDIS_STACK = "RedisJSON 2"
@@ -53,7 +53,7 @@ class JsonModule(StrEnum):
 
     @classmethod
     def of(cls, file: bytes | mmap.mmap) -> JsonModule:
-        """Return the module of the server that the first field of an RDB file names; Redis 8 by default."""
+        """Infer the JSON module from the server version in an RDB file's header, defaulting to Redis 8."""
         header = file[:_FIRST_FIELD_BYTES]
         if b"valkey-ver" in header:
             return cls.VALKEY
@@ -63,7 +63,7 @@ class JsonModule(StrEnum):
 
 
 def check_document(record: KeyRecord, type_: int) -> None:
-    """Check the numbers of a key with an RDB type, if it is a JSON text; raises FormatError too."""
+    """Reject a JSON document whose numbers would be rounded.  Raises TransferError or FormatError."""
     if type_ == _TEXT:
         reader = PayloadReader(record.payload, room=math.inf)
         reader.value_type(reader.byte())
@@ -71,7 +71,7 @@ def check_document(record: KeyRecord, type_: int) -> None:
 
 
 def _check_numbers(key: bytes, text: bytes) -> None:
-    """Raise for a number that would lose digits here.  valkey-json stores any number as it was written."""
+    """Reject JSON numbers that would lose digits in redraft.  valkey-json stores numbers as written."""
 
     def check(number: str) -> None:
         digits = number.lower().partition("e")[0].replace(".", "").strip("-0")
@@ -88,11 +88,11 @@ def _check_numbers(key: bytes, text: bytes) -> None:
         try:
             json.loads(text, parse_int=check, parse_float=check)
         except (ValueError, RecursionError):
-            return  # The cluster's own parser says what is wrong with the text.
+            return  # Leave invalid JSON for the cluster's own parser to report.
 
 
 def check_commands(commands: list[Words], module: JsonModule) -> None:
-    """Raise if the translation of one JSON command may have another effect, whatever the documents are."""
+    """Reject a JSON command whose arguments alone show that it may behave differently in redraft."""
     for words in commands:
         if module is JsonModule.VALKEY:
             for word in words[3:]:
@@ -102,7 +102,7 @@ def check_commands(commands: list[Words], module: JsonModule) -> None:
                 raise _differs(words, module)
         elif b"fpha" in map(bytes.lower, words[4:]):
             raise _differs(words, module)
-    # RedisJSON evaluates all paths of JSON.MSET before it writes, which matters if one leads into another.
+    # RedisJSON evaluates all paths of JSON.MSET before it writes, which matters if one path contains another.
     for one, other in pairwise(sorted(commands, key=_place)):
         start = _place(one)
         is_sequential = module is JsonModule.VALKEY and None not in {_path(one).steps, _path(other).steps}
@@ -111,7 +111,10 @@ def check_commands(commands: list[Words], module: JsonModule) -> None:
 
 
 def adapt(words: Words, module: JsonModule, ask: Ask) -> list[Words]:
-    """Return the commands with the effect that a checked command had in the module."""
+    """Return commands that reproduce a JSON command's effect in the source's module.
+
+    Raises TransferError.
+    """
     name, key, path = words[0], words[1], _path(words)
     if (_valkey_differs if module is JsonModule.VALKEY else _redis_differs)(words, path, ask):
         raise _differs(words, module)
@@ -128,7 +131,7 @@ def adapt(words: Words, module: JsonModule, ask: Ask) -> list[Words]:
 
 
 def _redis_differs(words: Words, path: Path, ask: Ask) -> bool:
-    """In RedisJSON, an index before the start of an array selects its first element."""
+    """Return whether a path indexes before an array's start, where RedisJSON selects the first element."""
     return any(
         0 < (length or 0) < int(index[1])
         for index in re.finditer(rb"\[-([2-9]|\d{2,18})\]", _masked(path))
@@ -144,13 +147,14 @@ def _valkey_differs(words: Words, path: Path, ask: Ask) -> bool:
 
     for found in re.finditer(rb"\[\?", _masked(path)):
         if set(types(_before(path, found.start()))) - {b"array"}:
-            return True  # It tests the value itself instead of its members.
-    if name == b"json.clear":  # It also clears strings and booleans.
+            return True  # Valkey applies the filter to the value itself instead of its members.
+    if name == b"json.clear":  # Valkey also clears strings and booleans.
         return not {b"string", b"boolean"}.isdisjoint(types(path.text))
-    if name == b"json.nummultby":  # It multiplies integers as doubles.
+    if name == b"json.nummultby":  # Valkey multiplies integers as doubles.
         values = json.loads(ask("JSON.GET", key, path.text) or b"[]")
         return any(type(each) is int and abs(each * float(words[3])) >= _EXACT_IN_DOUBLES for each in values)
-    if name == b"json.set" and path.steps is None and path.split_name():  # It adds the name to each object.
+    # Valkey adds the new member to every matching object.
+    if name == b"json.set" and path.steps is None and path.split_name():
         last = re.search(rb"""(\.\.?[^.\[]+|\["_*"\])$""", _masked(path))
         if last and not last[0].startswith(b".."):
             return types(_before(path, last.start())).count(b"object") != len(types(path.text))
@@ -169,12 +173,12 @@ def _path(words: Words) -> Path:
 
 
 def _place(words: Words) -> list[str]:
-    """Return the key and the steps of the path.  A path with several matches counts as the root."""
+    """Return a JSON command's key followed by its path's steps.  A multi-match path counts as the root."""
     return list(map(repr, (words[1], *(_path(words).steps or ()))))
 
 
 def _masked(path: Path) -> bytes:
-    """Return the text of a path with underscores in place of all that is quoted."""
+    """Return a JSON path's text with the contents of quoted strings replaced by underscores."""
     return re.sub(_QUOTED, lambda found: b'"%b"' % (b"_" * (len(found[0]) - 2)), path.text)
 
 

@@ -1,8 +1,8 @@
-"""Turns LMOVE and RPOPLPUSH of a replication stream into a pop and a push.
+"""Rewrites LMOVE and RPOPLPUSH in a replication stream as a pop and a push.
 
-Job queues move elements all the time, and a transaction with such a command can't be divided over the groups;
-a cluster of release 0.2 even copies whole lists for it.  The stream does not name the element, so the ends of
-the lists are read, and the commands are followed on them.  That is sound as the import is the only writer.
+Job queues move elements constantly, and a transaction containing such a move can't be split by group.
+Release 0.2 even copies whole lists for it.  The stream doesn't name the moved element, so the import reads
+the ends of the lists and simulates the commands on them.  This is safe because the import is the only writer.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.tools.client import Client
 
 MOVED_BYTES: Final = 8 * MIB
-"""After so many, further moves are left as they are; nor is a list read whose ends are larger."""
+"""The limit per batch on the bytes of list elements read or rewritten.  Further moves are sent unchanged."""
 
 _WRITES: Final = [row for row in LISTS.commands if row.verbatim]
 MOVES: Final = frozenset(row.name for row in _WRITES if len(row.key_specs) > 1)
@@ -28,10 +28,10 @@ _BEYOND_THEIR_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_gr
 
 
 class ListEnds:
-    """The lists that some commands move from, without the middle parts that these commands can't reach."""
+    """A local copy of both ends of the lists from which a batch of commands moves elements."""
 
     def __init__(self, client: Client, commands: Iterable[tuple[int, Words]]) -> None:
-        """Read the lists, given the commands that are applied next, each with its database."""
+        """Read as much of each list as the upcoming (database, command) pairs can pop."""
         sources, popped = set(), Counter[tuple[int, bytes]]()
         for database, words in commands:
             if words[0] in MOVES:
@@ -57,7 +57,7 @@ class ListEnds:
                 self._read_bytes += sum(map(len, elements))
 
     def follow(self, database: int, words: Words, keys: Iterable[tuple[int, bytes]]) -> list[Words] | None:
-        """Take the next command; for a move of a known element, return what replaces it."""
+        """Simulate a command.  If it moves a known element, return an equivalent push and pop."""
         name = words[0]
         if name in _BEYOND_THEIR_KEYS:
             self._lists.clear()
@@ -67,7 +67,7 @@ class ListEnds:
             pop, push = [end[:1].lower() for end in words[3:]] or (b"r", b"l")
             element = self._lists[database, words[1]][0 if pop == b"l" else -1]
             self._moved_bytes += len(element)
-            # The push comes first: a list that rotates its only element keeps its deadline.
+            # Push first, so that a list that rotates its only element keeps its expiry time.
             commands = [[push + b"push", words[2], element], [pop + b"pop", words[1]]]
             for each in commands:
                 self._pop_or_push(database, each)

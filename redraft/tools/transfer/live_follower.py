@@ -40,18 +40,18 @@ RECOPIED_BYTES_PER_S: Final = MIB
 
 
 def stale_set(position: Position) -> bytes:
-    """Return the name of the set in database 0 whose members are the stale keys, as `database:name`."""
+    """Return the name of the set in database 0 that lists the keys to recopy, as `database:name`."""
     return b"{%b}:stale:%b" % (POSITION_KEY, position.source.encode())
 
 
 def stale_keys(target: Target, position: Position) -> set[Key]:
-    """Return the stale keys of an unfinished import."""
+    """Return the keys that an unfinished import still has to recopy from the source."""
     [members] = target.client.call_in(0, [("SMEMBERS", stale_set(position))])
     return {(int(database), name) for database, name in (each.split(b":", 1) for each in members)}
 
 
 class LiveFollower(Follower):
-    """Its user calls both `advance` and `copy_stale_keys` repeatedly."""
+    """Follows a running server.  The caller must call both `advance` and `copy_stale_keys` repeatedly."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class LiveFollower(Follower):
         self._source = source
         self.stale = stale_keys(target, position)
         self._copied: set[Key] = set()
-        """These stale keys have been copied, and no command has used them since."""
+        """The stale keys that have been recopied from the source and not used by any command since."""
         self._copied_history, self._copied_offset = link.history, 0
         self._resting_until: dict[Key, float] = {}
 
@@ -81,7 +81,8 @@ class LiveFollower(Follower):
         if not self.stale:
             return step
         row = COMMANDS_BY_NAME[step.commands[0][0]]
-        if row.all_groups:  # It may delete or move any key, including the set itself.
+        # A cluster-wide command may delete or move any key, including the set of stale keys.
+        if row.all_groups:
             self.stale |= {(database, name) for database in step.named_databases for _, name in self.stale}
             self._copied.clear()
             before = _in_database_0([b"del", stale_set(self.position)], step)
@@ -107,8 +108,12 @@ class LiveFollower(Follower):
     # ---- copying values ----
 
     def copy_stale_keys(self, *, hurry: bool = False) -> None:
-        """Apply rule 3.  With `hurry`, large keys are copied even if they were copied a moment ago."""
-        if self._copied_history != self._link.history:  # A failover may have undone what the copies show.
+        """Recopy from the source the keys whose commands were skipped (rule 3).
+
+        With `hurry`, the rate limit for large keys is ignored.
+        """
+        # A failover of the source may have lost writes that the copies include.
+        if self._copied_history != self._link.history:
             self._copied_history, self._copied_offset = self._link.history, 0
             self._copied.clear()
         if self.position.offset < self._copied_offset:
@@ -134,11 +139,15 @@ class LiveFollower(Follower):
             self._write([("SELECT", database), ("DEL", *missing)])
 
     def _store(self, database: int, records: list[KeyRecord]) -> None:
-        """Use transactions where the values fit, because those have no effect after a takeover."""
+        """Write copied keys to the cluster, in transactions if they fit.
+
+        Transactions are preferred because they have no effect once another import has taken over.
+        """
         if any(map(timed_fields, records)):
             self.position = replace(self.position, holds_fields=True)
         if (size := sum(len(each.payload) for each in records)) <= COPIED_BYTES_MAX:
-            with suppress(RefusedError):  # The loader needs no transaction, and its errors name the key.
+            # Fall back to the loader, which needs no transaction and names the key in its errors.
+            with suppress(RefusedError):
                 self._write([("SELECT", database), *chain.from_iterable(map(commands_for, records))])
                 return
         if half := len(records) // 2:

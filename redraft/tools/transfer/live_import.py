@@ -36,7 +36,7 @@ class LiveImport:
     cut_over: bool
 
     def run(self) -> None:
-        """Import up to the cut-over, or including it; raises TransferError."""
+        """Run the import, including the cut-over if it was requested.  Raises TransferError."""
         before = self._position()
         self.target.check_database(max(self.source.sizes(), default=0))
         if self.cut_over and self.flush:
@@ -68,7 +68,8 @@ class LiveImport:
         if before.phase is Phase.RELEASE and not self.cut_over:
             raise TransferError("The cut-over was interrupted: finish it with --cut-over.")
         if before.phase in _REPLICATING:
-            may_resume = self.method != "scan"  # at any address: PSYNC checks the history
+            # The source's address may differ, because PSYNC checks the replication ID.
+            may_resume = self.method != "scan"
         elif before.phase in _SCANNING:
             may_resume = self.method != "psync" and before.source == self.source.name
         else:
@@ -78,7 +79,7 @@ class LiveImport:
         return before
 
     def _replicate(self, before: Position | None) -> bool:
-        """Import by PSYNC; False if the source refuses that."""
+        """Import by PSYNC.  Return False if the source doesn't accept replicas."""
         try:
             with closing(ReplicationLink(self.source.client.endpoint)) as link:
                 job = PsyncImport(link, self.source, self.target, self.reporter)
@@ -90,7 +91,7 @@ class LiveImport:
                     return False
                 (job.cut_over if self.cut_over else job.follow)(follower)
         except BrokenPipeError:
-            raise  # of the standard output
+            raise  # The broken pipe is standard output, not a temporary file.
         except OSError as error:
             raise TransferError(
                 f"A temporary file in {tempfile.gettempdir()} can't be written: {error.strerror}. Set "
@@ -116,7 +117,8 @@ class LiveImport:
         if position is not None and position.phase in _SCANNING:
             self.target.claim()
         else:
-            if self.flush and not self.target.is_empty():  # otherwise a refusal costs nothing
+            # Validate the source first only if the flush would destroy data.
+            if self.flush and not self.target.is_empty():
                 scan_import.check(self.source, self.target, self.reporter)
             position = Position(Phase.SCAN, self.source.name)
             self.target.begin(position, self.source.libraries(), flush=True)
@@ -132,7 +134,7 @@ class LiveImport:
 
 
 def finish_without_source(target: Target, reporter: Reporter) -> None:
-    """End an import by PSYNC with the writes that the cluster has; raises TransferError."""
+    """Finish a PSYNC import with the writes applied so far.  Raises TransferError."""
     position = target.position()
     if position is None or position.phase not in _REPLICATING:
         raise TransferError(

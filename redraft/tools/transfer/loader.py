@@ -1,8 +1,8 @@
-"""Writes keys to a running cluster, replacing those of the same names.
+"""Writes keys to a running cluster, replacing existing keys with the same names.
 
-Records are taken in windows, and a window is written in pipelines; one is under way while the next one is
-prepared.  The commands for a key begin by replacing it, so after any temporary failure the window is written
-again from its start.  Other clients may see a collection before it is complete.
+Keys are processed in batches called *windows*.  A window is written as a series of pipelines, each prepared
+while the previous one is in flight.  The first command for a key always replaces it, so after a temporary
+failure the whole window is simply written again.  Other clients may see a partly written collection.
 """
 
 from __future__ import annotations
@@ -23,16 +23,19 @@ from redraft.tools.transfer.values import commands_for
 WINDOW_KEYS_MAX: Final = 10_000
 WINDOW_BYTES: Final = 4 * MIB
 PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
-"""A node executes no more than one read of its socket at a time, and a full one leaves the fast path."""
+"""The size of a pipeline, just below one socket read of a node.
+
+A node executes only one read's worth of commands at a time, and a full read takes it off the fast path.
+"""
 CONNECTIONS: Final = 16
-"""Of `load_in_parallel`.  One connection writes one pipeline in the time of a commit."""
+"""The number of connections for a parallel load.  Each can write only one pipeline per Raft commit."""
 
 
 def load(client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> int:
-    """Write all records and return their number; raises TransferError.
+    """Write all keys and return their count.  Raises TransferError.
 
-    `on_progress` is told how many records, from the first one on, the cluster has acknowledged.  Both it and
-    `records` may use the client too.
+    `on_progress` receives the number of leading records that the cluster has acknowledged.  That callback and
+    the `records` iterator may both use the client.
     """
     written = 0
     for window in windows(records):
@@ -45,7 +48,7 @@ def load(client: Client, records: Iterable[KeyRecord], on_progress: Callable[[in
 def load_in_parallel(
     endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None]
 ) -> int:
-    """Do what `load` does for distinct keys, in any order; `on_progress` is told how many are written."""
+    """Write distinct keys over several connections, in any order, and return their count."""
     written = 0
     under_way: dict[Future[None], tuple[Client, int]] = {}
     idle: list[Client] = []
@@ -75,7 +78,7 @@ def _write_window(client: Client, window: list[KeyRecord]) -> None:
 
 
 def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]]:
-    """Yield each database of a window with its records."""
+    """Yield (database, records) for each database in a batch of keys."""
     database_of = attrgetter("database")
     for database, alike in groupby(sorted(window, key=database_of), database_of):
         yield database, list(alike)
@@ -86,7 +89,7 @@ def windows(
     share: int = 1,
     size_of: Callable[[Any], int] = lambda record: len(record.key) + len(record.payload),
 ) -> Iterator[list[T]]:
-    """Yield the records in windows, of which `share` together have the usual size.  It never reads ahead."""
+    """Yield the records in batches of 1/`share` of the usual size, without reading past a batch's end."""
     window: list[T] = []
     size = 0
     for record in records:
@@ -117,9 +120,9 @@ def _write(client: Client, database: int, records: list[KeyRecord]) -> None:
 def pipelines(
     records: list[KeyRecord], on_command: Callable[[bytes, Command, int], None] | None = None
 ) -> Iterator[tuple[list[KeyRecord], bytes]]:
-    """Yield the record of each command of a pipeline, and its bytes.
+    """Yield the pipelines that create keys, as (the record for each command, the encoded commands).
 
-    `on_command` is told the key, the words and the size of each command.
+    `on_command` receives each command's key, arguments and encoded size.
     """
     owners: list[KeyRecord] = []
     requests: list[bytes] = []

@@ -19,17 +19,20 @@ from redraft.tools.transfer.suspended_expiry import release_deadlines, suspend_r
 from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
 
 IN_SYNC_SECONDS: Final = 1.0
-"""The cluster is in sync when it is no further behind; a source must be quiet as long if it is not paused."""
+"""The lag within which an import counts as in sync.
+
+An unpaused source must also receive no writes for this long at the cut-over.
+"""
 
 
 class PsyncImport:
-    """The phases, which raise TransferError, or OSError for the temporary files."""
+    """The phases of an import by PSYNC.  Methods raise TransferError, or OSError for temporary files."""
 
     def __init__(self, link: ReplicationLink, source: Source, target: Target, reporter: Reporter) -> None:
         self._link, self._source, self._target, self._reporter = link, source, target, reporter
 
     def load_snapshot(self) -> LiveFollower:
-        """Replace the cluster's keys by the snapshot that the link has requested."""
+        """Receive the source's RDB snapshot, and replace the cluster's keys with its contents."""
         link, target, phase = self._link, self._target, self._reporter.phase
         with tempfile.TemporaryFile() as file:
             with phase("Receiving", None, "bytes") as meter:
@@ -55,7 +58,10 @@ class PsyncImport:
         return LiveFollower(link, self._source, target, position, offset, self._reporter.say)
 
     def resume(self, before: Position) -> LiveFollower:
-        """Go on from a position.  A running import is displaced only when the source has agreed."""
+        """Resume from a stored position.
+
+        A running import is displaced only after the source accepts the PSYNC.
+        """
         self._link.resume(before.history, before.offset)
         self._target.claim(take_over=before.phase is Phase.FOLLOW)
         position = self._target.position()
@@ -81,10 +87,10 @@ class PsyncImport:
             self._reporter.say(str(error))
 
     def cut_over(self, follower: LiveFollower) -> None:
-        """Apply the last writes while the source is paused, and make the cluster independent of it."""
+        """Pause the source, apply its last writes, and restore the real expiry times in the cluster."""
         source = self._source
         self._get_in_sync(follower)
-        if follower.stale:  # Whatever is copied now shortens the pause.
+        if follower.stale:  # Copying stale keys now shortens the source's pause.
             follower.copy_stale_keys()
             self._get_in_sync(follower)
         with source.paused():
@@ -129,14 +135,18 @@ class PsyncImport:
             follower.advance()
 
     def _end(self) -> int:
-        received = self._link.received  # first: the link's thread may go on with another history meanwhile
+        # Read the offset first, because the link's thread may switch to a new replication ID meanwhile.
+        received = self._link.received
         return self._source.offset(self._link.history, received)
 
     def _lag(self, follower: LiveFollower) -> str:
         return f"{max(0, self._link.received - follower.position.offset):,} bytes behind"
 
     def _copy_read_counters(self, database: int) -> None:
-        """Redis 7.0 does not replicate `entries-read` of consumer groups, from which their lag follows."""
+        """Copy each consumer group's `entries-read`, which determines its lag.
+
+        Redis 7.0 doesn't replicate it.
+        """
         if self._source.major_version < 7:
             return
         client = self._source.client
@@ -145,7 +155,7 @@ class PsyncImport:
             commands = [
                 ("XGROUP", "SETID", key, group[b"name"], group[b"last-delivered-id"], "ENTRIESREAD", read)
                 for key, reply in zip(keys, replies, strict=True)
-                if str(reply) != "ERR no such key"  # it has expired
+                if str(reply) != "ERR no such key"  # The stream may have expired.
                 for group in map(fields_of, client.checked(reply))
                 for read in [-1 if group[b"entries-read"] is None else group[b"entries-read"]]
             ]

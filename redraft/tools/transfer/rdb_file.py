@@ -52,7 +52,7 @@ BLOCK_BYTES: Final = MIB
 
 _HEADER: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
 _HARMLESS_REST: Final = re.compile(rb"([0-9a-f]{40})?\s*")
-"""redis-cli leaves the mark of a diskless transfer on its standard output."""
+"""Matches harmless data after an RDB file: the diskless-transfer marker that redis-cli leaves on stdout."""
 _VALKEY: Final = b"VALKEY"
 _HEADER_BYTES: Final = 9
 _CHECKSUM_SINCE: Final = 5
@@ -68,7 +68,7 @@ _COMPRESSED: Final = (
     b"\x04\x22\x4d\x18",
 )
 COMMANDS_BEGIN: Final = (b"*", b"#")
-"""What the commands of an append-only file begin with."""
+"""The bytes with which a command or annotation in an append-only file can start."""
 _OPCODES_FROM: Final = 0xF0
 
 
@@ -90,10 +90,10 @@ _LENGTHS: Final[dict[int, int]] = {_Opcode.IDLE: 1, _Opcode.TABLE_SIZES: 2, _Opc
 
 
 class RdbFile:
-    """A file whose structure, types and checksum were checked; the constructor raises TransferError."""
+    """An RDB file whose structure, types and checksum are valid.  The constructor raises TransferError."""
 
     def __init__(self, data: bytes | mmap.mmap, name: str, on_progress: Callable[[int], None]) -> None:
-        """`name` begins sentences about the file; `on_progress` is told how many bytes are checked."""
+        """`name` identifies the file in error messages, and `on_progress` receives the bytes checked."""
         self._data, self._name = data, name
         self._check_header()
         self._is_of_valkey = data[: len(_VALKEY)] == _VALKEY
@@ -103,11 +103,11 @@ class RdbFile:
         self.stream_database = 0
         """The database of the commands that follow the file in a replication stream."""
         self.is_aof_base = False
-        """Whether it was written as the first of the files of an appendonlydir."""
+        """Whether the RDB file was written as the base file of an appendonlydir."""
         self._is_preamble = False
-        """Whether it was written as the start of a single append-only file, before Redis 7.0."""
+        """Whether the RDB data is the preamble of a single append-only file, as before Redis 7.0."""
         self.modules: set[str] = set()
-        """Those that have data outside of keys, such as the definitions of indexes; it is skipped."""
+        """The modules that stored data outside keys, such as index definitions.  That data is skipped."""
         self.has_expiring_fields = False
         self.checksum = 0
         reader, checked = PayloadReader(data, room=math.inf), 0
@@ -129,7 +129,7 @@ class RdbFile:
             raise TransferError(f"{name} is damaged before byte {reader.offset:,}.") from None
 
     def records(self) -> Iterator[KeyRecord]:
-        """Yield all keys, also those that have expired."""
+        """Yield all keys in the file, including expired ones."""
         reader = PayloadReader(self._data, room=math.inf)
         version = VERSION_VALKEY_9 if self._is_of_valkey else VERSION_7_2
         for database, key, expires_at_ms, type_, start in self._walk(reader):
@@ -137,7 +137,7 @@ class RdbFile:
             yield KeyRecord(database, key, expires_at_ms, payload)
 
     def _walk(self, reader: PayloadReader) -> Iterator[tuple[int, bytes, int | None, int, int]]:
-        """Yield database, name, deadline, type and the offset of the value, with the reader at its end."""
+        """Yield each key's (database, name, expiry time, type, value offset), after skipping its value."""
         reader.take(_HEADER_BYTES)
         reader.is_of_valkey = self._is_of_valkey
         database, expires_at_ms, libraries = 0, None, []
@@ -187,9 +187,9 @@ class RdbFile:
             )
 
     def _unless_damaged(self, error: TransferError) -> Exception:
-        """An unknown byte in a damaged file is no newer feature."""
+        """Return the error for an unsupported feature, or FormatError if the file's checksum is wrong."""
         if (self.is_aof_base or self._is_preamble) and self._data[-2:] == b"\r\n":
-            return error  # commands follow the checksum, so it can't be found
+            return error  # Commands follow the checksum, so its position is unknown.
         end, self.checksum = len(self._data) - _CHECKSUM.size, 0
         self._add_to_checksum(0, end)
         return error if _CHECKSUM.unpack(self._data[end:])[0] in {0, self.checksum} else FormatError()
@@ -222,7 +222,7 @@ class RdbFile:
 
 
 def check_unconverted(data: bytes | mmap.mmap, name: str) -> None:
-    """Raise TransferError for a file that a compressor or a text editor has written."""
+    """Raise TransferError if a file is compressed or was saved by a text editor."""
     if (header := data[:_HEADER_BYTES]).startswith(_COMPRESSED):
         raise TransferError(f"{name} is compressed: unpack it first.")
     if header.startswith((b"\xff\xfe", b"\xfe\xff", b"\xef\xbb\xbf")):
@@ -230,7 +230,7 @@ def check_unconverted(data: bytes | mmap.mmap, name: str) -> None:
 
 
 def _skip_value(type_: int, reader: PayloadReader) -> bool:
-    """Go past a value; False for a collection without elements, which Redis drops too."""
+    """Skip over an RDB value.  Return False for an empty collection, which Redis also drops."""
     if type_ in stream_payload.TYPES:
         stream_payload.skip_entries(reader)
         stream_payload.read_metadata(type_, reader)
@@ -257,7 +257,7 @@ def _skip_text_score(reader: PayloadReader) -> None:
 
 
 _EMPTY_BYTES: Final = {**dict.fromkeys((10, 12, 13), 12), **dict.fromkeys((16, 17, 20), 8)}
-"""By type, the size of a ziplist or listpack without elements."""
+"""Maps each RDB type stored as a ziplist or listpack to its encoded size when empty."""
 _ONE_STRING: Final = frozenset((0, 9, 11, *_EMPTY_BYTES))
 _SKIP_ELEMENT: Final[dict[int, tuple[Callable[[PayloadReader], object], ...]]] = {
     1: (PayloadReader.skip_string,),  # list
@@ -268,12 +268,12 @@ _SKIP_ELEMENT: Final[dict[int, tuple[Callable[[PayloadReader], object], ...]]] =
     14: (PayloadReader.skip_string,),  # list of ziplists
     18: (PayloadReader.length, PayloadReader.skip_string),  # list of listpacks
 }
-"""For the types whose value is a count and elements."""
+"""Maps each RDB type stored as a count and elements to the reader calls that skip one element."""
 
 
 @contextmanager
 def mapped(file: IO[bytes]) -> Iterator[bytes | mmap.mmap]:
-    """Return the contents of a file without reading it into memory."""
+    """Yield a read-only memory map of a file, or b"" if the file is empty."""
     if not os.fstat(file.fileno()).st_size:
         yield b""
         return
@@ -282,7 +282,10 @@ def mapped(file: IO[bytes]) -> Iterator[bytes | mmap.mmap]:
 
 
 def write_rdb(file: IO[bytes], records: Iterable[KeyRecord], libraries: Iterable[bytes]) -> int:
-    """Fill an empty file; the records may be in any order.  Return its version: Redis 7.0's if possible."""
+    """Write keys, in any order, to an empty file in RDB format.
+
+    Return the RDB version used, which is Redis 7.0's unless a value needs a newer one.
+    """
     version = VERSION
 
     def noting_versions() -> Iterator[KeyRecord]:
@@ -307,7 +310,10 @@ def _header(version: int) -> bytes:
 
 
 def _replace_header(file: IO[bytes], version: int) -> int:
-    """Return the bits of the checksum that change: a CRC is linear, so that is the CRC of the difference."""
+    """Rewrite the RDB header with a new version, and return the value to XOR into the file's checksum.
+
+    A CRC is linear, so that value is the CRC of the difference between the old and new files.
+    """
     end, header = file.tell(), _header(version)
     file.seek(0)
     file.write(header)

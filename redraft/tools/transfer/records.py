@@ -1,4 +1,4 @@
-"""A key on its way between a cluster and a file or another server."""
+"""The form in which a key is transferred between a cluster and a file or another server."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ SHOWN_BYTES_MAX: Final = 100
 
 
 class KeyRecord(NamedTuple):
-    """A key with all that is needed to create it again."""
+    """A key with everything needed to recreate it."""
 
     database: int
     key: bytes
     expires_at_ms: int | None
-    """Unix time."""
+    """The key's expiry time in Unix milliseconds, or None if it has no TTL."""
     payload: bytes
     """The value as DUMP returns it."""
 
     @property
     def contents(self) -> bytes:
-        """The payload without its version and checksum."""
+        """The DUMP payload without its trailing version and checksum."""
         return self.payload[:-FOOTER_BYTES]
 
 
 def quoted(name: bytes) -> str:
-    """Return a key or another word of a user for a message: shortened, with escapes for all but ASCII."""
+    """Quote a key or other user data for a message, truncating it and escaping non-ASCII bytes."""
     return repr(name[:SHOWN_BYTES_MAX])[1:] + ("..." if len(name) > SHOWN_BYTES_MAX else "")

@@ -1,8 +1,8 @@
-"""Finds out whether a cluster would take some keys, before anything is deleted or written.
+"""Checks with a dry run whether a cluster would accept some keys, before anything is deleted or written.
 
-`backup verify`, `restore` and `import` all use this check.  It executes the loader's commands with the
-nodes' own handlers, in an empty keyspace that is dropped after each window of keys.  It therefore needs no
-knowledge of any type or its limits.
+`backup verify`, `restore` and `import` all use this check.  It executes the loader's commands with the nodes'
+own handlers, in an empty keyspace that is discarded after each batch of keys.  It therefore needs no
+knowledge of any data type or its limits.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from redraft.tools.transfer.values import commands_for
 from redraft.topology.slots import SLOTS
 
 EXAMPLE_BYTES_MAX: Final = 1024
-"""Each word of a command that only tests the user's permissions is cut to this length."""
+"""The length to which arguments are truncated in commands that only test the user's permissions."""
 
 
 class Capacity(NamedTuple):
-    """What a cluster takes.  The defaults are the most that a cluster of this release can be set to take."""
+    """A cluster's limits on the data that it accepts.  The defaults are the highest configurable values."""
 
     databases: int = DATABASES_MAX
     word_bytes: int = VALUE_BYTES_MAX
@@ -44,11 +44,17 @@ class Capacity(NamedTuple):
     semantics: int = NEWEST
     settings: EntrySettings = DEFAULT_SETTINGS
     request_memory: int = UNLIMITED
-    """This is known only if it is set, because the default depends on the free memory during the load."""
+    """The memory limit per request, if configured.
+
+    The default limit can't be predicted, because it depends on free memory during the load.
+    """
 
     @classmethod
     def of(cls, client: Client, new_settings: Mapping[str, str]) -> Capacity:
-        """Ask a node, and assume that the others are like it.  `new_settings` will be set before the load."""
+        """Read the limits from one node, assuming that all nodes are alike.
+
+        `new_settings` are overrides that will be applied before the load.
+        """
         [listed] = client.call_in(0, [("CONFIG", "GET", "*")])
         names = [name.decode().replace("-", "_") for name in listed[::2]]
         config = {**dict(zip(names, listed[1::2], strict=True)), **new_settings}
@@ -64,7 +70,7 @@ class Capacity(NamedTuple):
         )
         [report] = client.pipeline_in(0, [("REDRAFT", "STATUS")])
         if isinstance(report, Exception) and str(report).startswith("NOPERM"):
-            return capacity  # Loading keys does not need this permission.
+            return capacity  # Loading keys doesn't require permission for REDRAFT STATUS.
         status = msgspec.json.decode(client.checked(report))
         replicas = min(len(group["voters"]) for group in status["groups"])
         node_bytes = int(config["maxmemory"]) if config["engine"] == b"hash" else 0
@@ -82,7 +88,7 @@ class Capacity(NamedTuple):
             )
 
     def check_words(self, key: bytes, words: Command, size: int) -> None:
-        """Raise TransferError if a node would not read a command for a key, given its size."""
+        """Raise TransferError if a key's name is reserved or its command exceeds a protocol size limit."""
         if has_prefix(key):
             raise TransferError(f"The key {quoted(key)} has a name that redraft reserves: rename it.")
         if size > self.word_bytes:
@@ -100,15 +106,18 @@ class Capacity(NamedTuple):
 
 
 class Rehearsal:
-    """One check of some keys."""
+    """A dry run of loading keys into a cluster with given limits."""
 
     def __init__(self, capacity: Capacity) -> None:
         self._capacity = capacity
         self.examples: dict[object, Command] = {}
-        """It has one command of each name that the load will send."""
+        """One sample of each command that the load will send, for checking permissions."""
 
     def run(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> int:
-        """Return the number of keys, or raise TransferError if the cluster would refuse one."""
+        """Dry-run the load and return the key count.
+
+        Raises TransferError if the cluster would refuse a key.
+        """
         count = stored_bytes = 0
         for window in windows(records):
             for database, alike in by_database(window):
@@ -123,7 +132,7 @@ class Rehearsal:
         return count
 
     def _load(self, records: list[KeyRecord], semantics: int) -> int:
-        """Return the memory that the keys take."""
+        """Load keys into a scratch keyspace, and return their stored size in bytes."""
         with closing(HashEngine()) as engine:
             ctx = Context(Keyspace(engine, range(SLOTS), (0, 0, 0)))
             ctx.keyspace.settings = self._capacity.settings
@@ -145,7 +154,10 @@ class Rehearsal:
         self.examples.setdefault(words[0], words)
 
     def _refusal(self, record: KeyRecord, reply: bytes, semantics: int) -> TransferError:
-        """Return the error for a reply, unless a closer look at the value raises a more exact one."""
+        """Return the error for a rejected key.
+
+        Validating its value may raise a more specific error first.
+        """
         for _ in commands_for(record):
             pass
         if EXCEEDED in reply and reply.startswith(b"-OOM"):
@@ -161,7 +173,10 @@ class Rehearsal:
 
 
 def check_permissions(client: Client, commands: Iterable[Command]) -> None:
-    """Raise TransferError if the user may not run one of the commands, which are only queued."""
+    """Raise TransferError unless the user may run all the commands.
+
+    They are queued in a MULTI and discarded.
+    """
     queue = [[w[:EXAMPLE_BYTES_MAX] if isinstance(w, bytes) else w for w in words] for words in commands]
 
     def attempt() -> None:

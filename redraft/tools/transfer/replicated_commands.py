@@ -1,11 +1,11 @@
-"""Turns the commands of a replication stream into those that have the same effect when a client sends them.
+"""Translates a replication stream's commands into client commands with the same effect.
 
-Redis replicates only commands that have changed something, so their conditions are known to hold, and it has
-replaced what is random, blocking or scripted by its effects.  Since 7.0 it sends all deadlines as Unix times.
+Redis replicates only commands that changed something, so their conditions are known to hold.  It replaces
+random, blocking and scripted commands by their effects, and since 7.0 sends all expiry times as Unix times.
 
-Most commands are passed on as they are.  Deadlines are suspended (`redraft.tools.transfer.suspended_expiry`),
-and some commands are replaced by simpler ones, which a transaction can divide over the groups.  A command
-with more items than the cluster takes at once becomes several.
+Most commands pass through unchanged.  Expiry is suspended (`redraft.tools.transfer.suspended_expiry`), and
+some commands are replaced by simpler ones that a transaction can split by group.  A command with more items
+than the cluster accepts at once is split into several.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ from redraft.tools.transfer.values import commands_for
 
 PART_ITEMS: Final = 100_000
 BLOOM_PART_ITEMS: Final = 100
-"""The work for each item grows with the layers of its filter, whose number is not known here."""
+"""The most items to add to a Bloom filter per command.
+
+The limit is low because each item's cost grows with the filter's number of layers, which is unknown here.
+"""
 
 _WITHOUT_EFFECT: Final = frozenset((
     b"ping", b"replconf", b"select", b"multi", b"exec", b"publish", b"spublish", b"script",
@@ -48,13 +51,17 @@ _VALUES_OF_ADD_OPTIONS: Final = {
 }
 _ADD_FLAGS: Final = frozenset((b"nx", b"xx", b"gt", b"lt", b"ch", b"incr"))
 _TIMES: Final = {b"ex": (1000, True), b"px": (1, True), b"exat": (1000, False), b"pxat": (1, False)}
-"""By option: the unit in milliseconds, and whether the time counts from now."""
+"""Maps each expiry option to its unit in milliseconds and to whether the time is relative."""
 
 
 def translate(words: Words, now_ms: int) -> list[Words]:
-    """Return the commands for the cluster; names are in lower case in both.  Raises TransferError."""
+    """Translate a source's command into commands for the cluster.  Raises TransferError.
+
+    Command names are in lower case in both the input and the output.
+    """
     name = words[0]
-    if name in _WITHOUT_EFFECT or index_command(words):  # The follower changes the indexes separately.
+    # `Follower` applies search index commands separately.
+    if name in _WITHOUT_EFFECT or index_command(words):
         return []
     if name not in _TRANSLATIONS and name not in _WRITES:
         raise _not_applicable(f"the command {quoted(name.upper())}")
@@ -68,19 +75,22 @@ def translate(words: Words, now_ms: int) -> list[Words]:
 
 
 def holds_fields(words: Words) -> bool:
-    """Whether a translated command may give fields a deadline."""
+    """Return whether a translated command may set expiry times on hash fields."""
     return words[0] == b"hpexpireat" or (
         words[2:3] == [b"pxat"] and COMMANDS_BY_NAME[words[0]].group == "hash"
     )
 
 
 def has_failed(reply: object) -> bool:
-    """Whether a reply shows that the cluster differs.  RedisBloom also logs what a full filter refused."""
+    """Return whether a reply shows that the cluster has diverged from the source.
+
+    A full Bloom filter doesn't count, because RedisBloom also logs the additions that it refused.
+    """
     return isinstance(reply, Exception) and str(reply) != "ERR non scaling filter is full"
 
 
 def is_json(words: Words) -> bool:
-    """Whether a command of the source needs `redraft.tools.transfer.json_dialects` to be replayed."""
+    """Return whether a command is a JSON command, which `json_dialects` must check before a replay."""
     return words[0].startswith(b"json.")
 
 
@@ -97,7 +107,7 @@ def _not_applicable(what: str) -> TransferError:
 
 
 def _options(words: Words, counted: bytes, width: int = 1) -> tuple[Words, Words]:
-    """Divide words into options, and the items that follow the option `counted` and their number."""
+    """Split arguments into options and the items of a counted list, such as `FIELDS n field...`."""
     options = [word.lower() for word in words]
     start = options.index(counted) + 2
     end = start + width * int(words[start - 1])
@@ -107,7 +117,7 @@ def _options(words: Words, counted: bytes, width: int = 1) -> tuple[Words, Words
 def _in_parts(
     words: Words, _now_ms: int = 0, *, start: int = 2, width: int = 1, items: int = 0
 ) -> list[Words]:
-    """Divide a command whose items have `width` words each, and begin at the position `start`."""
+    """Split a command with too many items into several.  Items have `width` words, from index `start`."""
     size = width * (items or PART_ITEMS)
     if len(words) <= start + size:
         return [words]
@@ -134,7 +144,7 @@ def _set(words: Words, now_ms: int) -> list[Words]:
             expiry = [b"pxat", _deadline(option, next(options), now_ms)]
         elif option == b"keepttl":
             expiry = [option]
-        elif option.startswith(b"if"):  # IFEQ of Valkey, and its kin
+        elif option.startswith(b"if"):  # Skip the value of a condition such as Valkey's IFEQ.
             next(options)
     return [words[:3] + expiry]
 
@@ -154,7 +164,7 @@ def _expire(kind: bytes, words: Words, now_ms: int) -> list[Words]:
 
 
 def _restore(words: Words, now_ms: int) -> list[Words]:
-    """The cluster's RESTORE may be too old for the payload."""
+    """Translate RESTORE into plain commands, because the cluster may not support the payload's version."""
     _, key, time, payload, *options = words
     kind = b"pxat" if b"absttl" in map(bytes.lower, options) else b"px"
     record = suspend_record(KeyRecord(0, key, _unix_ms(kind, time, now_ms) if int(time) else None, payload))
@@ -169,7 +179,7 @@ def _restore(words: Words, now_ms: int) -> list[Words]:
 
 
 def _field_expiry(options: Words, now_ms: int) -> Words:
-    """Return the option among those of HSETEX or HGETEX that sets or keeps the time."""
+    """Return the expiry option of HSETEX or HGETEX, with any time shifted to suspend expiry."""
     for at, option in enumerate(options):
         if option in _TIMES:
             return [b"pxat", b"%d" % suspend_field(_unix_ms(option, options[at + 1], now_ms))]
@@ -189,7 +199,10 @@ def _hgetex(words: Words, now_ms: int) -> list[Words]:
 
 
 def _hexpire(kind: bytes, words: Words, now_ms: int) -> list[Words]:
-    """The condition stays: Valkey also names the fields for which it did not hold."""
+    """Translate HEXPIRE and its variants, keeping any condition.
+
+    Valkey also replicates the fields for which the condition failed.
+    """
     return [[b"hpexpireat", words[1], b"%d" % suspend_field(_unix_ms(kind, words[2], now_ms)), *words[3:]]]
 
 
@@ -200,7 +213,8 @@ def _add_members(width: int, words: Words, _now_ms: int) -> list[Words]:
 
 def _geosearchstore(words: Words, _now_ms: int) -> list[Words]:
     options = {word.lower() for before, word in pairwise(words[2:]) if before.lower() != b"frommember"}
-    if options >= {b"bypolygon", b"any"}:  # the cluster may find other members first
+    # With ANY, the cluster may find different members than the source did.
+    if options >= {b"bypolygon", b"any"}:
         raise _not_applicable("GEOSEARCHSTORE with BYPOLYGON and ANY")
     return [words]
 
@@ -209,7 +223,11 @@ def _geosearchstore(words: Words, _now_ms: int) -> list[Words]:
 
 
 def _add_or_trim(words: Words, _now_ms: int) -> list[Words]:
-    """Redis makes `~` exact but leaves LIMIT, which it ignores from a master and refuses from a client."""
+    """Translate XADD or XTRIM, dropping LIMIT.
+
+    Redis replicates `~` as an exact trim but leaves LIMIT in, which it ignores from a master and rejects from
+    a client.
+    """
     options: dict[bytes, Words] = {}
     key, at = words[1], 2
     while at < len(words) and (option := words[at].lower()) in _VALUES_OF_ADD_OPTIONS:
@@ -218,7 +236,7 @@ def _add_or_trim(words: Words, _now_ms: int) -> list[Words]:
         at += len(options[option])
     entry = words[at:]
     if entry[:1] == [b"*"] and options.keys() & {b"idmp", b"idmpauto"}:
-        return []  # a duplicate: an entry that was added has its ID here
+        return []  # This was a duplicate, because an entry that was added is replicated with its real ID.
     trim = [word for kind in options.keys() & {b"maxlen", b"minid"} for word in (kind, *options[kind])]
     rule = list(options.keys() & {b"delref", b"acked"})
     if not (names := options.get(b"idmp") or options.get(b"idmpauto")):
@@ -244,7 +262,7 @@ def _bloom_insert(words: Words, _now_ms: int) -> list[Words]:
 
 
 def _function(words: Words, _now_ms: int) -> list[Words]:
-    """FUNCTION can't be in a transaction, so it must be safe to repeat."""
+    """Rewrite a FUNCTION command to be idempotent, because it can't run in the import's transaction."""
     subcommand = words[1].lower()
     if subcommand == b"load":
         return [[*words[:2], b"replace", words[-1]]]
@@ -275,7 +293,8 @@ _TRANSLATIONS: Final[dict[bytes, Callable[[Words, int], list[Words]]]] = {
     b"geosearchstore": _geosearchstore,
     **dict.fromkeys((b"xadd", b"xtrim"), _add_or_trim),
     b"function": _function,
-    # RedisBloom also sends an item that a full filter has refused; this way the error is only an element.
+    # RedisBloom also replicates items that a full filter refused.  BF.MADD confines that error to one element
+    # of the reply.
     b"bf.add": lambda words, _: [[b"bf.madd", *words[1:]]],
     b"bf.madd": partial(_in_parts, items=BLOOM_PART_ITEMS),
     b"bf.insert": _bloom_insert,
@@ -286,7 +305,7 @@ _TRANSLATIONS: Final[dict[bytes, Callable[[Words, int], list[Words]]]] = {
     **dict.fromkeys((b"del", b"unlink"), partial(_in_parts, start=1)),
     b"zadd": partial(_add_members, 2),
     b"geoadd": partial(_add_members, 3),
-    # With MSETNX or SMOVE, a transaction could not be divided over the groups.
+    # MSETNX and SMOVE are replaced because they would keep a transaction from being split by group.
     **dict.fromkeys(
         (b"mset", b"msetnx"), lambda words, _: _in_parts([b"mset", *words[1:]], start=1, width=2)
     ),

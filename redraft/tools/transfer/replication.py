@@ -4,9 +4,9 @@
                        or  +FULLRESYNC id offset, then a snapshot, then commands
     snapshot           =   $size CRLF RDB  |  $EOF:mark CRLF RDB mark
 
-Empty lines may come before both answers.  An offset counts the bytes of all commands.  The source drops a
-replica that reads slowly or does not send REPLCONF ACK, so a thread does both and spools the commands to
-disk, however long the cluster takes.  It also connects again when the connection breaks.
+Empty lines may precede both the reply and the snapshot.  An offset counts the bytes of all commands.  The
+source drops a replica that reads slowly or doesn't send REPLCONF ACK.  A thread therefore reads, acknowledges
+and spools the commands to disk, however slow the cluster is.  It also reconnects if the connection breaks.
 """
 
 from __future__ import annotations
@@ -25,11 +25,17 @@ from redraft.tools.transfer.spool import Spool
 from redraft.tools.transfer.target import START_AGAIN
 
 SPOOL_BYTES_MAX: Final = 16 * GIB
-"""Beyond it nothing is read, and the source's own limit for replicas applies."""
+"""The most replication data to buffer on disk.
+
+Beyond this, reading pauses and the source's output buffer limit applies.
+"""
 LINE_BYTES_MAX: Final = 4 * KIB
 ACK_SECONDS: Final = 0.1
 VALKEY_VERSION: Final = "9.1.0"
-"""Valkey closes the connection of a replica that may be too old for its data, and does not tell it why."""
+"""The version that we announce as a replica.
+
+Valkey disconnects replicas that may be too old for its data, without saying why.
+"""
 
 
 class ReplicationLink:
@@ -39,9 +45,9 @@ class ReplicationLink:
         self.history = "?"
         """The source's replication ID."""
         self.received = 0
-        """The offset up to which commands are spooled."""
+        """The replication offset up to which commands have been received and buffered on disk."""
         self.applied = 0
-        """The offset that the source is told."""
+        """The replication offset applied to the cluster, which REPLCONF ACK reports to the source."""
         self._client = Client(source)
         self._buffer = b""
         self._spool = Spool()
@@ -56,7 +62,7 @@ class ReplicationLink:
     def receive_snapshot(
         self, file: IO[bytes], on_progress: Callable[[int, int | None], None], say: Callable[[str], None]
     ) -> tuple[str, int]:
-        """Write the snapshot to a file and begin to spool the commands; return its history and offset."""
+        """Save the source's RDB to a file and start buffering commands.  Return (replication ID, offset)."""
         failure: UnavailableError | None = None
 
         def attempt() -> None:
@@ -100,13 +106,19 @@ class ReplicationLink:
         self._buffer = self._buffer[end + len(mark) :]
 
     def resume(self, history: str, offset: int) -> None:
-        """Begin to spool the commands after an offset; raises TransferError if the source lacks them."""
+        """Resume replication after an offset.
+
+        Raises TransferError if the source's backlog doesn't cover it.
+        """
         self.history, self.received, self.applied = history, offset, offset
         self._client.retry(self._continue)
         self._thread.start()
 
     def read(self, size: int) -> bytes:
-        """Return the next bytes of commands, none after a short wait; a failure comes after the last."""
+        """Return the next bytes of the replication stream, or b"" after a short wait.
+
+        A failure of the link is raised only once all buffered data has been read.
+        """
         failure = self._failure
         data = self._spool.read(size, ACK_SECONDS)
         if not data and failure is not None:
@@ -114,17 +126,18 @@ class ReplicationLink:
         return data
 
     def close(self) -> None:
-        """Disconnect."""
         self._closing.set()
         if self._thread.is_alive():
-            self._thread.join(10 * ACK_SECONDS)  # it may be connecting to a host that does not answer
+            # Limit the wait, because the thread may be connecting to an unresponsive host.
+            self._thread.join(10 * ACK_SECONDS)
         self._client.close()
         self._spool.close()
 
     def _psync(self, history: str, offset: int) -> bytes:
         self._buffer = b""
         self._client.call("REPLCONF", "capa", "eof", "capa", "psync2")
-        self._client.pipeline([("REPLCONF", "version", VALKEY_VERSION)])  # Redis answers with an error
+        # Only Valkey knows this option, so ignore Redis's error reply.
+        self._client.pipeline([("REPLCONF", "version", VALKEY_VERSION)])
         self._client.send(encode_command(("PSYNC", history, offset)))
         return self._line()
 
@@ -138,7 +151,7 @@ class ReplicationLink:
                 f"has restarted, or its repl-backlog-size is too small. {START_AGAIN}"
             )
         if renamed := self._expect(rb"\+CONTINUE ?(\w*)", answer)[1]:
-            self.history = renamed.decode()  # after a failover; it covers the earlier offsets too
+            self.history = renamed.decode()  # After a failover, the new ID covers the earlier offsets too.
 
     def _line(self) -> bytes:
         while True:

@@ -1,4 +1,4 @@
-"""How a long job talks to its operator; `redraft.cli` shows it."""
+"""The interface through which long jobs report messages and progress, which `redraft.cli` displays."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import NamedTuple, Protocol
 
 
 class Meter(Protocol):
-    """The progress of one phase."""
+    """The progress display for one phase of a long job."""
 
     def update(self, done: int, total: int | None = None, note: str = "") -> None:
         """Show how much is done so far."""
 
 
 class Reporter(NamedTuple):
-    """Takes sentences, and begins phases by their title, total and unit."""
+    """A job's output callbacks: `say` prints a message, and `phase(title, total, unit)` shows progress."""
 
     say: Callable[[str], None]
     phase: Callable[[str, int | None, str], AbstractContextManager[Meter]]
@@ -23,7 +23,7 @@ class Reporter(NamedTuple):
 
 class _NoMeter:
     def update(self, done: int, total: int | None = None, note: str = "") -> None:
-        """Show nothing."""
+        """Discard the progress update."""
 
 
 SILENT = Reporter(lambda _sentence: None, lambda *_phase: nullcontext(_NoMeter()))

@@ -1,7 +1,7 @@
-"""Imports a running server that allows no replicas: a copy by SCAN and DUMP, then a comparing pass.
+"""Imports a running server that doesn't accept replicas: copies with SCAN and DUMP, and then compares.
 
-The copy is made under writes, so any key may be outdated.  Only the comparison, while writes are paused,
-makes the cluster equal to the source; the copy spares it the writing.
+The source keeps taking writes during the copy, so any copied key may be stale.  Only the comparison, with
+writes paused, makes the cluster equal to the source.  The copy exists to keep that pause short.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from redraft.tools.transfer.values import have_same_value
 from redraft.transactions.scripting.programs import dump_libraries
 
 DUMPED_BYTES: Final = 8 * MIB
-"""Of the keys that are read together."""
+"""The approximate total size of the keys that one pipeline of DUMP commands reads."""
 UNKNOWN_KEY_BYTES: Final = DUMPED_BYTES // 100
-"""What a key counts for if the source refuses MEMORY USAGE."""
+"""The size assumed for a key if the source refuses MEMORY USAGE."""
 
 
 def check(source: Source, target: Target, reporter: Reporter) -> None:
@@ -40,7 +40,7 @@ def check(source: Source, target: Target, reporter: Reporter) -> None:
 
 
 def copy(source: Source, target: Target, reporter: Reporter, position: Position) -> None:
-    """Copy the keys from a position on; raises TransferError."""
+    """Copy the source's keys, starting at the database and cursor in `position`.  Raises TransferError."""
     sizes, done = source.sizes(), sum(target.sizes().values())
     with reporter.phase("Copying", sum(size.keys for size in sizes.values()), "keys") as meter:
         for database in sorted(each for each in sizes if each >= position.database):
@@ -99,19 +99,19 @@ def _delete_surplus(source: Source, target: Target, reporter: Reporter) -> int:
 
 
 def differ(wanted: KeyRecord, found: KeyRecord | None) -> bool:
-    """Whether a key is missing, or has another value or expiry time."""
+    """Return whether a key is missing, or has a different value or expiry time."""
     return found is None or wanted.expires_at_ms != found.expires_at_ms or not have_same_value(wanted, found)
 
 
 def read_source(source: Source, database: int, keys: list[bytes]) -> Iterator[dict[bytes, KeyRecord]]:
-    """Do `read_keys` with the commands that the source has."""
+    """Read keys from the source in batches, using only commands that its version supports."""
     return read_keys(source.client, database, keys, is_before_7=source.major_version < 7)
 
 
 def read_keys(
     client: Client, database: int, keys: list[bytes], *, is_before_7: bool = False
 ) -> Iterator[dict[bytes, KeyRecord]]:
-    """Yield those of some keys that exist, in portions of a limited size."""
+    """Yield the values and expiry times of the given keys in bounded batches, skipping missing keys."""
     read = _read_before_7 if is_before_7 else _read
     sizes = client.pipeline_in(database, [("MEMORY", "USAGE", key) for key in keys])
     start = total = 0
@@ -125,7 +125,7 @@ def read_keys(
 def _read(
     client: Client, database: int, keys: list[bytes], ask: str = "PEXPIRETIME"
 ) -> dict[bytes, KeyRecord]:
-    """Return the keys that exist."""
+    """Return the DUMP payload and expiry time of each given key that exists."""
     payloads = client.call_in(database, [("DUMP", key) for key in keys])
     times = client.call_in(database, [(ask, key) for key in keys])
     return {
@@ -136,7 +136,7 @@ def _read(
 
 
 def _read_before_7(client: Client, database: int, keys: list[bytes]) -> dict[bytes, KeyRecord]:
-    """Without PEXPIRETIME, deadlines are later by the time of one request."""
+    """Read keys from a server that lacks PEXPIRETIME.  PTTL makes expiry times late by up to a round trip."""
     records, now_ms = _read(client, database, keys, "PTTL"), int(1000 * time.time())
     return {
         key: each if each.expires_at_ms is None else each._replace(expires_at_ms=each.expires_at_ms + now_ms)

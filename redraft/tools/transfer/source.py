@@ -1,4 +1,4 @@
-"""The running Redis or Valkey that an import reads, as its ordinary client."""
+"""Queries and pauses the Redis or Valkey server being imported, as an ordinary client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from redraft.tools.transfer.target import START_AGAIN
 _WRITES: Final = {
     row.name.decode(): any("write" in each.flags for each in (row, *row.subcommands)) for row in ROWS.values()
 }
-"""By the names in INFO commandstats, whether a command writes; before Redis 7.0 they lack the subcommand."""
+"""Maps each command name in INFO commandstats to whether it writes.
+
+A command counts if any of its subcommands writes, because Redis lists subcommands only since 7.0.
+"""
 
 
 class DatabaseSize(NamedTuple):
@@ -25,7 +28,11 @@ class DatabaseSize(NamedTuple):
 
 
 class Source:
-    """The server; a cut-over pauses its writes for `pause_s`, or with 0 relies on the operator."""
+    """The server being imported.
+
+    The cut-over pauses its writes for `pause_s` seconds, and 0 means that the operator has stopped all
+    writers.
+    """
 
     def __init__(self, client: Client, pause_s: int) -> None:
         self.client = client
@@ -49,7 +56,7 @@ class Source:
         return self.client.retry(partial(self.client.info, *sections))
 
     def sizes(self) -> dict[int, DatabaseSize]:
-        """Return the databases that have keys."""
+        """Return the key counts of each non-empty database on the source."""
         sizes = {}
         for name, text in self._info("keyspace").items():
             if name[2:].isdecimal():
@@ -58,9 +65,10 @@ class Source:
         return sizes
 
     def offset(self, history: str, received: int = 0) -> int:
-        """Return the end of its replication stream, which must go on from an offset of the one with this ID.
+        """Return the source's current replication offset.
 
-        After a failover, or a restart from a file, the two have only their beginning in common.
+        Raises TransferError unless its stream continues the replication ID `history` from the offset
+        `received`.  After a failover or a restart from a file, the old and new streams share only a prefix.
         """
         info = self._info("replication")
         goes_on = history == info["master_replid2"] and received < int(info["second_repl_offset"])
@@ -72,19 +80,22 @@ class Source:
         return int(info["master_repl_offset"])
 
     def write_calls(self) -> dict[str, str | None]:
-        """Return something that changes with each write command or restart, and not when keys expire."""
+        """Return counters that change with every write or restart of the source, but not when keys expire."""
         info = self._info("server", "persistence", "commandstats")
         calls = {
             name.removeprefix("cmdstat_"): text.split(",")[0]
             for name, text in info.items()
             if name.startswith("cmdstat_")
         }
-        if not calls:  # this counter also changes with a save
+        if not calls:  # Without command statistics, fall back to a counter that also changes on a save.
             return {name: info.get(name) for name in ("run_id", "rdb_changes_since_last_save")}
         return {"": info.get("run_id"), **{name: calls[name] for name in calls if self._may_write(name)}}
 
     def _may_write(self, name: str) -> bool:
-        """The source is asked about commands that redraft lacks; without an answer they count as writes."""
+        """Return whether a command may write.
+
+        Commands unknown to redraft are looked up on the source, and count as writes if that fails.
+        """
         if name in _WRITES:
             return _WRITES[name]
         try:
@@ -94,21 +105,21 @@ class Source:
         return row is None or b"write" in row[2]
 
     def libraries(self) -> list[bytes]:
-        """Return the code of its function libraries."""
+        """Return the code of the source's function libraries."""
         try:
             [listed] = self.client.call_in(0, [("FUNCTION", "LIST", "WITHCODE")])
         except RefusedError as error:
-            if error.reply.startswith("ERR unknown command"):  # before Redis 7.0
+            if error.reply.startswith("ERR unknown command"):  # Redis has no functions before 7.0.
                 return []
             raise
         return [fields_of(each)[b"library_code"] for each in listed]
 
     def check_pause(self) -> None:
-        """Raise if `pause` would."""
+        """Raise TransferError if the source's writes can't be paused for the cut-over."""
         self._pause(0)
 
     def pause(self) -> None:
-        """Make its writers wait from now on; raises if it is a replica that may be outdated."""
+        """Pause the source's writes.  Raises TransferError if that fails or the source is a stale replica."""
         self._pause(self.pause_s)
 
     def _pause(self, seconds: int) -> None:
@@ -132,18 +143,18 @@ class Source:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Pause its writes; they go on if the block fails, and stay paused otherwise."""
+        """Pause the source's writes.  They resume if the block fails, and otherwise stay paused."""
         self.pause()
         try:
             yield
         except BaseException:
             if self.pause_s:
-                self.client.close()  # replies may be outstanding
+                self.client.close()  # Reconnect, because replies may be outstanding.
                 with suppress(TransferError):
                     self.client.call("CLIENT", "UNPAUSE")
             raise
 
 
 def fields_of(reply: list[Any]) -> dict[bytes, Any]:
-    """Return a reply of alternating names and values by name."""
+    """Convert a reply of alternating names and values to a dict."""
     return dict(zip(reply[::2], reply[1::2], strict=True))

@@ -14,7 +14,7 @@ SEGMENT_BYTES: Final = 64 * MIB
 
 
 class Spool:
-    """Its methods raise OSError; `size` is the number of unread bytes."""
+    """A thread-safe byte queue on disk.  `size` counts the unread bytes, and methods raise OSError."""
 
     def __init__(self) -> None:
         self.size = 0
@@ -23,7 +23,6 @@ class Spool:
         self._changed = threading.Condition()
 
     def write(self, data: bytes) -> None:
-        """Append bytes."""
         with self._changed:
             if not self._segments or self._segments[-1].tell() >= SEGMENT_BYTES:
                 self._segments.append(tempfile.TemporaryFile())  # noqa: SIM115 - closed when it is read
@@ -33,7 +32,7 @@ class Spool:
             self._changed.notify()
 
     def read(self, size: int, wait_s: float) -> bytes:
-        """Take up to `size` bytes; none if none come in time."""
+        """Remove and return up to `size` bytes, or return b"" if none arrive within `wait_s`."""
         with self._changed:
             if not self._changed.wait_for(lambda: self.size, wait_s):
                 return b""
@@ -46,7 +45,6 @@ class Spool:
             return data
 
     def close(self) -> None:
-        """Free the files."""
         with self._changed:
             while self._segments:
                 self._segments.pop().close()

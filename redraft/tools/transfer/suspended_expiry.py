@@ -1,9 +1,9 @@
 """Keeps keys and fields from expiring while the cluster follows a source or replays an append-only file.
 
-A replica must not expire keys by itself: the command that extends a session may still be on its way.  The
-source sends DEL when a key expires there, and HDEL for a field.  So deadlines are stored later than they are,
-and the cut-over takes that back.  They travel with their keys through RENAME, SWAPDB and the like, and need
-no list.
+A replica must not expire keys by itself, because a command that extends a TTL may still be in flight.  The
+source sends DEL when a key expires there, and HDEL for a field.  The import therefore shifts expiry times far
+into the future, and the cut-over scans the keys and shifts them back.  The shifted times follow their keys
+through commands like RENAME and SWAPDB, so no list of them is needed.
 """
 
 from __future__ import annotations
@@ -21,28 +21,34 @@ from redraft.tools.transfer.target import Target
 from redraft.tools.transfer.values import field_time_commands, timed_fields
 
 SUSPENSION_MS: Final = 7_310_000_000_000_000
-"""About 230,000 years, and far from the round numbers that programs use for "never"."""
+"""The amount added to a key's expiry time during an import, about 230,000 years.
+
+It avoids the round numbers that programs use for "never".
+"""
 _FAR_MS: Final = 10_000_000_000_000
-"""The year 2286: later deadlines are stored as they are."""
+"""Key expiry times from this point on, in the year 2286, are imported without being shifted."""
 _SUSPENDED: Final = range(SUSPENSION_MS, SUSPENSION_MS + _FAR_MS)
 
 FIELD_SUSPENSION_MS: Final = 35_000_000_000_000
-"""About 1,100 years, as fields can't expire as late as keys.  All earlier times are suspended, so that they
-keep their order: sources replicate the conditions GT and LT of fields."""
+"""The amount added to a hash field's expiry time during an import, about 1,100 years.
+
+Fields can't expire as late as keys.  Every time below this value is shifted, so that order is preserved for
+the GT and LT conditions that sources replicate.
+"""
 _SUSPENDED_FIELDS: Final = range(FIELD_SUSPENSION_MS, 2 * FIELD_SUSPENSION_MS)
 SCANNED_FIELDS: Final = 10_000
-"""Of all hashes that are scanned together."""
+"""The total number of hash fields to request in one pipeline of HSCAN commands."""
 
 
 def suspend(deadline_ms: int) -> int:
-    """Return the deadline to store for a key."""
+    """Shift a key's expiry time far into the future, so that the key can't expire during the import."""
     if deadline_ms in _SUSPENDED:
         raise _reserved("key", deadline_ms)
     return deadline_ms if deadline_ms >= _FAR_MS else max(0, deadline_ms) + SUSPENSION_MS
 
 
 def suspend_field(deadline_ms: int) -> int:
-    """Return the deadline to store for a field."""
+    """Shift a hash field's expiry time far into the future, so that it can't expire during the import."""
     if deadline_ms in _SUSPENDED_FIELDS:
         raise _reserved("field", deadline_ms)
     if deadline_ms < FIELD_SUSPENSION_MS:
@@ -58,7 +64,7 @@ def _reserved(what: str, deadline_ms: int) -> TransferError:
 
 
 def suspend_record(record: KeyRecord) -> KeyRecord:
-    """Return the record to store."""
+    """Return a copy of a key with its own and its fields' expiry times shifted far into the future."""
     database, key, deadline_ms, payload = record
     if fields := timed_fields(record):
         suspended = [(field, value, at and suspend_field(at)) for field, value, at in fields]
@@ -67,7 +73,7 @@ def suspend_record(record: KeyRecord) -> KeyRecord:
 
 
 def release_deadlines(target: Target, reporter: Reporter, databases: Container[int]) -> None:
-    """Give the keys of some databases, and all fields, their true deadlines; it may be repeated."""
+    """Restore the real expiry times of keys in `databases` and of all hash fields.  Safe to repeat."""
     client, position, sizes = target.client, target.position(), target.sizes()
     with_keys = [database for database in sizes if database in databases]
     with_fields = list(sizes) if position is not None and position.holds_fields else []

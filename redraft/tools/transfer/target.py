@@ -1,11 +1,11 @@
-"""The cluster that an import fills, and the key in it that says how far the import is.
+"""The cluster that an import writes to, and the key in which the import records its progress.
 
-The key is a hash in database 0, with the `owner`, a random name of the importing process, and the `position`.
-Always true: the position changes in the same transaction as the writes that it stands for, and that
-transaction watches the key.  So whether a process is killed, a reply is lost or another process takes over,
-the position says which writes were executed, and a transaction that is late has no effect.
+The key is a hash in database 0.  It holds the `position`, and the `owner`, a random ID of the importing
+process.  The position always changes in the same transaction as the writes that it covers, and that
+transaction watches the key.  So even if a process is killed, a reply is lost or another process takes over,
+the position says exactly which writes were executed, and a delayed transaction has no effect.
 
-An import calls the methods `check_…` first: `begin` is the first that changes data.
+An import calls the `check_*` methods first.  `begin` is the first method that changes data.
 """
 
 from __future__ import annotations
@@ -51,42 +51,42 @@ class Phase(StrEnum):
     """What an unfinished import has to do next."""
 
     FILE = auto()
-    """Load the keys of a file, from the `offset`-th on."""
+    """Load the keys of an RDB file, skipping the first `offset` keys."""
     BASE = auto()
-    """Likewise, with suspended deadlines: the file is the start of an append-only file."""
+    """Load the keys of an append-only file's RDB base with expiry suspended, skipping the first `offset`."""
     REPLAY = auto()
-    """Apply the commands of an append-only file after byte `offset`, and then do as in RELEASE."""
+    """Apply an append-only file's commands after byte `offset`, and then restore the real expiry times."""
     SNAPSHOT = auto()
     """Load a new snapshot of the source."""
     FOLLOW = auto()
     """Apply the replication stream after byte `offset`."""
     RELEASE = auto()
-    """Give the keys their true deadlines."""
+    """Restore the keys' real expiry times, which were suspended during the import."""
     SCAN = auto()
-    """Copy keys from the cursor `offset` on."""
+    """Copy the source's keys, starting at the SCAN cursor `offset`."""
     COMPARE = auto()
     DIVERGED = auto()
-    """Nothing: a command of the source has failed here."""
+    """The import can't continue, because one of the source's commands failed in the cluster."""
 
 
 class Position(msgspec.Struct, frozen=True):
-    """Stored as JSON."""
+    """The progress of an import or a standby, stored in the cluster as JSON."""
 
     phase: Phase
     source: str
-    """The address or the file's name."""
+    """The source's address or file name, or for a standby the source's cluster ID."""
     history: str = ""
-    """What `offset` refers to: a replication ID, or the checksum of a file."""
+    """The replication ID or file checksum that identifies the data to which `offset` refers."""
     offset: int = 0
     database: int = 0
     holds_fields: bool = False
-    """Whether fields of hashes may have suspended deadlines (`redraft.tools.transfer.suspended_expiry`)."""
+    """Whether any hash fields may have shifted expiry times that the cut-over must restore."""
     indexes: dict[int, int] = {}
-    """A standby has applied the log of each group of its source through this entry."""
+    """Maps each group of a standby's source to the last log index that the standby has applied."""
 
 
 class TakenOverError(TransferError):
-    """Another process continues the import."""
+    """Another process has taken over the import."""
 
 
 class PositionKey:
@@ -98,11 +98,11 @@ class PositionKey:
         self._commits = 0
 
     def own(self) -> None:
-        """Become the owner, so that no transaction of an earlier one takes effect any more."""
+        """Take ownership of the position key, so that a previous owner's transactions can't commit."""
         self.client.call_in(0, [("HSET", self._name, "owner", self._owner)])
 
     def position(self) -> Position | None:
-        """Return that of the unfinished import, if there is one."""
+        """Return the stored progress of the unfinished import or standby, or None if there is none."""
         if self._has_namesake():
             return None
         [stored] = self.client.call_in(0, [("HGET", self._name, "position")])
@@ -114,12 +114,12 @@ class PositionKey:
             ) from None
 
     def _has_namesake(self) -> bool:
-        """Whether the cluster has a key of this name that no import has written."""
+        """Return whether an ordinary user key has the name of the import's position key."""
         exists, owner = self.client.pipeline_in(0, [("EXISTS", self._name), ("HGET", self._name, "owner")])
         return exists == 1 and not _is_owner(owner)
 
     def check_owner(self) -> None:
-        """Raise if this process is no longer the owner."""
+        """Raise TransferError if this process no longer owns the import."""
         self._check_owner(self.client.call_in(0, [("HGET", self._name, "owner")])[0])
 
     def _check_owner(self, owner: bytes | None) -> None:
@@ -129,12 +129,16 @@ class PositionKey:
             raise TakenOverError("Another `redraft import` has taken over.")
 
     def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
-        """Execute commands exactly once and store the position; return their replies, none if lost."""
+        """Execute commands exactly once, in one transaction with the new position.
+
+        Return their replies, or [] if the transaction committed but its reply was lost.
+        """
         client = self.client
         self._commits += 1
         token = b"%b:%d" % (self._owner, self._commits)
         fields = ("owner", self._owner, "commit", token, "position", msgspec.json.encode(position))
-        # The key is deleted first, or SWAPDB would take it along, and again in case a command has made it.
+        # Delete the position key first so that SWAPDB can't move it, and again in case a command has created
+        # it.
         queue = [
             ("DEL", self._name),
             *commands,
@@ -162,12 +166,12 @@ class PositionKey:
 
 
 class Target(PositionKey):
-    """The cluster; the endpoint of `client` has CLIENT_NAME."""
+    """The cluster that receives an import.  `client` must name its connections CLIENT_NAME."""
 
     def __init__(self, client: Client) -> None:
         super().__init__(client, POSITION_KEY)
         self.spare_name = b""
-        """If it is set, a source's key named POSITION_KEY is not refused, but has this name until the end."""
+        """The temporary name for a source key named like POSITION_KEY.  If empty, such a key is rejected."""
         info = client.retry(partial(client.info, "server", "memory"))
         if "redraft_version" not in info or info["redis_mode"] != "standalone":
             raise TransferError(f"{client.endpoint.address.client} is not the client port of a redraft node.")
@@ -182,7 +186,7 @@ class Target(PositionKey):
 
     @property
     def databases(self) -> range:
-        """The numbers of its databases."""
+        """The database numbers that the cluster supports."""
         return range(self._capacity.databases)
 
     def check_database(self, database: int) -> None:
@@ -190,17 +194,17 @@ class Target(PositionKey):
         self._capacity.check_database(database)
 
     def check_records(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> None:
-        """Raise for a key that `load` or the cluster would refuse; `on_progress` is told the count."""
+        """Dry-run the load of some keys, and raise TransferError if any would be refused."""
         rehearsal = Rehearsal(self._capacity)
         rehearsal.run(map(self._named, records), on_progress)
         self.check_permissions(rehearsal.examples.values())
 
     def check_words(self, key: bytes, words: Command) -> None:
-        """Raise if a node would not read a command for a key."""
+        """Raise TransferError if a key's name is reserved or its command exceeds a protocol size limit."""
         self._capacity.check_words(key, words, len(encode_command(words)))
 
     def _named(self, record: KeyRecord) -> KeyRecord:
-        """Return a record under the name that it has during the import."""
+        """Rename or reject a source key whose name collides with the import's position key."""
         if record.key != POSITION_KEY:
             return record
         if not self.spare_name or is_position(record):
@@ -208,18 +212,18 @@ class Target(PositionKey):
         return record if record.database else record._replace(key=self.spare_name)
 
     def sizes(self) -> dict[int, int]:
-        """Return the exact number of keys of each database that has some, without the import's own."""
+        """Return the exact key count of each non-empty database, excluding the import's position key."""
         sizes = {each: self.client.call_in(each, [("DBSIZE",)])[0] for each in self.databases}
         if not self._has_namesake():
             sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
         return {database: size for database, size in sizes.items() if size}
 
     def is_empty(self) -> bool:
-        """Whether the cluster has neither keys nor functions."""
+        """Return whether the cluster has neither keys nor functions."""
         return not (self.sizes() or self.client.call_in(0, [("FUNCTION", "LIST")])[0])
 
     def check_empty(self, advice: str) -> None:
-        """Raise if the cluster has keys, or functions that no interrupted `begin` has loaded."""
+        """Raise TransferError if the cluster has keys, or functions not left by an interrupted import."""
         keys = sum(self.sizes().values())
         libraries, has_begun = self.client.call_in(0, [("FUNCTION", "LIST"), ("EXISTS", POSITION_KEY)])
         if keys or (libraries and not has_begun):
@@ -228,14 +232,17 @@ class Target(PositionKey):
             )
 
     def claim(self, *, take_over: bool = False) -> None:
-        """Become the owner; only with `take_over` in place of a process that is running."""
+        """Take ownership of the import.  A running import process is displaced only with `take_over`."""
         if not take_over:
             self.wait_until_alone()
         self.own()
         self.wait_until_alone()
 
     def wait_until_alone(self) -> None:
-        """Raise if the node keeps serving another importer; it may still execute what a killed one sent."""
+        """Wait until no other importer is connected to the node, or raise TransferError on a timeout.
+
+        The node may still be executing commands that a killed importer sent.
+        """
         deadline = time.monotonic() + min(PREDECESSOR_SECONDS_MAX, self.client.endpoint.timeout_s)
         while True:
             own, listed = self.client.call_in(0, [("CLIENT", "ID"), ("CLIENT", "LIST")])
@@ -251,9 +258,10 @@ class Target(PositionKey):
             time.sleep(0.05)
 
     def begin(self, position: Position, libraries: Iterable[bytes], *, flush: bool) -> None:
-        """Become the owner and load libraries; with `flush`, in place of all keys, functions and indexes.
+        """Take ownership of the import and load its function libraries.
 
-        The libraries come first, all or none: only the cluster can tell whether it takes them.
+        With `flush`, all existing keys, functions and indexes are deleted.  The libraries are loaded first,
+        and atomically, because only the cluster can tell whether it accepts them.
         """
         if flush:
             self.check_permissions([*map(str.split, _LOADING_COMMANDS.split("|"))])
@@ -280,11 +288,11 @@ class Target(PositionKey):
             drop_indexes(self.client)
 
     def check_permissions(self, commands: Iterable[Command]) -> None:
-        """Raise if the user may not run one of the commands; they are only queued."""
+        """Raise TransferError unless the user may run all the commands, without executing them."""
         check_permissions(self.client, commands)
 
     def load(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None) -> int:
-        """Write keys as `redraft.tools.transfer.loader` does, as long as this process is the owner."""
+        """Write keys to the cluster, checking after each batch that this process still owns the import."""
 
         def progressed(written: int) -> None:
             self.check_owner()
@@ -293,7 +301,7 @@ class Target(PositionKey):
         return load(self.client, map(self._named, records), progressed)
 
     def finish(self) -> None:
-        """Delete the import's own key, or replace it with the source's key of that name."""
+        """End the import by deleting its position key, or replacing it with the source's key of that name."""
         self.check_owner()
 
         def rename() -> None:
@@ -306,7 +314,7 @@ class Target(PositionKey):
 
 
 def is_position(record: KeyRecord) -> bool:
-    """Whether a key is that of an unfinished import, and does not merely have its name."""
+    """Return whether a key is an unfinished import's position key, not just a user key of that name."""
     if record.key != POSITION_KEY or record.database:
         return False
     hsets = [words for words in commands_for(record) if words[0] == b"HSET"]
@@ -319,7 +327,7 @@ def _is_owner(value: object) -> bool:
 
 
 def check_name(key: bytes) -> None:
-    """Raise for a key of the source that has the name of the import's own."""
+    """Raise TransferError if a source key has the name of the import's position key."""
     if key == POSITION_KEY:
         raise TransferError(
             f"The source has the key {POSITION_KEY.decode()}, which marks an unfinished import: "

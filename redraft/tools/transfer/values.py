@@ -1,8 +1,9 @@
-"""Takes the values of records apart: into the commands that create them, or to compare them.
+"""Decodes DUMP payloads, to turn them into the commands that create them or to compare them.
 
-Plain commands cost the nodes a tenth of a RESTORE, and bring a large collection in parts between which other
-clients are served.  A cluster of any release takes the commands for a value that Redis 7.2 can have.
-Hashes of Redis 2.4, which RESTORE lacks, are read too:
+Plain commands cost the nodes a tenth as much as RESTORE, and load a large collection in parts, between which
+other clients are served.  The commands have a bounded size, except that a JSON document or a collection's
+element must fit in one argument.  Any release accepts the commands for any value that Redis 7.2 can hold.
+The zipmap hashes of Redis 2.4, which RESTORE doesn't support, are decoded too:
 
     type 9 = string: count(1) (size field size free(1) value free-bytes)* 0xFF
     size   = 1 byte below 254, or 254 and 4 bytes, little endian
@@ -41,7 +42,7 @@ from redraft.tools.transfer.records import KeyRecord, quoted
 PART_WORDS_MAX: Final = 1000
 PART_BYTES: Final = 32 * KIB
 STRING_PART_BYTES: Final = REQUEST_MEMORY_BYTES_MIN // 2
-"""A longer string is loaded in parts, so that it fits into the request budget of any node."""
+"""Strings longer than this are loaded in parts, so that each part fits any node's request memory limit."""
 
 STRING: Final = 0
 _ZIPMAP: Final = 9
@@ -67,9 +68,9 @@ def _lacking(key: bytes, kind: str) -> TransferError:
 
 
 def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]:
-    """Yield the commands that replace a key; raises TransferError.
+    """Yield the commands that create or replace a key.  Raises TransferError.
 
-    Without `checks`, a payload that is sent whole is not parsed, so only RESTORE finds a fault in it.
+    Without `checks`, a payload that is sent whole isn't parsed, so only the server's RESTORE detects damage.
     """
     _, key, expires_at_ms, _ = record
     deadline = 0 if expires_at_ms is None else min(max(1, expires_at_ms), INT64_MAX)
@@ -109,7 +110,7 @@ def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]
 
 
 def field_time_commands(key: bytes, times: Iterable[tuple[bytes, int]]) -> list[Command]:
-    """Return the commands that let fields expire at Unix times."""
+    """Return the HPEXPIREAT commands that give hash fields their expiry times."""
     by_time: dict[int, list[bytes]] = {}
     for field, at in times:
         by_time.setdefault(at, []).append(field)
@@ -117,7 +118,10 @@ def field_time_commands(key: bytes, times: Iterable[tuple[bytes, int]]) -> list[
 
 
 def timed_fields(record: KeyRecord) -> list[hash_payload.TimedField]:
-    """Return the fields of a hash whose encoding has their times, else nothing; raises TransferError."""
+    """Return a hash's fields with their expiry times, or [] if its encoding has none.
+
+    Raises TransferError.
+    """
     if record.payload[0] not in hash_payload.TIMED_TYPES:
         return []
     try:
@@ -127,7 +131,7 @@ def timed_fields(record: KeyRecord) -> list[hash_payload.TimedField]:
 
 
 def have_same_value(one: KeyRecord, other: KeyRecord) -> bool:
-    """Whether two records have the same value, in whatever encodings; raises TransferError."""
+    """Return whether two keys have the same value, regardless of encoding.  Raises TransferError."""
     if one.contents == other.contents:
         return True
     try:
@@ -180,7 +184,7 @@ def _data_type(type_: int) -> DataType:
 
 
 def _elements(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, ...]] | None:
-    """Return the words of each element, as the command that adds it takes them; None: there is no such."""
+    """Return the arguments that add each element of a collection, or None if no command adds them."""
     if type_ == _ZIPMAP:
         return _zipmap_fields(PayloadReader(reader.string()))
     elements = BY_RDB_TYPE[type_].elements
@@ -211,7 +215,12 @@ def _parts(elements: Iterable[T]) -> Iterator[list[T]]:
 
 
 def _stream_commands(record: KeyRecord) -> Iterator[Command]:
-    """Only RESTORE can create consumer groups exactly, so a long stream is restored without its entries."""
+    """Yield the commands that recreate a stream.
+
+    Only RESTORE can create consumer groups exactly, so a long stream is restored empty and then filled by
+    XADD.  Metadata above `METADATA_BYTES_MAX` takes several RESTOREs, and the internal PART option adds each
+    later payload to the first.
+    """
     key = record.key
     type_, reader = _open(record)
 
@@ -226,7 +235,8 @@ def _stream_commands(record: KeyRecord) -> Iterator[Command]:
         entries = list(stream_payload.read_entries(_open(record)[1]))
         yield restore(entries, stream_payload.repaired(found, (entry_id for entry_id, _ in entries)))
         return
-    if found.added > INT64_MAX:  # XSETID can't set such a count, but XADD counts up to it.
+    # XSETID can't set an `entries-added` this large, so let the XADDs count up to it.
+    if found.added > INT64_MAX:
         first.added = max(0, found.added - found.length)
     yield restore([], first)
     yield from ((*restore([], part), PART) for part in others)
@@ -239,5 +249,6 @@ def _stream_commands(record: KeyRecord) -> Iterator[Command]:
     added = () if first.added else (b"ENTRIESADDED", found.added)
     yield (b"XSETID", key, last, *added, b"MAXDELETEDID", max_deleted)
     for group in found.groups:
-        if group.entries_read is None:  # RESTORE has estimated it for an empty stream
+        # Undo the `entries-read` that RESTORE estimated while the stream was empty.
+        if group.entries_read is None:
             yield (b"XGROUP", b"SETID", key, group.name, format_id(group.last))

@@ -1,6 +1,6 @@
-"""What a run records: each call to a server with its reply, and what the checks find in them.
+"""The records of a verification run: each call to a server with its reply, and any violations found.
 
-Times are seconds since the run began, by one monotonic clock.  A call is sent once and never again.
+Times are seconds since the run began, on one monotonic clock.  A call is never sent twice.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from redraft.base.plurals import counted
 from redraft.tools.consistency.history import Outcome
 
 SHOWN_ITEMS_MAX: Final = 3
-"""How many of the last items of a list a proof shows."""
+"""The number of trailing list items shown in the evidence for a violation."""
 SHOWN_CHARACTERS_MAX: Final = 200
 
 Words = tuple[str, ...]
@@ -24,29 +24,29 @@ Words = tuple[str, ...]
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One command, or a transaction of several."""
+    """A command or transaction sent to a server, with its timing and outcome."""
 
     commands: tuple[Words, ...]
     is_write: bool
-    """Whether it stores a value.  A pop counts as a read, since it shows what was stored."""
+    """Whether the call stores a value.  A pop counts as a read, because it reveals what was stored."""
     address: str = ""
     start: float = math.inf
     end: float = math.inf
-    """When the reply came, or the client gave up."""
+    """The time at which the reply arrived or the client gave up."""
     outcome: Outcome = Outcome.UNKNOWN
     replies: Sequence[Any] = ()
-    """One for each command if the outcome is OK, with strings decoded."""
+    """The reply to each command, with strings decoded.  Empty unless the call succeeded."""
     error: str = ""
     is_unintelligible: bool = False
-    """The reply was none that these commands can get on keys that only this run uses."""
+    """Whether the reply is impossible unless another client has changed this run's keys."""
 
     @property
     def is_ok(self) -> bool:
-        """Whether the server has executed it and replied."""
+        """Whether the server executed the call and replied."""
         return self.outcome is Outcome.OK
 
     def steps(self, prefix: str) -> list[tuple[str, str]]:
-        """Return each command with its reply, for people: keys and long lists are shortened."""
+        """Return (command, reply) pairs for display, with key names and long lists shortened."""
         own = re.compile(rf"^{re.escape(prefix)}(\d+:)?")
         requests = [" ".join(own.sub("", word) for word in words) for words in self.commands]
         replies = [""] * len(requests)
@@ -64,39 +64,39 @@ class Call:
 
 @dataclass(frozen=True)
 class Finding:
-    """A broken promise in a user's words, with the calls that prove it."""
+    """A consistency violation described for the user, with the calls that prove it."""
 
     title: str
     explanation: str
     proof: tuple[Call, ...]
     context: str = ""
-    """What the servers have told about the likely cause."""
+    """A note on the violation's likely cause, based on the servers' INFO."""
 
 
 def finding(title: str, explanation: str, proof: Iterable[Call]) -> Finding:
-    """Return a finding whose proof has each call once, in the order of time."""
+    """Describe a violation, with the calls that prove it deduplicated and sorted by start time."""
     return Finding(title, explanation, tuple(sorted(dict.fromkeys(proof), key=lambda call: call.start)))
 
 
 class Workload(Protocol):
-    """Makes calls on a few keys that are empty at first, and judges their replies.  It does no I/O."""
+    """Generates calls on a few initially empty keys, and checks their replies.  It does no I/O."""
 
     @property
     def keys(self) -> Sequence[str]:
-        """All keys that its calls use."""
+        """All keys that the workload uses."""
 
     def next_call(self, chance: Random) -> Call:
-        """Return a call to send; no two of them write the same value."""
+        """Return the next call to send.  No two calls write the same value."""
 
     def last_reads(self) -> list[Call]:
-        """Return reads that show all that is stored.  They change nothing, so they can be tried again."""
+        """Return reads that reveal the workload's entire stored state.  They are safe to retry."""
 
     def check(self, calls: Sequence[Call]) -> Finding | None:
-        """Return what is wrong with the calls, if anything; raises SearchTooLargeError."""
+        """Return a violation in a history of calls, or None.  Raises SearchTooLargeError."""
 
 
 def printable(text: str) -> str:
-    """Return a server's text so that it can do nothing to a terminal."""
+    """Truncate text from a server and replace control characters, so that it is safe to print."""
     shown = "".join(each if each.isprintable() else "?" for each in text[:SHOWN_CHARACTERS_MAX])
     return shown + "..." * (len(text) > SHOWN_CHARACTERS_MAX)
 

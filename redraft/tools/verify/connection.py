@@ -1,12 +1,12 @@
-"""One connection of a run: sends a call once, and records no more about its outcome than is certain.
+"""A verification client's connection: sends each call once, and records only what is certain about it.
 
-- A call is FAILED only if the server has promised that it was not executed, or if it was never sent.  A
-  timeout, a lost connection and any other error leave it UNKNOWN.
-- The commands of a transaction are sent after MULTI was accepted.  Otherwise they might run one by one.
-- After any failure the connection is closed, so a late reply can't be taken for that of another call.
-- A replica of Redis may be stale, as its documentation says, so nothing that it answers may count.  A primary
-  can become a replica at any moment.  Therefore a read is sent in a transaction with a write that changes
-  nothing, which a replica refuses.  Every node of redraft promises current data, and gets plain reads.
+- A call is FAILED only if the server guarantees that it was not executed, or if it was never sent.  After a
+  timeout, a lost connection or any other error, it is UNKNOWN.
+- A transaction's commands are sent only after MULTI is accepted, because they might otherwise run one by one.
+- The connection is closed after any failure, so that a late reply can't be mistaken for another call's.
+- Redis documents that its replicas may be stale, so their replies must not count, and a primary can become a
+  replica at any moment.  Each read is therefore sent in a transaction with a no-op write, which a replica
+  refuses.  Every redraft node guarantees current data, and gets plain reads.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _REPLY_TYPES: Final[dict[str, tuple[type, ...]]] = {
 
 
 class Connection:
-    """Used by one thread.  It never connects by itself."""
+    """A connection for use by one thread.  It never reconnects automatically."""
 
     def __init__(self, endpoint: Endpoint, prefix: str, clock: Callable[[], float]) -> None:
         self.client = Client(endpoint)
@@ -46,9 +46,10 @@ class Connection:
         self._needs_guard = True
 
     def open(self) -> dict[str, str]:
-        """Connect and return the fields of INFO, none if that is not allowed; raises TransferError."""
+        """Connect and return the server's INFO fields, or {} if INFO is denied.  Raises TransferError."""
         if (endpoint := self.client.endpoint).password_file is not None:
-            with suppress(ConfigError):  # the node is down or starting
+            # The password file may be missing while the node is down or starting.
+            with suppress(ConfigError):
                 login = (*endpoint.login[:-1], read_password(endpoint.password_file))
                 self.client.endpoint = dataclasses.replace(endpoint, login=login)
         try:
@@ -65,12 +66,11 @@ class Connection:
         return {name: printable(value) for name, value in info.items()}
 
     def close(self) -> None:
-        """Close it, if it is open."""
         self.is_open = False
         self.client.close()
 
     def send(self, call: Call) -> None:
-        """Send a call, and enter what became of it."""
+        """Send a call, and record its timing, outcome and replies in the `Call`."""
         assert self.is_open
         commands = list(call.commands)
         if self._needs_guard and all(words[0] in _READS for words in commands):

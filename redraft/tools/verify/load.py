@@ -1,7 +1,7 @@
-"""The clients of a run: a few threads for each address, which share one rate.
+"""The load generator of a verification run: a few client threads per address, with a shared rate limit.
 
-A client connects before it takes its turn, so addresses that are down or are replicas leave their share to
-the others.  Turns come in bursts for one workload, so that calls overlap even at a gentle rate.
+A client connects before it claims a turn, so addresses that are down or are replicas leave their share of the
+rate to the others.  Calls come in bursts on one workload, so that they overlap even at a low rate.
 """
 
 from __future__ import annotations
@@ -25,14 +25,12 @@ CLIENTS_PER_ADDRESS: Final = 4
 BURST_CALLS: Final = 4
 RECONNECT_S: Final = 0.2
 UNUSED_S: Final = 2.0
-"""How often a discovered address is tried that has never answered."""
+"""The interval between attempts to connect to a discovered address that has never responded."""
 LOOK_S: Final = 5.0
-"""How often one client of each address reads its INFO, and how often one of these asks for the members."""
+"""The interval between INFO checks of each server, and between refreshes of the cluster's member list."""
 
 
 class Load:
-    """Runs from `start` to `stop`."""
-
     def __init__(
         self,
         servers: Servers,
@@ -45,7 +43,7 @@ class Load:
         clock: Callable[[], float],
     ) -> None:
         self.crash: BaseException | None = None
-        """A bug that has ended a client."""
+        """The unexpected exception that killed a client thread, if any."""
         self._servers, self._rounds, self._timeline = servers, rounds, timeline
         self._prefix, self._rate, self._discovers, self._clock = prefix, rate, discovers, clock
         self._stopped = threading.Event()
@@ -55,12 +53,12 @@ class Load:
         self._burst_at = self._discover_at = 0.0
 
     def start(self, servers: list[Server]) -> None:
-        """Start the clients of some addresses.  They are daemons: nothing waits for one that connects."""
+        """Start client threads for some servers.  They are daemons, so a slow connect can't delay exit."""
         for server, number in itertools.product(servers, range(CLIENTS_PER_ADDRESS)):
             threading.Thread(target=self._run, args=(server, number == 0), daemon=True).start()
 
     def stop(self) -> None:
-        """Begin no more calls."""
+        """Stop issuing new calls."""
         self._stopped.set()
         self._rounds.close()
 
@@ -107,7 +105,7 @@ class Load:
         workload, due = self._take_turn()
         if self._stopped.wait(max(0.0, due - self._clock())):
             return
-        # While nothing can be recorded, a read that nobody checks keeps the timeline going.
+        # If no more calls can be recorded, send an unchecked read to keep measuring availability.
         call = self._rounds.next_call(workload, self._clock()) or Call(
             (("GET", f"{self._prefix}never-written"),), is_write=False
         )
@@ -119,7 +117,7 @@ class Load:
         self._timeline.add_call(call)
 
     def _take_turn(self) -> tuple[str, float]:
-        """Return the workload of the next call, and its time.  Turns that nobody took are not made up for."""
+        """Return the next call's workload and scheduled time.  Missed turns are not made up later."""
         with self._lock:
             burst, place = divmod(next(self._turns), BURST_CALLS)
             if place == 0:

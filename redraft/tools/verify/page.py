@@ -1,7 +1,8 @@
-"""The report of a run as one HTML file, without scripts and without anything to fetch.
+"""Renders a verification report as one self-contained HTML file without scripts.
 
-All text goes through `_tag`, which escapes whatever is not `Html` yet: servers choose their error messages.
-The charts are SVG that stretches to the window, and their labels are HTML, so they stay legible on a phone.
+Servers control their error messages, so all text passes through `_tag`, which escapes anything that is not
+already `Html`.  The charts are SVG that stretches to the window, with HTML labels that stay legible on a
+phone.
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'"
 
 
 class Html(str):
-    """Text that is markup already."""
+    """A string that is already HTML, and must not be escaped."""
 
     __slots__ = ()
 
 
 def render(result: Result) -> str:
-    """Return the page."""
+    """Return the HTML report of a verification run."""
     verdict = result.verdict.name
     products = ", ".join(dict.fromkeys(server.product for server in result.servers if server.product))
     head = (
@@ -84,7 +85,7 @@ def render(result: Result) -> str:
 
 
 def _tag(selector: str, *children: str, **attributes: object) -> Html:
-    """Return an element; the selector is its name, followed by classes after dots."""
+    """Return an HTML element with its text escaped.  `selector` has the form `name.class1.class2`."""
     name, *classes = selector.split(".")
     pairs = {**attributes, **({"class": " ".join(classes)} if classes else {})}
     inside = "".join(child if isinstance(child, Html) else escape(child) for child in children)
@@ -128,7 +129,7 @@ def _percent(timeline: Timeline, seconds: float) -> float:
 
 
 def _bands(timeline: Timeline, kinds: Iterable[str]) -> Iterator[Html]:
-    """Yield a band for each series of buckets that are of one kind."""
+    """Yield a coloured band for each run of consecutive time buckets in the same state."""
     first = 0
     for kind, same in itertools.groupby(kinds):
         last = first + len(list(same))
@@ -139,7 +140,7 @@ def _bands(timeline: Timeline, kinds: Iterable[str]) -> Iterator[Html]:
 
 
 def _latency(timeline: Timeline) -> Iterator[Html]:
-    """Yield the parts of a chart with a logarithmic scale."""
+    """Yield the elements of the latency chart, which has a logarithmic scale."""
     series = {
         name: [bucket.latencies.percentile_ms(percent) for bucket in timeline.buckets]
         for name, percent in (("slowest", 100), ("median", 50))
@@ -180,7 +181,7 @@ def _time_axis(timeline: Timeline) -> Html:
 
 
 def _lane(timeline: Timeline, server: Server) -> Html:
-    """A bucket in which nothing happened at the address continues the one before."""
+    """Render a server's availability bar.  A time bucket without events keeps the previous state."""
     kinds = (_kind(bucket.states.get(server.name)) for bucket in timeline.buckets)
     continued: Iterable[str | None] = itertools.accumulate(
         kinds, lambda before, kind: before if kind is None else kind

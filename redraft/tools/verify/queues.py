@@ -1,7 +1,7 @@
-"""Queues: clients push unique jobs to lists and pop them; each job comes out once, and in order.
+"""The queue workload: clients push and pop unique jobs, which must each be delivered once and in order.
 
-`redraft.tools.consistency.queues` decides.  The last read of a list counts as a pop of all that is left in
-it.
+`redraft.tools.consistency.queues` does the checking.  The final read of a list counts as a pop of all its
+remaining jobs.
 """
 
 from __future__ import annotations
@@ -39,8 +39,6 @@ _WORDS: Final = {
 
 
 class Queues:
-    """A `Workload`."""
-
     def __init__(self, prefix: str) -> None:
         self.keys = [f"{prefix}queue:{number}" for number in range(QUEUES)]
         self._serial = itertools.count(1)
@@ -53,11 +51,10 @@ class Queues:
         return Call((("LPOP", key),), is_write=False)
 
     def last_reads(self) -> list[Call]:
-        """Return a read of each queue."""
         return [Call((("LRANGE", key, "0", "-1"),), is_write=False) for key in self.keys]
 
     def check(self, calls: Sequence[Call]) -> Finding | None:
-        """Return which rule of queues is broken.  A job counts as missing only after the last reads."""
+        """Return a queue violation, or None.  A job counts as lost only if the final reads succeeded."""
         pushes = {call.commands[0][2].encode(): (_push(call), call) for call in calls if call.is_write}
         pops = [(_pop(call), call) for call in calls if not call.is_write]
         last = {call.commands[0][1]: call for call in calls if call.commands[0][0] == "LRANGE" and call.is_ok}

@@ -1,7 +1,7 @@
-"""Registers: clients SET unique values and GET them, and each read must return the latest write.
+"""The register workload: clients SET unique values, and each GET must return the latest write.
 
-`redraft.tools.consistency.linearizability` decides.  This file only looks for the shortest way to show a
-violation.
+`redraft.tools.consistency.linearizability` does the checking.  This module then looks for the shortest proof
+of a violation.
 """
 
 from __future__ import annotations
@@ -17,31 +17,27 @@ from redraft.tools.verify.calls import Call, Finding, finding, printable
 
 REGISTERS: Final = 8
 CONFIGURATIONS_MAX: Final = 200_000
-"""The search for one key gives up here, after about a second."""
+"""The number of states after which one key's linearizability search gives up, about a second's work."""
 
 
 class Registers:
-    """A `Workload`."""
-
     def __init__(self, prefix: str, name: str = "register", count: int = REGISTERS) -> None:
         self.keys = [f"{prefix}{name}:{number}" for number in range(count)]
         self._serial = itertools.count(1)
 
     def write(self, key: str) -> Call:
-        """Return a write of a new value."""
+        """Return a SET call with a value that has never been written before."""
         return Call((("SET", key, f"v{next(self._serial)}"),), is_write=True)
 
     def next_call(self, chance: Random) -> Call:
-        """Return a write or a read."""
         key = chance.choice(self.keys)
         return self.write(key) if chance.random() < 0.4 else _read(key)
 
     def last_reads(self) -> list[Call]:
-        """Return a read of each register."""
         return [_read(key) for key in self.keys]
 
     def check(self, calls: Sequence[Call]) -> Finding | None:
-        """Return why the history of a register is not linearizable."""
+        """Return a linearizability violation in any register's history, or None."""
         for key in self.keys:
             own = [call for call in calls if call.commands[0][1] == key]
             history = [_operation(call, number) for number, call in enumerate(own)]
@@ -97,7 +93,11 @@ def _plain_findings(calls: Sequence[Call]) -> Iterator[Finding]:
 
 
 def _no_order(calls: Sequence[Call], stuck: Sequence[Call]) -> Finding:
-    """Show the calls at which the search ended, those just before, and the writes of what they read."""
+    """Describe a violation that has no short proof.
+
+    The evidence is the calls at which the search got stuck, a few earlier calls, and the writes that they
+    read.
+    """
     first = min(call.start for call in stuck)
     before = sorted(
         (call for call in calls if call.is_ok and call.start < first), key=lambda call: call.start

@@ -1,10 +1,10 @@
-"""Divides the history of a run into rounds, so that memory and the time of a check do not grow with the run.
+"""Divides a verification run into rounds, so that memory use and checking time stay bounded.
 
-A round has keys of its own and a fixed number of calls.  It is checked when all its calls have ended and
-it has been full for a while, so that its last writes, too, have had time to get lost.  Then it is forgotten.
-No write is made while too many rounds wait, as they do when some keys can't be read for a long time.
+Each round has its own keys and a fixed number of calls.  It is checked and discarded once all its calls have
+ended and a delay has passed, so that the loss of its last writes is detected too.  Writes pause while too
+many rounds await checking, which happens when some keys are unreadable for a long time.
 
-Shared by all threads of a run.  It does no I/O.
+All threads of a run share this state.  The module does no I/O.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ WORKLOADS: Final = {"registers": Registers, "transfers": Transfers, "queues": Qu
 
 
 class Round:
-    """The workloads on one set of keys, with their calls."""
+    """An independently checked part of a verification run, with its own keys, workloads and calls."""
 
     def __init__(self, prefix: str, number: int, began: float = 0.0) -> None:
         self.began = began
@@ -39,21 +39,21 @@ class Round:
 
     @property
     def keys(self) -> list[str]:
-        """All keys that its calls may write."""
+        """All keys that the round's calls may write."""
         return [key for workload in self.workloads.values() for key in workload.keys]
 
     @property
     def has_ended(self) -> bool:
-        """Whether no client waits for one of its calls."""
+        """Whether all calls in the round have completed or failed."""
         return all(call.end < math.inf for calls in self.calls.values() for call in calls)
 
 
 class Rounds:
-    """The rounds that are not checked yet, the oldest first."""
+    """The queue of a verification run's unchecked rounds, oldest first."""
 
     def __init__(self, prefix: str) -> None:
         self.count = 0
-        """How many have begun."""
+        """The number of rounds started so far."""
         self._prefix = prefix
         self._waiting: deque[Round] = deque()
         self._is_closed = False
@@ -61,7 +61,7 @@ class Rounds:
         self._lock = threading.Lock()
 
     def next_call(self, workload: str, now: float) -> Call | None:
-        """Return a call that the caller must send, or None if no more can be recorded now."""
+        """Return a call that the caller must send, or None if closed or too many rounds await checking."""
         with self._lock:
             if self._is_closed:
                 return None
@@ -78,7 +78,7 @@ class Rounds:
             return call
 
     def close(self) -> None:
-        """Hand out no more calls: each round is due as soon as its calls have ended."""
+        """Stop issuing calls, and let each round be checked as soon as its calls have ended."""
         with self._lock:
             self._is_closed = True
 
@@ -98,6 +98,6 @@ class Rounds:
             return oldest if is_settled and oldest.has_ended else None
 
     def forget_oldest(self) -> None:
-        """Drop the round that was checked."""
+        """Discard the oldest round once it has been checked."""
         with self._lock:
             self._waiting.popleft()

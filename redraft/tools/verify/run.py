@@ -1,10 +1,10 @@
-"""One run from its first write to the removal of its keys.
+"""A verification run, from its first write to the removal of its keys.
 
-The clients are in `load.py`.  The thread that calls `Run.run` does all the rest: it reads what each round has
-left behind, checks the round, and deletes its keys.  Rounds are short-lived, so a few *markers* are written
-at the start and read again and again, to find the loss of old data.
+The clients are in `load.py`.  The thread that calls `Run.run` does everything else: it reads each round's
+final state, checks the round, and deletes its keys.  Rounds are short-lived, so a few *marker* keys are
+written at the start and reread periodically, to detect the loss of old data.
 
-Every key that is written or deleted begins with the run's prefix, which is random.
+Every key that is written or deleted begins with the run's random prefix.
 """
 
 from __future__ import annotations
@@ -34,25 +34,26 @@ PREFIX: Final = "redraft-verify:"
 RUN_ID_BYTES: Final = 6
 MARKERS: Final = 16
 MARKERS_S: Final = 10.0
-"""How often the markers are read."""
+"""The interval between reads of the long-lived marker keys, which detect the loss of old data."""
 DELETED_ROUNDS_MAX: Final = 50
-"""Of how many rounds the keys are deleted in one pipeline."""
+"""The number of verification rounds whose keys are deleted in one pipeline."""
 POLL_S: Final = 0.05
 
 
 @dataclass(frozen=True)
 class Options:
-    """How a run goes."""
-
     rate: float = 100.0
-    """Calls per second, of all clients together."""
+    """The total number of calls per second, across all clients."""
     wait_s: float = 120.0
-    """How long the last reads, and the removal of the keys, wait for the servers after the load."""
+    """How long the final reads and the cleanup wait for unavailable servers after the load ends."""
     discovers: bool = True
 
 
 class Run:
-    """Call `prepare`, then `run`; another thread calls `end_load`, and may call `give_up`."""
+    """A verification run.
+
+    Call `prepare` and then `run`, and stop it from another thread with `end_load` or `give_up`.
+    """
 
     def __init__(self, endpoints: Sequence[Endpoint], options: Options) -> None:
         self.id = secrets.token_hex(RUN_ID_BYTES)
@@ -73,7 +74,7 @@ class Run:
         )
         self._connection: Connection | None = None
         self._failure = ""
-        """Why the last call of this thread has failed."""
+        """The error from the checking thread's last call, or "" if the call succeeded."""
         self._markers = Registers(prefix, "marker", MARKERS)
         self._marker_writes: list[Call] = []
         self._markers_read_at = 0.0
@@ -85,7 +86,7 @@ class Run:
         return time.monotonic() - self._began
 
     def prepare(self) -> list[str]:
-        """Write the markers, and return warnings; raises TransferError if the run can't begin."""
+        """Check the servers, write the marker keys, and return warnings.  Raises TransferError."""
         warnings, writable = self._greet_given()
         self._deadline = self.now() + self._servers.all[0].endpoint.timeout_s
         try:
@@ -102,7 +103,7 @@ class Run:
         return warnings
 
     def run(self) -> Result:
-        """Put the load on the servers and check it, until `end_load`."""
+        """Generate load and check the replies until `end_load` is called."""
         self.result.timeline.written_at = self.now()
         self._load.start(self._servers.all[:])
         try:
@@ -123,7 +124,7 @@ class Run:
         return self.result
 
     def end_load(self) -> None:
-        """Begin no more calls; `run` returns after its last checks."""
+        """Stop issuing calls, so that `run` returns after its final checks."""
         if self._ended == math.inf:
             self._ended = self.now()
             self._deadline = min(self._deadline, self._ended + self._options.wait_s)
@@ -135,7 +136,7 @@ class Run:
         self._deadline = 0.0
 
     def how_to_remove(self) -> str:
-        """Return the sentence that says how to remove what is left of the keys."""
+        """Return instructions for deleting the keys that this run has left behind."""
         addresses = ",".join(each.name for each in self._servers.all if each.is_given)
         return (
             f"To remove them, run this with the same login and TLS options: "
@@ -145,7 +146,10 @@ class Run:
     # -- the start ------------------------------------------------------------------------------------
 
     def _greet_given(self) -> tuple[list[str], list[Server]]:
-        """Return warnings, and the servers that accept writes.  A refused login is an error at once."""
+        """Connect to the addresses that the user gave.  Return warnings and the writable servers.
+
+        A refused login raises an error immediately.
+        """
         down, replicas, writable = [], [], []
         for server in self._servers.all:
             try:
@@ -166,7 +170,7 @@ class Run:
                 raise TransferError(f"The servers do not accept writes. The last error was: {self._failure}")
 
     def _require_one_database(self, servers: Sequence[Server]) -> None:
-        """Two servers that have nothing to do with each other would seem to lose every other write."""
+        """Check that all addresses serve the same data, since unrelated servers would seem to lose writes."""
         for server in servers:
             read = self._markers.last_reads()[0]
             with suppress(TransferError), closing(self._connect(server)) as connection:
@@ -185,15 +189,15 @@ class Run:
             self._check(name, workload, due.calls[name], due.began)
         self._rounds.forget_oldest()
         if self._connection is not None and self._connection.is_open:
-            self._delete(self._connection, due.keys)  # or else at the end
+            self._delete(self._connection, due.keys)  # If this fails, the final cleanup deletes the keys.
 
     def _check_markers(self) -> None:
         since, self._markers_read_at = self._markers_read_at, self.now()
         if self._marker_writes and not self._check("registers", self._markers, self._marker_writes, since):
-            self._marker_writes = []  # once is enough to tell
+            self._marker_writes = []  # Report a problem with the marker keys only once.
 
     def _check(self, name: str, workload: Workload, calls: Sequence[Call], since: float) -> bool:
-        """Judge calls together with reads of what they have left; return whether nothing was found."""
+        """Read a workload's final state and check its history.  Return whether the check found no problem."""
         history, result = list(calls), self.result
         if not all(self._insist(read, history) for read in workload.last_reads()):
             result.add_doubt(
@@ -242,10 +246,11 @@ class Run:
             self._connection.close()
 
     def _attempts(self, *, tries_anyway: bool = False) -> Iterator[Connection]:
-        """Yield open connections, at one address after the other, until the time to wait is over."""
+        """Yield open connections, cycling through the servers until the deadline passes."""
         if self._connection is not None and self._connection.is_open:
             yield self._connection
-            tries_anyway = True  # it may have been idle while its server restarted
+            # The idle connection may have broken in a restart, so try at least one new one.
+            tries_anyway = True
         while tries_anyway or self.now() < self._deadline:
             tries_anyway = False
             for server in self._servers.by_preference():
@@ -258,7 +263,10 @@ class Run:
             time.sleep(RECONNECT_S)
 
     def _insist(self, call: Call, history: list[Call], writer: Registers | None = None) -> bool:
-        """Try until a call succeeds, and add it to a history; each new attempt is a new call."""
+        """Retry a call until it succeeds or time runs out, and return whether it was answered.
+
+        Each attempt is a new call.  All attempts except failed reads are added to `history`.
+        """
         for connection in self._attempts(tries_anyway=not self._failure):
             connection.send(call)
             if call.is_ok or call.is_write or call.is_unintelligible:
@@ -273,12 +281,13 @@ class Run:
     # -- the end --------------------------------------------------------------------------------------
 
     def _remove_keys(self) -> None:
-        """Delete the keys of all rounds once more: a late write or a failover may have brought some back."""
+        """Delete all of the run's keys again, because a late write or a failover may have revived some."""
         left = self._first_rounds()
         is_removed = any(self._delete_all(each, left) for each in self._attempts(tries_anyway=True))
         self._disconnect()
         others = [each for each in self._servers.by_preference() if not each.is_redraft]
-        for server in others if is_removed and len(others) > 1 else ():  # there may be two primaries
+        # A Redis failover may have left two primaries.
+        for server in others if is_removed and len(others) > 1 else ():
             with suppress(TransferError), closing(self._connect(server)) as connection:
                 self._delete_all(connection, self._first_rounds())
         silent = [each.name for each in self._servers.all if each.unanswered_at > each.served_at]
@@ -293,11 +302,14 @@ class Run:
             self.result.cleanup = f"The keys {self._prefix}* were removed."
 
     def _first_rounds(self) -> list[int]:
-        """Return the number of the first round of each pipeline of deletions."""
+        """Return the number of the first round in each batch of rounds whose keys are deleted together."""
         return list(range(0, self._rounds.count, DELETED_ROUNDS_MAX))
 
     def _delete_all(self, connection: Connection, left: list[int]) -> bool:
-        """Take what is done out of `left`, so that another connection can go on after an error."""
+        """Delete the run's keys, and return whether that succeeded.
+
+        Finished batches are removed from `left`, so that another connection can continue after an error.
+        """
         while left:
             numbers = range(left[-1], min(left[-1] + DELETED_ROUNDS_MAX, self._rounds.count))
             if not self._delete(
@@ -316,7 +328,7 @@ class Run:
 
 
 def remove_keys(endpoint: Endpoint, run_id: str, on_deleted: Callable[[int], None]) -> None:
-    """Delete what an earlier run has left at an address; raises TransferError."""
+    """Delete the keys that an earlier verification run left on a server.  Raises TransferError."""
     prefix = f"{PREFIX}{run_id}:"
     with Client(endpoint) as client:
         for _, keys in client.scan(0, "MATCH", f"{prefix}*"):

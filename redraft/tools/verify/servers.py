@@ -1,12 +1,12 @@
-"""The addresses that a run uses, and what their servers tell about themselves.
+"""The servers that a verification run uses, and what they report about themselves.
 
-- An address that a node announces may lead to another server from here, or later on.  So a discovered address
-  gets calls only on a connection on which it has shown the id of a member.  Showing it takes the password,
-  so an address that has failed is not tried again until another member announces it.
-- Eviction and FLUSHALL remove keys without breaking a promise.  The servers' counters tell when they may
-  have, and then missing data proves nothing.
+- An address that a node announces may reach a different server from this machine, now or later.  A discovered
+  address is therefore used only on connections where it has reported a member's ID.  That check sends the
+  password, so an address that fails it is not retried until a different member announces it.
+- Eviction and FLUSHALL remove keys without violating any guarantee.  The servers' counters show when that may
+  have happened, and missing data then proves nothing.
 
-Shared by all threads of a run.
+All threads of a run share this state.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from redraft.tools.status import NodeRow, Report
 from redraft.tools.verify.connection import Connection
 
 IN_USE_MAX: Final = 16
-"""How many addresses get calls at a time."""
+"""The most addresses that a verification run sends calls to at one time."""
 KNOWN_MAX: Final = 64
-"""How many addresses a run uses in all, as nodes come and go."""
+"""The most addresses that a verification run uses in total, as nodes come and go."""
 PROCESSES_MAX: Final = 4096
-"""Of how many server processes the counters are kept."""
+"""The most server processes whose eviction and flush counters are remembered."""
 _REMOVERS: Final = {
     "evicted_keys": "has evicted keys, because it reached maxmemory",
     "cmdstat_flushall": "has executed FLUSHALL for another client",
@@ -42,33 +42,33 @@ _REMOVERS: Final = {
 
 
 class ReplicaError(TransferError):
-    """The server is a replica, which gets no calls."""
+    """The server is a Redis replica, to which the verification sends no calls."""
 
 
 class UnsuitableError(TransferError):
-    """The server is not one that this run can use."""
+    """The server can't be verified, for example because it is a Sentinel or in another cluster."""
 
 
 @dataclass(eq=False)
 class Server:
-    """What answers at an address; behind a load balancer that is not always the same process."""
+    """The server at an address.  Behind a load balancer, this is not always the same process."""
 
     endpoint: Endpoint
     is_given: bool
     product: str = ""
-    """Its name and version, once it has answered."""
+    """The server's product name and version, or "" until it has responded."""
     is_redraft: bool = False
     is_replica: bool = False
     has_counters: bool = True
     has_left: bool = False
     member: str = ""
-    """The id of the member that announces a discovered address."""
+    """The ID of the cluster member that announces this address, if the address was discovered."""
     rejected_for: str | None = None
-    """The value of `member` when something else answered there."""
+    """The member that was announcing this address when a different server answered there."""
     run_id: str = ""
     served_at: float = -math.inf
     unanswered_at: float = -math.inf
-    """When a client last gave up on a write, which the server may still execute."""
+    """The last time that a client gave up on a write, which the server may still execute."""
     name: str = field(init=False)
 
     def __post_init__(self) -> None:
@@ -76,7 +76,7 @@ class Server:
 
 
 class Servers:
-    """All addresses of a run."""
+    """The given and discovered servers of a verification run."""
 
     def __init__(self, endpoints: Sequence[Endpoint], clock: Callable[[], float]) -> None:
         self.all = [Server(endpoint, is_given=True) for endpoint in endpoints]
@@ -88,12 +88,12 @@ class Servers:
         self._change = (-math.inf, "")
 
     def by_preference(self) -> list[Server]:
-        """Return those that may answer, the one that has served last first."""
+        """Return the usable servers, with the most recently successful first."""
         usable = [each for each in self.all if not each.has_left and (each.is_given or each.product)]
         return sorted(usable, key=lambda each: -each.served_at)
 
     def greet(self, server: Server, connection: Connection) -> None:
-        """Open a connection, or look at its server again; raises TransferError if it must get no calls."""
+        """Open or recheck a connection to a server.  Raises TransferError if the server must not be used."""
         try:
             info = connection.open() if server.is_given else self._open_discovered(server, connection)
             if info.get("redis_mode", info.get("server_mode", "standalone")) != "standalone":
@@ -124,9 +124,9 @@ class Servers:
         raise UnsuitableError(f"The server at {server.name} is not a member of this cluster.")
 
     def discover(self, server: Server, connection: Connection) -> list[Server]:
-        """Ask a node of redraft for the members; return the addresses that are to be used from now on."""
+        """Ask a redraft node for the cluster's members, and return the newly discovered servers."""
         login = server.endpoint.login_elsewhere
-        if login is None:  # a local user can log in at its own node only
+        if login is None:  # A local user can log in only to its own node.
             return []
         try:
             members = msgspec.json.decode(connection.client.call("REDRAFT", "STATUS"), type=Report).nodes
@@ -157,12 +157,12 @@ class Servers:
             return added
 
     def removal_since(self, moment: float) -> str:
-        """Return a sentence if a server may have evicted or flushed keys since a moment."""
+        """Describe any eviction or flush seen on a server since the given time, or return ""."""
         seen_at, sentence = self._removal
         return sentence if seen_at >= moment else ""
 
     def change_since(self, moment: float) -> str:
-        """Return a few sentences if another Redis process has become the primary since a moment."""
+        """Describe any Redis failover or restart seen since the given time, or return ""."""
         seen_at, sentences = self._change
         return sentences if seen_at >= moment else ""
 
@@ -191,28 +191,29 @@ class Servers:
     def _note_counters(self, server: Server, info: dict[str, str]) -> None:
         counters = {name: info.get(name, "0").removeprefix("calls=").partition(",")[0] for name in _REMOVERS}
         if not info.get("maxmemory_policy", "allkeys").startswith("allkeys"):
-            counters["evicted_keys"] = "0"  # the keys of a run have no expiry time
+            counters["evicted_keys"] = "0"  # Only the allkeys policies can evict our keys, which have no TTL.
         before = self._counters.pop(server.run_id, counters)
         self._counters[server.run_id] = counters
         if len(self._counters) > PROCESSES_MAX:
             del self._counters[next(iter(self._counters))]
         for name, count in counters.items():
-            if count not in ("0", before[name]):  # a restart sets it back
+            if count not in ("0", before[name]):  # A restart resets the counter to 0.
                 self._removal = self._clock(), f"The server at {server.name} {_REMOVERS[name]}."
 
 
 def _is_tunnel(asked: Address, announced: Collection[Address]) -> bool:
-    """Whether the announced addresses are loopback ones that may be those of another machine."""
+    """Return whether we seem to reach the cluster through a tunnel, so its loopback addresses are remote."""
     hosts = ("localhost", "127.0.0.1", "::1") if asked.host == "localhost" else (asked.host,)
     is_announced = any(each.port == asked.port and each.host in hosts for each in announced)
     return bool(announced) and not is_announced and all(each.is_loopback for each in announced)
 
 
 def _address(member: NodeRow, asked: Endpoint) -> Address | None:
-    """Return the client address of a member, unless it can't be meant for this machine."""
+    """Return a member's client address, or None if the address is unusable from this machine."""
     with suppress(ConfigError):
         host, port, _ = address = parse_address(member.address)
-        if asked.tls is not None:  # the processes of a machine name only ports for cluster clients
+        # A multi-process machine announces only its TLS ports for cluster clients, so reuse the given port.
+        if asked.tls is not None:
             port = asked.address.port if member.machine else member.tls_port
         is_elsewhere = address.is_loopback and not asked.address.is_loopback
         if port and host.isprintable() and not (is_elsewhere or address.is_wildcard):

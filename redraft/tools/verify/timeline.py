@@ -1,9 +1,9 @@
-"""Latency, errors and outages over the time of a run, in memory that does not grow with it.
+"""Records latency, errors and outages during a verification run, in bounded memory.
 
-Time is divided into at most `BUCKETS_MAX` buckets; when they are used up, each two become one.  No check
-depends on anything here.
+Time is divided into at most `BUCKETS_MAX` buckets.  When they run out, adjacent pairs are merged.  No
+consistency check depends on this data.
 
-Shared by all threads of a run.
+All threads of a run share the timeline.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from redraft.tools.verify.calls import Call
 BUCKETS_MAX: Final = 240
 FIRST_BUCKET_S: Final = 0.125
 SLOW_S: Final = 0.5
-"""A call that takes longer has waited for something; so long without a write is an outage."""
+"""The latency above which a call counts as slow, and the shortest gap in writes that is an outage."""
 STEPS_PER_DOUBLING: Final = 8
 OUTAGES_MAX: Final = 20
-"""The longest ones are listed; all are counted."""
+"""The number of longest outages that the report lists.  All outages are counted."""
 ERRORS_MAX: Final = 50
 
 
 class State(Flag):
-    """What clients have met at an address."""
+    """The conditions that clients observed at an address during a time bucket."""
 
     SERVING = auto()
     SLOW = auto()
@@ -39,20 +39,19 @@ class State(Flag):
 
 
 class Outage(NamedTuple):
-    """A time in which no write was acknowledged at any address."""
+    """A period in which no write was acknowledged at any address."""
 
     start: float
     end: float
 
     @property
     def seconds(self) -> float:
-        """How long it lasted."""
         return self.end - self.start
 
 
 @dataclass
 class Errors:
-    """How often, and when, an address has failed with one text."""
+    """The count, first time and last time of one error message at one address."""
 
     first: float
     last: float = 0.0
@@ -60,14 +59,13 @@ class Errors:
 
 
 class Latencies(Counter[int]):
-    """Durations, counted in steps of 9%."""
+    """A logarithmic histogram of latencies, with buckets 9% apart."""
 
     def add(self, seconds: float) -> None:
-        """Count a duration."""
         self[round(STEPS_PER_DOUBLING * math.log2(max(seconds, 1e-6)))] += 1
 
     def percentile_ms(self, percent: float) -> float | None:
-        """Return the duration that this share does not exceed, None if there are none."""
+        """Return a latency percentile in milliseconds, or None if there are no samples."""
         rest = self.total() * percent / 100
         for step in sorted(self):
             rest -= self[step]
@@ -78,7 +76,7 @@ class Latencies(Counter[int]):
 
 @dataclass
 class Bucket:
-    """A stretch of time: the successful calls that ended in it, and the state of each address."""
+    """An interval of the timeline, with the latencies of its successful calls and each address's state."""
 
     latencies: Latencies = field(default_factory=Latencies)
     states: defaultdict[str, State] = field(default_factory=lambda: defaultdict(lambda: State(0)))
@@ -86,7 +84,7 @@ class Bucket:
 
 
 class Timeline:
-    """Read its fields after `finish`."""
+    """The latencies, errors and outages of a run.  The fields are complete only after `finish`."""
 
     def __init__(self, rate: float) -> None:
         self.bucket_s = FIRST_BUCKET_S
@@ -95,9 +93,12 @@ class Timeline:
         self.latencies = Latencies()
         self.outcomes = Counter[Outcome]()
         self.errors: dict[tuple[str, str], Errors] = {}
-        """By address and text."""
+        """Maps (address, error message) to the error's occurrences."""
         self.outage_min_s = max(SLOW_S, 50 / rate)
-        """At a low rate, chance alone leaves longer gaps between writes."""
+        """The shortest gap between writes that counts as an outage.
+
+        It grows at low rates, where long gaps occur by chance.
+        """
         self.outages: list[Outage] = []
         self.outage_count = 0
         self.outage_s = 0.0
@@ -107,7 +108,7 @@ class Timeline:
 
     @property
     def longest_outage_s(self) -> float:
-        """0 if there was none."""
+        """The duration of the longest outage, or 0 if there was none."""
         return max((outage.seconds for outage in self.outages), default=0.0)
 
     def add_call(self, call: Call) -> None:
@@ -128,7 +129,7 @@ class Timeline:
                 self._end_gap(call.end)
 
     def add_error(self, address: str, start: float, end: float, text: str) -> None:
-        """Record a call or an attempt to connect that has failed."""
+        """Record a failed call or connection attempt."""
         with self._lock:
             if self._is_finished:
                 return
@@ -144,7 +145,7 @@ class Timeline:
                 self._mark(address, now, now, state)
 
     def finish(self, now: float) -> None:
-        """End it at the end of the load."""
+        """Close the timeline when the load ends."""
         with self._lock:
             self._span(now, now)
             self._end_gap(now)

@@ -1,11 +1,11 @@
-"""Transfers: transactions move money between accounts, and audits read all accounts at one moment.
+"""The transfer workload: transactions move money between accounts, and audits read all accounts at once.
 
 An account is a list of entries such as `t7:-20`.  Unlike a balance, a list shows which transfers it contains
-and in which order, so even a transfer that was lost as a whole is found.  The keys have no `{tag}`: on a
+and in what order, so even the loss of a whole transfer is detected.  The keys have no `{tag}`, so on a
 sharded cluster a transfer spans groups.
 
-`redraft.tools.consistency.serializability` decides.  This file only looks for the shortest way to show a
-violation.
+`redraft.tools.consistency.serializability` does the checking.  This module then looks for the shortest proof
+of a violation.
 """
 
 from __future__ import annotations
@@ -23,14 +23,12 @@ ACCOUNTS: Final = 4
 
 
 class Transfers:
-    """A `Workload`."""
-
     def __init__(self, prefix: str) -> None:
         self.keys = [f"{prefix}account:{number}" for number in range(ACCOUNTS)]
         self._serial = itertools.count(1)
 
     def next_call(self, chance: Random) -> Call:
-        """Return an audit or a transfer; some transfers first read the account that pays."""
+        """Return a read of all accounts or a transfer.  Some transfers first read the paying account."""
         if chance.random() < 0.3:
             return self.last_reads()[0]
         source, target = chance.sample(self.keys, 2)
@@ -40,11 +38,11 @@ class Transfers:
         return Call((*reads, *writes), is_write=True)
 
     def last_reads(self) -> list[Call]:
-        """Return an audit."""
+        """Return one transaction that reads all accounts."""
         return [Call(tuple(("LRANGE", key, "0", "-1") for key in self.keys), is_write=False)]
 
     def check(self, calls: Sequence[Call]) -> Finding | None:
-        """Return why the transactions are not strictly serializable."""
+        """Return a violation of strict serializability in the transactions, or None."""
         history = [
             ObservedTransaction((*_reads(call), *_appends(call)), call.start, call.end, call.outcome)
             for call in calls

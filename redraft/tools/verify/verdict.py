@@ -1,6 +1,6 @@
-"""The result of a run, the rule that makes a verdict of it, and its wording for the terminal and the page.
+"""The result of a verification run, its verdict, and its wording for the terminal and the HTML report.
 
-A run has PASSED only if every check came to an end, found nothing, and had enough to look at.
+A run has PASSED only if every check completed, found no violation, and had enough operations to examine.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from redraft.tools.verify.servers import Server
 from redraft.tools.verify.timeline import Timeline
 
 CALLS_MIN: Final = 10
-"""Each workload needs so many successful writes, and as many successful reads."""
+"""The number of successful writes, and also of reads, that each workload needs for a run to pass."""
 SHARE_MIN: Final = 0.1
-"""This share of the calls must succeed, and this share of the time must be free of outages."""
+"""The minimum fraction of successful calls, and of time without outages, for a run to pass."""
 FINDINGS_MAX: Final = 6
 DOUBTS_MAX: Final = 6
 LINE_CHARACTERS: Final = 100
 
 
 class Verdict(Enum):
-    """The values are exit codes; 2 is that of wrong usage."""
+    """The verdict of `redraft verify`.  The values are exit codes, and 2 is reserved for usage errors."""
 
     PASSED = 0
     VIOLATED = 1
@@ -40,7 +40,7 @@ class Verdict(Enum):
 
 @dataclass
 class Tally:
-    """What the checks of a workload have seen."""
+    """The counts of checked operations and of violations for one workload."""
 
     writes: int = 0
     reads: int = 0
@@ -48,20 +48,20 @@ class Tally:
     is_in_doubt: bool = False
 
     def add(self, calls: Sequence[Call]) -> None:
-        """Count the successful ones of some calls."""
+        """Count the successful reads and writes among the given calls."""
         kinds = Counter(call.is_write for call in calls if call.is_ok)
         self.writes += kinds[True]
         self.reads += kinds[False]
 
     @property
     def is_enough(self) -> bool:
-        """Whether a check that has found nothing means something."""
+        """Whether enough operations succeeded for the absence of violations to be meaningful."""
         return min(self.writes, self.reads) >= CALLS_MIN
 
 
 @dataclass
 class Result:
-    """All that is known after a run."""
+    """The findings and measurements of a verification run."""
 
     prefix: str
     timeline: Timeline
@@ -69,12 +69,12 @@ class Result:
     began: datetime = field(default_factory=lambda: datetime.now(UTC))
     tallies: dict[str, Tally] = field(default_factory=lambda: {name: Tally() for name in WORKLOADS})
     findings: list[Finding] = field(default_factory=list)
-    """The first ones."""
+    """The first violations found, up to FINDINGS_MAX."""
     violations: int = 0
     doubts: list[str] = field(default_factory=list)
-    """Why something could not be checked."""
+    """The reasons why some checks were inconclusive."""
     cleanup: str = ""
-    """What became of the keys."""
+    """A message that says whether the run's keys were removed."""
 
     def add_finding(self, workload: str, found: Finding) -> None:
         """Record a violation."""
@@ -84,14 +84,14 @@ class Result:
             self.findings.append(found)
 
     def add_doubt(self, workload: str, sentences: str) -> None:
-        """Record that the run can't pass."""
+        """Record why a workload's check was inconclusive, which keeps the run from passing."""
         self.tallies[workload].is_in_doubt = True
         if sentences not in self.doubts and len(self.doubts) < DOUBTS_MAX:
             self.doubts.append(sentences)
 
     @property
     def verdict(self) -> Verdict:
-        """A violation stands whatever else is in doubt."""
+        """The run's verdict.  A proven violation takes priority over inconclusive checks."""
         if self.violations:
             return Verdict.VIOLATED
         return Verdict.INCONCLUSIVE if self.reservations() else Verdict.PASSED
@@ -112,11 +112,11 @@ class Result:
         return reasons
 
     def remarks(self) -> list[str]:
-        """Return what is known of the causes of the violations, and the reservations."""
+        """Return the likely causes of the violations, and any reasons why the run is inconclusive."""
         return [*filter(None, dict.fromkeys(found.context for found in self.findings)), *self.reservations()]
 
     def headline(self) -> str:
-        """Return the sentence that follows the verdict."""
+        """Return a one-sentence explanation of the verdict."""
         if self.verdict is Verdict.PASSED:
             return "No acknowledged write was lost, no read was stale, and every transaction was atomic."
         if self.verdict is Verdict.VIOLATED:
@@ -124,7 +124,7 @@ class Result:
         return "No violation was proved, but this run can't rule one out."
 
     def figures(self) -> list[tuple[str, str, str]]:
-        """Return the main figures, each with its name and a remark."""
+        """Return the run's main statistics as (name, value, remark)."""
         timeline = self.timeline
         outcomes, latency_ms = timeline.outcomes, timeline.latencies.percentile_ms
         run = f"in a run of {format_seconds(timeline.seconds)}"
@@ -149,12 +149,12 @@ class Result:
         ]
 
     def unreached(self) -> str:
-        """Return a sentence about the members that got no calls, if there are any."""
+        """Return a sentence that lists the discovered nodes that were never reached, or "" if none."""
         names = [each.name for each in self.servers if not (each.is_given or each.product)]
         return f"These nodes could not be reached directly from here: {', '.join(names)}." if names else ""
 
     def summary(self) -> dict[str, object]:
-        """Return the result for programs."""
+        """Return the result in the form that `--json` prints."""
         timeline = self.timeline
         return {
             "verdict": self.verdict.name.lower(),
@@ -172,7 +172,7 @@ class Result:
         }
 
     def lines(self) -> Iterator[str]:
-        """Yield the text for a terminal."""
+        """Yield the lines of the report for the terminal."""
         yield f"{self.verdict.name}: {self.headline()}"
         for number, found in enumerate(self.findings, 1):
             yield f"\n{number}. {found.title}"
@@ -195,12 +195,12 @@ class Result:
 
 
 def format_seconds(seconds: float) -> str:
-    """Return `1.4 s` or `12m 5s`."""
+    """Format a duration, as in `1.4 s` or `12m 5s`."""
     return f"{seconds:.1f} s" if seconds < 100 else format_duration(seconds)
 
 
 def format_span(call: Call) -> str:
-    """Return when a call began and ended."""
+    """Format a call's start and end times."""
     return f"{call.start:.4f} to {call.end:.4f} s"
 
 
