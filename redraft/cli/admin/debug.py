@@ -29,13 +29,13 @@ from redraft.base.errors import DirectoryError, RedraftError
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
-from redraft.cli.client.status_report import AT_ONCE_MAX, address_of, fetch_report
+from redraft.cli.client.status_report import CONCURRENT_QUERIES_MAX, address_of, fetch_report
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.startup.data_directory import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
 
 SLOW_COMMANDS_MAX: Final = 1024
-WHOLE_MAX: Final = 64
+FULL_STATUS_NODES_MAX: Final = 64
 """In clusters of more than this many nodes, only the first node contacted reports on the whole cluster.
 
 The other nodes report only their own replicas.
@@ -114,7 +114,7 @@ class _Bundle:
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._limiter = trio.CapacityLimiter(CONCURRENT_QUERIES_MAX)
         self.files = {
             "about.txt": f"made at {datetime.now(UTC):%FT%TZ} by redraft {__version__}, "
             f"Python {platform.python_version()}, {platform.platform()}\n"
@@ -139,7 +139,7 @@ class _Bundle:
                 is_brief = (
                     row.id != report.node
                     and report.semantics >= RELEASE_0_3
-                    and len(report.nodes) > WHOLE_MAX
+                    and len(report.nodes) > FULL_STATUS_NODES_MAX
                 )
                 nursery.start_soon(self._add_node, row.id, address_of(report, row, address), is_brief)
 

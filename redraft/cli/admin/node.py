@@ -136,11 +136,13 @@ def pending_drain(report: Report, nodes: Collection[int]) -> str:
         return ""
     in_progress = f", group {moving} moving" if moving else ""
     where = f"{plural(len(nodes), 'node')} {format_numbers(list(nodes))}"
-    stuck = "" if moving or not _lacks_takers(report, nodes) else "; no other node can take more: add a node"
+    stuck = (
+        "" if moving or not _is_drain_stuck(report, nodes) else "; no other node can take more: add a node"
+    )
     return f"{counted(left, 'replica')} left on {where}{in_progress}{stuck}"
 
 
-def _lacks_takers(report: Report, nodes: Collection[int]) -> bool:
+def _is_drain_stuck(report: Report, nodes: Collection[int]) -> bool:
     """Return whether a drain is stuck because all eligible nodes already host each group left to move."""
     staying = {row.id for row in report.nodes if not (row.id in nodes or row.draining or row.leaving)}
     left = [group for group in report.groups if any(voter in nodes for voter in group.voters)]

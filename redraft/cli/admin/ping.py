@@ -27,7 +27,7 @@ class Answer(Verdict, frozen=True):
     processes: int = 1
 
 
-class NeverError(RedraftError):
+class PermanentCheckError(RedraftError):
     """A health check failed permanently, so waiting would not help."""
 
     exit_code = 3
@@ -98,7 +98,7 @@ def _conclusion(answer: Answer, address: Address, check: Check) -> str:
     """Return the message for a health check that passed, or raise an error if the check failed."""
     subject = f"{'machine' if answer.processes > 1 else 'node'} at {address.client}"
     if answer.is_final:
-        raise NeverError(f"The {subject} is never {check.goal}: {answer.reason}.")
+        raise PermanentCheckError(f"The {subject} is never {check.goal}: {answer.reason}.")
     if answer.reason:
         raise NoAnswerError(f"The {subject} is running but not {check.goal}: {answer.reason}.")
     if answer.processes > 1:

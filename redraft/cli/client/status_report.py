@@ -16,7 +16,7 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.tools.status import NodeRow, Report
 
 OTHERS_TIMEOUT_S: Final = 1.0
-AT_ONCE_MAX: Final = 64
+CONCURRENT_QUERIES_MAX: Final = 64
 """The number of nodes that a CLI command queries concurrently."""
 
 
@@ -56,7 +56,7 @@ async def fetch_others(
     reports: list[Report] = []
     errors: dict[int, NoAnswerError] = {}
     words = ("REDRAFT", "STATUS", "OWN") if report.semantics >= RELEASE_0_3 else ("REDRAFT", "STATUS")
-    limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+    limiter = trio.CapacityLimiter(CONCURRENT_QUERIES_MAX)
 
     async def fetch_one(row: NodeRow) -> None:
         async with limiter:

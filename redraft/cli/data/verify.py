@@ -149,16 +149,16 @@ def _endpoints(texts: Sequence[str], timeout_s: float) -> list[Endpoint]:
             endpoint = node_endpoint(parse_address(own), timeout_s)
             # Unless --node-dir was given, use a login that is valid on all nodes.
             login = endpoint.login_elsewhere if is_default["node_dir"] else endpoint.login
-            return [_of_run(dataclasses.replace(endpoint, login=login or ()))]
+            return [_with_password_file(dataclasses.replace(endpoint, login=login or ()))]
         names = dict.fromkeys(address.client for text in texts for address in parse_addresses(text))
         if not 1 <= len(names) <= IN_USE_MAX:
             raise ConfigError(f"--at needs between 1 and {IN_USE_MAX} addresses.")
-        return [_of_run(node_endpoint(parse_address(name), timeout_s)) for name in names]
+        return [_with_password_file(node_endpoint(parse_address(name), timeout_s)) for name in names]
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
 
 
-def _of_run(endpoint: Endpoint) -> Endpoint:
+def _with_password_file(endpoint: Endpoint) -> Endpoint:
     """Adapt an endpoint to reread the local user's password, which changes if the node restarts."""
     given = given_credentials(endpoint.address)
     directory = given.directory if given and endpoint.login[:1] == (given.user,) else None

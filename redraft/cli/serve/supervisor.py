@@ -59,7 +59,7 @@ from redraft.node.transport.listening import close_listener, listen_unix, reserv
 
 RESTART_FIRST_S: Final = 0.1
 RESTART_LAST_S: Final = 30.0
-STEADY_S: Final = 10.0
+BACKOFF_RESET_S: Final = 10.0
 """A process's restart backoff is reset once it has served for this many seconds."""
 _PINNED: Final = ("listen", "dir", "processes")
 """The settings that keep their original values when a restarted process rereads the config file."""
@@ -157,7 +157,7 @@ class _Process(ChildProcess):
             self.tell(order.encode())
 
     @property
-    def is_no_sponsor(self) -> bool:
+    def cannot_sponsor(self) -> bool:
         """Whether siblings can't join through this process, because it is removed, failing or joining."""
         return self.last_word == REMOVED or bool(self.failure) or (self.is_new and not self.machine)
 
@@ -198,7 +198,7 @@ class Supervisor:
             await background.start(self._take_signals)
             if stop_with_stdin:
                 background.start_soon(self._stop_with_stdin)
-            background.start_soon(self._direct)
+            background.start_soon(self._send_orders)
             async with trio.open_nursery() as nursery:
                 for process in self._processes:
                     nursery.start_soon(self._keep_running, process)
@@ -214,11 +214,11 @@ class Supervisor:
         pause_s = RESTART_FIRST_S
         while await self._may_start(process):
             code = await self._run_once(process)
-            if process.machine and trio.current_time() - process.serving_since_s >= STEADY_S:
+            if process.machine and trio.current_time() - process.serving_since_s >= BACKOFF_RESET_S:
                 pause_s = RESTART_FIRST_S
             process.machine = ""
             if process.last_word == REMOVED:
-                process.removed = not await self._makes_room(process)
+                process.removed = not await self._clean_up_removed(process)
             elif process.last_word == RETIRED:
                 for each in self._processes:
                     each.waits = False  # If no member is left, process 0 may now start without a sponsor.
@@ -322,7 +322,7 @@ class Supervisor:
         process.tell(msgspec.json.encode(assignment))
         return trio.lowlevel.FdStream(ours)
 
-    async def _makes_room(self, process: _Process) -> bool:
+    async def _clean_up_removed(self, process: _Process) -> bool:
         """Delete a removed process's directory if the supervisor wanted the process to leave.
 
         Return whether a new node should start under the same process number.
@@ -346,7 +346,7 @@ class Supervisor:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _direct(self) -> None:
+    async def _send_orders(self) -> None:
         """Send any necessary `stop` and `leave` orders whenever the state of a process changes."""
         while True:
             if not self._stop.is_set():
@@ -358,7 +358,7 @@ class Supervisor:
                     self.stop("no process can serve")
             for process in self._processes:
                 sponsor = process.sponsor
-                lost_sponsor = sponsor is not None and sponsor.is_no_sponsor
+                lost_sponsor = sponsor is not None and sponsor.cannot_sponsor
                 if self._stop.is_set() or (lost_sponsor and not process.machine):
                     process.order(STOP)
             if not self._stop.is_set():

@@ -79,7 +79,7 @@ UNSENT_BYTES_MAX: Final = 16 * MIB
 """The total bytes of log to buffer before uploading to a bucket, whose objects can't be appended to."""
 RESTARTS_MAX: Final = 3
 """The number of times a group's copy may restart because its snapshot or log was gone or damaged."""
-GROWTHS_MAX: Final = 16
+GROWTH_RESTARTS_MAX: Final = 16
 """The number of additional times a group's copy may restart because the node's store had to grow.
 
 A B+ tree's memory map grows several-fold each time, so a copy eventually finishes however much clients write.
@@ -544,7 +544,7 @@ class _Download:
         self._discard(group)
         has_grown = NO_ROOM in why
         self._restarts[group, has_grown] += 1
-        if self._restarts[group, has_grown] > (GROWTHS_MAX if has_grown else RESTARTS_MAX):
+        if self._restarts[group, has_grown] > (GROWTH_RESTARTS_MAX if has_grown else RESTARTS_MAX):
             raise BackupError(why)
         log.warning("Copying group %d again. %s", group, why)
         raise UnavailableError(why)

@@ -44,7 +44,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 MEMORY_BYTES_MAX: Final = 192 * MIB
 """The memory budget for the keys of all open groups of a backup."""
-ENGINE_MEMORY_SHARE: Final = 6
+ENGINE_MEMORY_FACTOR: Final = 6
 """The maximum memory use of a disk engine, as a multiple of its memtable's size."""
 ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
 _NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
@@ -116,7 +116,7 @@ class BackupState:
             return stack.enter_context(closing(HashEngine()))
         directory = self._work_directory or default_work_directory()
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
-        memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
+        memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_FACTOR // sharers, ENGINE_MEMORY_BYTES_MIN)
         return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
 
     def new_groups(self) -> list[GroupRecord]:

@@ -56,7 +56,7 @@ ATOMIC_BYTES_MAX: Final = 16 * MIB
 """The largest difference between a standby and a backup that is attempted as a single transaction."""
 PAUSE_S_MAX: Final = 60.0
 """The upper limit of the backoff between attempts to resynchronize a standby from a new backup."""
-COMPLAINT_S: Final = 30.0
+OUTAGE_REPORT_INTERVAL_S: Final = 30.0
 """The minimum interval between messages about an outage."""
 
 
@@ -97,7 +97,7 @@ class _Follower:
         self.writer = Writer(standby, self._complain)
 
     def _complain(self, error: RedraftError) -> None:
-        if time.monotonic() - self._complained_at >= COMPLAINT_S:
+        if time.monotonic() - self._complained_at >= OUTAGE_REPORT_INTERVAL_S:
             self._complained_at = time.monotonic()
             self._reporter.say(f"{error} Trying again.")
 

@@ -84,7 +84,7 @@ class Step(NamedTuple):
         return [int(self.words[at]) for at in row.databases(self.words)] if row and row.databases else []
 
 
-class _Load:
+class _TransactionBudget:
     """Tracks whether a growing list of commands still fits into one transaction."""
 
     def __init__(self, sizes: dict[Key, int]) -> None:
@@ -257,7 +257,7 @@ class Follower:
             steps = list(self._without_moves(steps))
         sizes = self._sizes(steps) if any(step.combines_keys for step in steps) else {}
         for transaction in _transactions(steps, sizes):
-            if _Load(sizes).add(transaction).fits:
+            if _TransactionBudget(sizes).add(transaction).fits:
                 self._commit(transaction)
             else:
                 [step] = transaction
@@ -356,16 +356,16 @@ def _transactions(steps: list[Step], sizes: dict[Key, int]) -> Iterator[list[Ste
 
     A command that never fits is yielded alone.
     """
-    if _Load(sizes).add(steps).fits:
+    if _TransactionBudget(sizes).add(steps).fits:
         yield steps
         return
     run: list[Step] = []
-    load = _Load(sizes)
+    load = _TransactionBudget(sizes)
     for block in _blocks(steps):
-        for unit in [block] if _Load(sizes).add(block).fits else [[step] for step in block]:
+        for unit in [block] if _TransactionBudget(sizes).add(block).fits else [[step] for step in block]:
             if not load.add(unit).fits and run:
                 yield run
-                run, load = [], _Load(sizes).add(unit)
+                run, load = [], _TransactionBudget(sizes).add(unit)
             run += unit
     yield run
 

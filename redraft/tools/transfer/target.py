@@ -103,7 +103,7 @@ class PositionKey:
 
     def position(self) -> Position | None:
         """Return the stored progress of the unfinished import or standby, or None if there is none."""
-        if self._has_namesake():
+        if self._has_name_conflict():
             return None
         [stored] = self.client.call_in(0, [("HGET", self._name, "position")])
         try:
@@ -113,7 +113,7 @@ class PositionKey:
                 f"The key {self._name.decode()} does not contain a valid import position. {START_AGAIN}"
             ) from None
 
-    def _has_namesake(self) -> bool:
+    def _has_name_conflict(self) -> bool:
         """Return whether an ordinary user key has the name of the import's position key."""
         exists, owner = self.client.pipeline_in(0, [("EXISTS", self._name), ("HGET", self._name, "owner")])
         return exists == 1 and not _is_owner(owner)
@@ -214,7 +214,7 @@ class Target(PositionKey):
     def sizes(self) -> dict[int, int]:
         """Return the exact key count of each non-empty database, excluding the import's position key."""
         sizes = {each: self.client.call_in(each, [("DBSIZE",)])[0] for each in self.databases}
-        if not self._has_namesake():
+        if not self._has_name_conflict():
             sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
         return {database: size for database, size in sizes.items() if size}
 
@@ -265,7 +265,7 @@ class Target(PositionKey):
         """
         if flush:
             self.check_permissions([*map(str.split, _LOADING_COMMANDS.split("|"))])
-        if has_namesake := self._has_namesake():
+        if has_name_conflict := self._has_name_conflict():
             if not flush:
                 raise TransferError(f"An import needs the cluster's key {POSITION_KEY.decode()}: rename it.")
         else:
@@ -274,12 +274,12 @@ class Target(PositionKey):
         try:
             self.client.call_in(0, [restore])
         except RefusedError as error:
-            if not has_namesake and self.position() is None:
+            if not has_name_conflict and self.position() is None:
                 self.finish()
             raise TransferError(
                 f"The cluster rejected the function libraries, so nothing was changed. {error}"
             ) from None
-        if has_namesake:
+        if has_name_conflict:
             self.client.call_in(0, [("DEL", POSITION_KEY)])
             self.claim()
         for reply in self.commit(position, [("FLUSHALL",)] if flush else []):
@@ -309,7 +309,7 @@ class Target(PositionKey):
                 self.client.call("RENAME", self.spare_name, POSITION_KEY)
 
         self.client.retry(rename)
-        if not self._has_namesake():
+        if not self._has_name_conflict():
             self.client.call_in(0, [("DEL", POSITION_KEY)])
 
 

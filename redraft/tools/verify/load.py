@@ -24,9 +24,9 @@ from redraft.tools.verify.timeline import State, Timeline
 CLIENTS_PER_ADDRESS: Final = 4
 BURST_CALLS: Final = 4
 RECONNECT_S: Final = 0.2
-UNUSED_S: Final = 2.0
+UNREACHED_RETRY_S: Final = 2.0
 """The interval between attempts to connect to a discovered address that has never responded."""
-LOOK_S: Final = 5.0
+REFRESH_INTERVAL_S: Final = 5.0
 """The interval between INFO checks of each server, and between refreshes of the cluster's member list."""
 
 
@@ -75,12 +75,12 @@ class Load:
                 elif looks or (is_reachable and not connection.is_open):
                     self._greet(server, connection)
                 if looks and connection.is_open:
-                    look_at = self._clock() + LOOK_S
+                    look_at = self._clock() + REFRESH_INTERVAL_S
                     self._discover(server, connection)
                 if connection.is_open:
                     self._call(server, connection)
                 if not connection.is_open:
-                    self._stopped.wait(UNUSED_S if is_scout and not is_reachable else RECONNECT_S)
+                    self._stopped.wait(UNREACHED_RETRY_S if is_scout and not is_reachable else RECONNECT_S)
         except BaseException as crash:  # noqa: BLE001 - the run raises it again
             self.crash = crash
         finally:
@@ -98,7 +98,7 @@ class Load:
 
     def _discover(self, server: Server, connection: Connection) -> None:
         if self._discovers and server.is_redraft and self._clock() >= self._discover_at:
-            self._discover_at = self._clock() + LOOK_S
+            self._discover_at = self._clock() + REFRESH_INTERVAL_S
             self.start(self._servers.discover(server, connection))
 
     def _call(self, server: Server, connection: Connection) -> None:

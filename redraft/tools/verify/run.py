@@ -166,7 +166,7 @@ class Run:
 
     def _write_markers(self) -> None:
         for key in self._markers.keys:
-            if not self._insist(self._markers.write(key), self._marker_writes, self._markers):
+            if not self._retry_call(self._markers.write(key), self._marker_writes, self._markers):
                 raise TransferError(f"The servers do not accept writes. The last error was: {self._failure}")
 
     def _require_one_database(self, servers: Sequence[Server]) -> None:
@@ -199,7 +199,7 @@ class Run:
     def _check(self, name: str, workload: Workload, calls: Sequence[Call], since: float) -> bool:
         """Read a workload's final state and check its history.  Return whether the check found no problem."""
         history, result = list(calls), self.result
-        if not all(self._insist(read, history) for read in workload.last_reads()):
+        if not all(self._retry_call(read, history) for read in workload.last_reads()):
             result.add_doubt(
                 name,
                 "The servers did not come back in time for the final reads, so lost writes may have gone "
@@ -262,7 +262,7 @@ class Run:
                     yield self._connection
             time.sleep(RECONNECT_S)
 
-    def _insist(self, call: Call, history: list[Call], writer: Registers | None = None) -> bool:
+    def _retry_call(self, call: Call, history: list[Call], writer: Registers | None = None) -> bool:
         """Retry a call until it succeeds or time runs out, and return whether it was answered.
 
         Each attempt is a new call.  All attempts except failed reads are added to `history`.
