@@ -177,7 +177,7 @@ ANY_PROCESS_WILL_DO = re.compile(
     | (cluster|command|module)\|.* | .*\|help | lolwut | time | p?sync | replconf
     | memory\|(doctor|malloc-stats|purge) | (eval|evalsha|fcall)(_ro)?
     | (script|function)\|(delete|dump|exists|flush|list|load|restore|show)
-    | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|status)""",
+    | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|standby|status)""",
     re.VERBOSE,
 )
 """These concern the cluster or the connection, or only tools that choose their process send them."""
