@@ -23,8 +23,10 @@ from tests.server.harness import Site
 ALL = [row for command in COMMANDS for row in (command, *command.subcommands)]
 OF_MODULES = {row.name for row in ALL if b"." in row.name}
 """Neither oracle has modules."""
-NEWER = {row.name for row in ALL if tuple(map(int, row.since.split("."))) >= (7, 2)} - OF_MODULES - OWN
-LATER = OWN | OF_MODULES | NEWER
+OURS = OWN | set()
+"""The commands that only redraft has: those of administrators, and any that are added to this set."""
+NEWER = {row.name for row in ALL if tuple(map(int, row.since.split("."))) >= (7, 2)} - OF_MODULES - OURS
+LATER = OURS | OF_MODULES | NEWER
 """Not in Redis 7.0."""
 ARITIES_BEFORE = {b"zrank": 3, b"zrevrank": 3}
 """WITHSCORE came with 7.2."""
