@@ -93,8 +93,8 @@ bool parse_ranks(const collection *c, const slice *args, uint64_t *first, uint64
 bool find_member(const collection *c, slice member, slice *found_value);
 /* Execute HDEL or SREM, or ZREM on a packed sorted set. */
 PyObject *delete_members(batch *b, const value *v, const slice *members, int count);
-/* `rows_reply` replies with the members, the values or both of `count` rows.  It declines a reply so long
- * that the Python handler might build it in slices.
+/* `rows_reply` replies with the members, the values or both of `count` rows.  It declines any reply that the
+ * Python handler might build in slices.
  */
 enum { MEMBERS = 1, VALUES = 2 };
 PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t count, int step, int parts);

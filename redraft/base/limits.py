@@ -29,7 +29,7 @@ PROCESSES_MAX: Final = 128
 GROUPS_MAX: Final = 16384
 """The maximum number of Raft groups, which is one per slot."""
 NODES_MAX_0_2: Final = 64
-"""The node limit until the cluster enables release 0.3's behavior.  GROUPS_MAX_0_2 applies just as long."""
+"""The node limit until the cluster enables release 0.3's behavior.  GROUPS_MAX_0_2 is the group limit."""
 GROUPS_MAX_0_2: Final = 1024
 GROUP_ID_MAX: Final = 0xFFFE
 """The highest group id.  Ids are never reused and take 16 bits on the wire, where 0xFFFF means none."""
@@ -306,7 +306,10 @@ TICK_MS: Final = 20
 APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16
-"""The number of expired fields that a command removes from a large hash when it comes across them."""
+"""The number of expired fields that a command removes from a large hash when it comes across them.
+
+A packed hash loses all its expired fields at once.
+"""
 EXPIRE_KEYS_MAX: Final = 1000
 """The most keys and hash fields that one expiry log entry removes."""
 EXPIRE_KEYS_ON_DISK: Final = 100

@@ -41,7 +41,10 @@ def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now
 
 
 def may_restore(state: State, index: int, configuration: Configuration) -> bool:
-    """Return whether a snapshot is new enough to restore without losing acknowledged entries."""
+    """Return whether a snapshot can be restored without losing acknowledged entries.
+
+    A leader restores none, and an uninitialized replica only a snapshot that lists it as a member.
+    """
     if state.is_uninitialized:
         return index >= state.commit_index and state.node_id in configuration.nodes
     return state.role is not Role.LEADER and (index > state.commit_index or 0 < state.stalled_index <= index)

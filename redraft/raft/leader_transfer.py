@@ -12,7 +12,7 @@ from redraft.raft.state import State
 
 
 def begin_transfer(state: State, target: int, now_ms: float) -> None:
-    """Start to transfer leadership to `target`, which must be a voter in the newest configuration."""
+    """Start to transfer leadership to `target`, which must be another voter in the newest configuration."""
     assert target in state.progress
     assert target in state.configuration.voters
     state.transferring_to = target

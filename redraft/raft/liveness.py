@@ -210,9 +210,10 @@ class Liveness:
         return state.acked_round if state is not None and state.supporters.get(group) == term else 0
 
     def quorum_contact_ms(self, group: int, configuration: Configuration) -> float:
-        """Return the start time of the latest round that a quorum of followers answered, or NEVER_MS.
+        """Return the start time of the latest round in which a quorum confirmed this leader, or NEVER_MS.
 
-        Leases and CheckQuorum are measured from it.  It is infinite for the only voter of a group.
+        The quorum consists of this node and the peers that support its term.  Leases and CheckQuorum are
+        measured from this time.  It is infinite for the only voter of a group.
         """
         term = self._led.get(group)
         if term is None:
@@ -275,7 +276,7 @@ class Liveness:
         return self._busy
 
     def quorum_alive_ms(self, group: int, configuration: Configuration) -> float:
-        """Return when a quorum of followers last answered a heartbeat or reported being busy.
+        """Return when a quorum, counting this leader, last answered a heartbeat or reported being busy.
 
         Only CheckQuorum may use this, because a busy follower has confirmed nothing.  A voter may have become
         busy before it could support a new leader, so it counts unless it has withdrawn its support.

@@ -108,7 +108,10 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, gc=False):
 RaftMessage: TypeAlias = RequestVote | VoteReply | AppendEntries | AppendReply | TimeoutNow
 """Messages handled by `Raft.step`."""
 SnapshotMessage: TypeAlias = InstallSnapshot | InstallSnapshotReply
-"""Messages handled by the driver, which asks `Raft.on_install_snapshot` and its counterpart for the reply."""
+"""The snapshot transfer messages, which the driver handles.
+
+It first passes each to `Raft.on_install_snapshot` or `Raft.on_install_snapshot_reply`.
+"""
 
 # ---- a pair of nodes (liveness.py) ----
 

@@ -99,7 +99,7 @@ class Progress:
 
     @property
     def knows_removal(self) -> bool:
-        """Whether the follower has the configuration that removed it and knows that it is committed."""
+        """Whether the follower knows that the configuration that removed it is committed."""
         return 0 < self.removed_index <= min(self.match_index, self.sent_commit)
 
     def _empty_window(self) -> None:
@@ -114,7 +114,7 @@ class Progress:
         self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """Record that the follower's log is durable up to `index`, and return whether that is news."""
+        """Record that the follower's log is durable up to `index`.  Return whether match_index advanced."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:
             self.inflight_bytes -= inflight.popleft()[1]

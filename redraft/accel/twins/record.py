@@ -1,22 +1,23 @@
 """The log's record format: its grammar and its code in Python, the specification of native/record.c.
 
-Defines the layout of batches and records (docs/internals/log.md describes it in prose), and knows neither
-files nor the meaning of entries.  Numbers are little-endian; `crc(from, bytes)` is CRC-32C continued from
-`from`.
+This module defines the layout of batches and records, and knows nothing about files or the meaning of
+entries.  docs/internals/log.md explains the design.  Numbers are little-endian, and `crc(from, bytes)` is
+CRC-32C continued from `from`.
 
     segment  = segment header (redraft/storage/wal/segment_format.py), batch*, zeros
     batch    = batch header, record{count}, zeros up to a multiple of 8
     batch header (40 bytes)
          0 u32 crc       crc(seed of the segment, header[4:40])
-         4 u32 chain     the previous checksum: of the last record of the previous batch, the seed at first
+         4 u32 chain     crc of the previous batch's last record, or of that batch if it has no records;
+                         the seed in the first batch of each segment
          8 u64 sequence  1, 2, 3, … over the whole log
         16 u64 durable   the last sequence that was durable when this batch was written; < sequence
         24 u64 length    bytes of the batch after this header
-        32 u32 count     number of records; a batch with 0 only states what is durable
+        32 u32 count     number of records, at most 16,384; a batch with 0 only states what is durable
         36 u32 magic     "RRDB"
     record   = record header, data
     record header (40 bytes)
-         0 u32 crc       crc(previous checksum, header[4:40]); the previous one of the first is the batch's
+         0 u32 crc       crc(crc of the previous record, header[4:40]); the first uses the batch's crc
          4 u32 data crc  crc(seed of the segment, header[8:40] data), so that a record can be checked alone
          8 u32 length    bytes of the data
         12 u32 group

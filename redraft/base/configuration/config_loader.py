@@ -128,8 +128,8 @@ def user_lines_in(path: Path) -> tuple[Directive, ...]:
 def read_secret(path: Path) -> str:
     """Read the cluster secret from a file, stripping white space.  May raise ConfigError.
 
-    A byte-order mark is kept, because release 3bb590a treats it as part of the secret.  The handshake accepts
-    the secret with or without the mark (`redraft.node.transport.handshake`).
+    A byte-order mark is kept, because release 0.1 treats it as part of the secret.  The handshake accepts the
+    secret with or without the mark (`redraft.node.transport.handshake`).
     """
     secret = read_text(path, "The cluster secret file", keep_mark=True).strip()
     if not secret.removeprefix(codecs.BOM_UTF8.decode()):

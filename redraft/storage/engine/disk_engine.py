@@ -2,7 +2,7 @@
 
 The cache is a table like that of the engine in memory (`native/engine/cache.h`), so commands run in C here
 too.  It holds some of the keys, and a collection either whole or not at all.  A new collection is cached, and
-an evicted one is loaded again when it is used often.
+an evicted one is loaded again when it is used often.  Without the C extension this cache is always empty.
 
 Writes go through to the memtable, so they cost what they cost in memory.  A checkpoint writes the memtable to
 the store in one batch, with the metadata that apply needs to continue from that log entry.  So the store
@@ -221,7 +221,7 @@ class DiskEngine(LayeredStore, Engine):
         for table in filter(None, (self.table, self._memtable, self._immutable)):
             for slot in deleted:
                 table.delete_slot(slot)
-        # A deleted slot may use the ids of its collections again.
+        # Collection ids may be reused after their slot has been deleted.
         for by_place in (self._copies, self._immutable_copies, self.member_cache.collections):
             for place in [place for place in by_place if place[0] in deleted]:
                 del by_place[place]

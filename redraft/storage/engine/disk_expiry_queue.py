@@ -138,7 +138,7 @@ class DiskExpiryQueue(ExpiryQueue):
                 self._heads.clear()
 
     def _lower_bound(self, entry: Entry) -> None:
-        """Lower the bound of a slot if a new deadline comes before it."""
+        """Lower a slot's bound on its expiry times, if a new expiry time is earlier."""
         slot = entry[1]
         bound = self._bounds.get(slot)
         if bound is None or entry < bound:

@@ -127,9 +127,9 @@ class HashEngine(Engine):
 
 
 class ClonedView:
-    """Implements `redraft.storage.engine.interface.ReadView` on a clone of the table.
+    """Implements `redraft.storage.engine.interface.ReadView` on a copy-on-write clone of the table.
 
-    It deletes what it has read from the clone, so that the engine no longer has to copy it before a write.
+    Data is dropped from the clone once it has been read, so that later writes no longer have to copy it.
     """
 
     __slots__ = ("_number", "_rank", "_slots", "table")

@@ -182,7 +182,7 @@ class MemberMap(ABC):
     def scan(self, low: bytes, names_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
         """Return names from `low` on with their values, and the name to continue from (None at the end).
 
-        Use this to read a whole collection in steps while it is being modified.
+        Use this for a one-time pass over a whole collection, which may be modified between calls.
         """
         names, values, rest = self.slice((low, None), names_max, bytes_max)
         return list(zip(names, values, strict=True)), rest[0] if rest is not None else None

@@ -278,9 +278,9 @@ class StoreReader:
             return None
 
     def read_or_postpone(self, read: Callable[[], T]) -> T | None:
-        """Call `read`.
+        """Call `read` for one slice of a long read, which may be postponed until its data is fetched.
 
-        If `may_postpone` is set, a cache miss clears it, sets `postponed` and returns None.
+        If `may_postpone` is set, a cache miss clears that flag, sets `postponed` and returns None.
         """
         if not self.may_postpone:
             return read()

@@ -9,6 +9,7 @@
              | letter flags id size bytes more a collection ("h" hash, "l" list, "s" set, "z" sorted set,
                                                "x" stream): flags 1 byte, three numbers of 8 bytes
              | "b" as for a collection         a long string, whose pieces are the members
+             | "f" as for a collection         a Bloom filter (`redraft.commands.bloom.bloom_filter`)
              | "H" count {len field len value} a packed hash, in the order of insertion
              | "S" count {len member}          a packed set, in the order of insertion
              | "I" count {integer}             a packed set of integers (8 bytes, signed), ascending

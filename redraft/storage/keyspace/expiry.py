@@ -21,7 +21,10 @@ def is_expired(keyspace: Keyspace, slot: int, key: bytes, now_ms: int) -> bool:
 
 
 def is_alive(keyspace: Keyspace, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
-    """Return whether a stored key still exists at `now_ms`.  Listings skip other keys without a log entry."""
+    """Return whether a stored key is still unexpired at `now_ms`.
+
+    Commands that list keys can simply omit an expired key, without waiting for a log entry to remove it.
+    """
     if next_expiry_of(record) > now_ms:
         return True
     if has_expired(record, now_ms):

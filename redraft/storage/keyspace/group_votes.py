@@ -56,7 +56,10 @@ class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
 
 
 def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes] | None]:
-    """Return the slots and keys that branches lock, with duplicates.  Keys of None mean whole slots."""
+    """Return the slots and keys that branches lock, possibly with duplicates.
+
+    The keys are None if whole slots are locked.
+    """
     slots: list[int] = []
     keys: list[bytes] = []
     whole_slots = False
@@ -297,7 +300,7 @@ class GroupVotes:
         votes: list[tuple[TransactionId, object]] = []
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
-            # A vote without terms has the same bytes as in older releases, whose digests must agree.
+            # Omit `terms` if it is None, so that the vote's bytes and digest match those of older releases.
             votes.append((transaction_id, vote if vote.terms else msgspec.structs.astuple(vote)[:-1]))
             size += len(msgspec.msgpack.encode(vote))
             if size > PART_BYTES:

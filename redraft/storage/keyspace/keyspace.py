@@ -183,7 +183,7 @@ class Keyspace:
         self.now_ms = 0
         self.writing = False
         self.expired_keys = 0
-        """The replicated count of keys removed by active expiry, and with `counts_expired` by commands."""
+        """The replicated count of expired keys.  It includes lazy expiry only if `counts_expired` is set."""
         self.expired_fields = 0
         """The replicated count of expired hash fields that have been removed."""
         self.counts_expired = False
@@ -322,10 +322,11 @@ class Keyspace:
         return sum(map(self.engine.slot_size, slots))
 
     def drop_slots(self, slots: Sequence[int], known: Sequence[int] = ()) -> None:
-        """Delete all keys of owned slots at once; this cannot be undone.
+        """Delete all keys of the given owned slots at once, which cannot be undone.
 
-        `known` may give the number of keys, of keys with a deadline, and of bytes.  It is needed only while
-        `weights` are not known: if it is missing then, or its first number is wrong, the keys are counted.
+        `known` may give the slots' (keys, expiring keys, bytes).  It is needed only if the per-slot sizes in
+        `weights` are unknown.  In that case the keys are scanned if `known` is missing or has the wrong key
+        count.
         """
         size_of = self.engine.slot_size
         sizes = {slot: size for slot in slots if (size := size_of(slot))}

@@ -30,7 +30,7 @@ Ranges = list[tuple[int, int]]
 
 
 class SplitPoint(msgspec.Struct, frozen=True, array_like=True):
-    """The entry that begins a split in place, and what the new group inherits as of it."""
+    """The log entry that begins a split in place, and the state that the new group inherits at that entry."""
 
     index: int
     term: int

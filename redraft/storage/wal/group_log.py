@@ -236,7 +236,7 @@ class GroupLog:
         self._cached[gone : gone + count] = [_EVICTED] * count
         gone += count
         if gone > len(self._cached) // 2:
-            # Deleting costs time for each remaining entry, so it waits until half of the list is evicted.
+            # Deleting from the front of a list moves all other items, so wait until half of them are evicted.
             del self._cached[:gone]
             gone = 0
         self._evicted = gone

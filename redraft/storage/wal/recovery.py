@@ -338,7 +338,7 @@ class Recovery:
             self._files.remove(self._directory / segment_name(number))
 
     def _find_witness(self, position: int, offset: int) -> str:
-        """Return where a segment records the first missing batch as durable, or an empty string."""
+        """Return the location of a batch header that proves the first missing batch durable, or ""."""
         header, step = self._headers[position], self._options.read_bytes
         name, bound = segment_name(header.number), self._bound(position)
         fd = self._files.open(self._directory / name)
