@@ -193,7 +193,10 @@ class Node(NodeParts):
         return self.requests.drained and self.context.transactions.idle
 
     def hand_over(self) -> bool:
-        """Transfer all leaderships to live voters for a graceful stop.  Return True once none is left."""
+        """Transfer leaderships to live voters for a graceful stop.
+
+        Return True once no group is left that another voter could take over.
+        """
         if not self.context.stopping:
             self.context.stopping = True
             self.heartbeat.open_round()  # Announce the stop, so that peers don't transfer leadership back.

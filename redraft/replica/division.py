@@ -3,7 +3,8 @@
 The result is the same for any state of the parent between the split's BEGIN and END entries, and the parent
 is not modified.  The child gets the keys of its slots and their counts, and the parent's index, clock,
 semantics version and last collection id as of BEGIN.  It gets no sessions, transaction votes or WATCH
-history, because those refer to the parent.  See docs/internals/splits.md.
+history, because those refer to the parent.  Scripts and functions are unaffected, because they live in the
+topology group.  See docs/internals/splits.md.
 """
 
 from __future__ import annotations

@@ -289,7 +289,7 @@ class FrontEnd(Services):
                 return (
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
                 )
-            # The HTTP port, if there is one, and `siblings` answer these later.
+            # Metrics and health checks are answered later, by the HTTP port (if any) and by `siblings`.
             case Metrics() | Readiness():
                 return None
             case Invalidate(number, invalidations):

@@ -275,7 +275,8 @@ class BlockedKeys:
             if not (replica.batches or gateway.writes.proposals.pending) and queue.reserves_in_vain(
                 replica.applier
             ):
-                send(gateway.submit, group, encode_priority(0), write=True)  # Any entry ends the reservation.
+                # Applying any log entry ends the reservation of the keys.
+                send(gateway.submit, group, encode_priority(0), write=True)
             if not queue:
                 del self.wait_queues[group]
                 replica.wait_queue = None

@@ -198,7 +198,10 @@ class Divisions:
                     self._expected.setdefault(group, _Division(group, record.birth))
 
     def _is_due(self, record: GroupRecord) -> bool:
-        """Return whether this node should host a split-off group but lacks its initial state."""
+        """Return whether this node should host a split-off group but lacks its initial state.
+
+        Only the child's initial voters divide.  The parent's learners and later members don't.
+        """
         group = record.group_id
         if group in self._loader.stateless:
             return True

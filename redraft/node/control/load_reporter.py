@@ -110,7 +110,10 @@ class LoadReporter:
         )
 
     def _free_memory(self) -> int | None:
-        """Return the bytes left under `maxmemory`, or None if memory doesn't limit this node's data."""
+        """Return the bytes left under `maxmemory`, or None if memory doesn't limit this node's data.
+
+        A node that evicts keys, or keeps them on disk, has enough memory for any replica.
+        """
         context, limit = self._context, self._context.share.maxmemory
         if not limit or context.evicts or context.config.engine != "hash" or context.semantics < RELEASE_0_4:
             return None

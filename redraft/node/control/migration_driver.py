@@ -72,7 +72,10 @@ IMPORTS_MAX: Final = 4
 KEY_COST_BYTES: Final = 256
 """The bytes charged to the rate limit for each key or member, in addition to its size."""
 BACKLOG_MAX: Final = 10_000
-"""The number of changed keys and members above which they are resent regardless of the rate limit."""
+"""The number of changed keys and members above which they are resent regardless of the rate limit.
+
+They arrive at the clients' pace, so a rate-limited copy might never catch up.
+"""
 FREEZE_OPERATIONS_MAX: Final = 500
 """The number of unsent changes at which the slots may be frozen.  Sending them takes a few milliseconds."""
 FREEZE_BYTES_MAX: Final = 512 * 1024

@@ -1,8 +1,9 @@
 """Switches the cluster to a newer semantics version once all its nodes support it.
 
-The leader of the topology group makes the switch by proposing a single entry with the new version, which
-every node applies.  Nodes can be rolled back only before then, so the switch waits for `upgrade_delay_ms`.  A
-new cluster has no earlier release to return to, and switches at once.
+Every node applies the topology group's entries, so the version of the newest entry is the cluster's version.
+That group's leader therefore makes the switch by proposing a single entry.  Nodes can be rolled back only
+before then, so the switch waits for `upgrade_delay_ms`.  A new cluster has no earlier release to return to,
+and switches at once.
 """
 
 from __future__ import annotations

@@ -87,7 +87,10 @@ class Heartbeat:
         """The liveness change count and the oldest reply's time, as of when all replies were last recent."""
         self._resumed_ms = NEVER_MS
         self._excused_ms: dict[int, tuple[tuple[int, float], float]] = {}
-        """Maps each group to ((term, last contact time), end time) for this node's last excused pause."""
+        """Maps each group to the last pause of this node that extended the group's election timer.
+
+        The value is ((term, last contact time), end of the pause).
+        """
         self.on_claims: Callable[[int], None] = lambda _version: None
         """Called with the version of each LeaderClaims message as it is sent, for use in keepalives.
 

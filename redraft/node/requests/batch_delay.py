@@ -28,7 +28,7 @@ from typing import Final, Literal
 from redraft.node.runtime.timers import Action, Timers
 
 CLIENTS_MIN: Final = 4
-"""A batch waits for fewer clients than this only for `RETURN_MS_PER_CLIENT` each."""
+"""The fewest clients for which a batch waits longer than `RETURN_MS_PER_CLIENT` per client."""
 WRITE_CLIENTS_MAX: Final = 128
 READ_CLIENTS_MAX: Final = 20
 """A read batch with this many clients is full, and is sent without waiting.

@@ -61,7 +61,8 @@ class Expiry:
     def remove_due_keys(self, replica: Replica) -> None:
         """Start removing up to EXPIRE_KEYS_MAX expired keys.
 
-        If a removal is already running, it may take one step without waiting for pending client writes.
+        A removal that is already running gets a fresh quota, and takes one step without waiting for pending
+        client writes.
         """
         self._keys_left = EXPIRE_KEYS_MAX
         if self._task is not None and not self._task.has_ended:
@@ -136,7 +137,7 @@ class Expiry:
         return False
 
     def wait_for_entry(self, replica: Replica, read: Request, clock_ms: int, keys: list[bytes]) -> bool:
-        """Wait for an entry that removes `keys`, or for any entry if it is empty.
+        """Wait for an entry that removes `keys`, or for any entry if no keys are given.
 
         Return False on timeout.
         """

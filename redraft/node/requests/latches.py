@@ -90,17 +90,17 @@ class Latches:
             self.next_write.notify()
 
     def wait_for_commit(self, keys: Iterable[bytes]) -> None:
-        """Delay a multi-group read until a committing local transaction has unlocked its keys."""
+        """Delay a multi-group read until a committing local transaction has unlocked its keys.
+
+        The groups would reject the read before then.
+        """
         if self.by_key and (latch := self.holder(keys)) is not None:
             self.send_commits()
             if latch.is_ending and latch.keys:
                 wait(latch)
 
     def delays(self, request: Request) -> bool:
-        """Queue a request behind the transaction that has latched its keys.
-
-        Return False if there is none.
-        """
+        """Queue a request behind the latch on its keys.  Return False if the request needn't wait."""
         words = _words_of(request)
         if self.next_write.waiters and (request.write or not words or self.holder(words)):
             self.send_commits(with_write=request.write)

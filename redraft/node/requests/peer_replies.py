@@ -41,7 +41,7 @@ class ForwardedRead(Request):
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether the peer's send queue is so long that the peer should retry the read later."""
+        """Whether the peer should retry the read later, because too many bytes are queued for that peer."""
         links, peer = self._links, self._peer
         return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= RELEASE_0_2
 
@@ -76,7 +76,7 @@ def postpone_backed_up(requests: list[Request]) -> list[Request]:
 
 
 def sendable(replies: list[bytes]) -> list[bytes]:
-    """Return the replies, with an error in place of each reply that doesn't fit into one frame.
+    """Return the replies, replacing each with an error once their total size exceeds one frame.
 
     Only a forwarded pipeline with several maximum-size values reaches the limit.  The markers of unexecuted
     commands are preserved, so that the origin node resubmits those commands.

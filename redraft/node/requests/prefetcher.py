@@ -90,7 +90,7 @@ class Prefetch:
         return self.tries >= TRIES_MAX
 
     def fetch(self, missed: NotCachedError) -> None:
-        """Block the current task while threads read the data whose cache misses occurred in this turn."""
+        """Block the current task while threads read missing data.  `missed` must be from this turn."""
         prefetcher, reader = self._prefetcher, self._reader
         self.tries += 1
         if missed.found:

@@ -374,7 +374,7 @@ class ReadExecutor:
         wait(self._turn)
 
     def _has_memory_for(self, read: Read) -> bool:
-        """Return whether client memory allows a large reply now.  Replies to peers are always allowed."""
+        """Return whether client memory allows a large reply now.  Replies to peers don't count toward it."""
         return isinstance(read.requests[0], ForwardedRead) or not self._context.clients.over_memory
 
 

@@ -251,9 +251,9 @@ class ReplicaPrefetch:
         return is_loaded
 
     def _load(self, entry: Entry) -> bool:
-        """Return whether an entry's data is loaded.
+        """Return whether an entry may be applied, because its data is loaded or prefetching has given up.
 
-        If not, threads are fetching it or it needs more turns.
+        Otherwise threads are fetching the data, or loading needs more turns.
         """
         prefetch = self._by_index.get(entry.index)
         if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):

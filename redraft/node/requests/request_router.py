@@ -39,7 +39,7 @@ class RequestRouter:
         self.bytes = 0
         """The memory used by unanswered writes, in bytes, when it was last computed."""
         self._room = 0
-        """The bytes that can be submitted before any limit could be reached and a recount is needed."""
+        """The bytes that can be submitted without reaching a limit.  Each tick also forces a recount."""
         self.bytes_max = GIB
         """The limit on unanswered writes, above which clients aren't read.  The memory budget sets it."""
         self.latches = Latches(gateways, write_window, work.timers, partial(self.submit, has_waited=True))

@@ -48,7 +48,7 @@ class Thrifty:
         self._ask_all = ask_all
         self._last_ms = self._until_ms = -RACE_EVERY_MS
         self._spare: Collection[int] = ()
-        """The followers last left out of the quorum.  The choice is reused until `_until_ms`."""
+        """The followers last left out of the quorum, reused for at most `thrifty_delay_ms`."""
         self.preferred = 0
         """A peer that is preferred for the quorum because it receives other messages anyway, or 0."""
 

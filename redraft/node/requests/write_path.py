@@ -146,8 +146,7 @@ class WritePath:
                 # Time the batch out, because resending it would count as a write under the new cluster role.
                 batch.since_ms = -inf
             elif route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
-                # Count this attempt.  If the batch was also sent earlier, another leader may still execute
-                # it.
+                # Count this attempt.  Another leader may still execute an earlier one.
                 batch.sends += 1
                 self.proposals.refuse(batch.sequence, MISCONF)
             else:

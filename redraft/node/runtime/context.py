@@ -30,7 +30,7 @@ class Clients(Protocol):
 
     @property
     def over_memory(self) -> bool:
-        """Whether unread replies use so much memory that no more large replies should be built."""
+        """Whether client buffers exceed `maxmemory_clients`, so that large replies must wait."""
         ...
 
     @property

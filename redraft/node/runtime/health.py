@@ -32,7 +32,7 @@ A measurement counts only if the node exceeds `maxmemory` by more than the fract
 
 
 def has_backlog(replica: Replica) -> bool:
-    """Return whether a replica has so many unapplied entries that clients would wait, as after a snapshot."""
+    """Return whether a replica's unapplied entries would noticeably delay clients, as after a snapshot."""
     return replica.raft.commit_index - replica.applier.applied_index > BACKLOG_ENTRIES_MAX
 
 

@@ -37,10 +37,10 @@ class FrameReceiver:
     __slots__ = ("_chunk_ends", "_left", "_rest", "_view", "is_within_frame")
 
     def __init__(self) -> None:
-        self._rest = b""  # This holds the start of an incomplete frame.
-        self._view: memoryview | None = None  # This is the unfilled part of a large frame's buffer.
-        self._left = 0  # The current chunk still lacks this many bytes.
-        self._chunk_ends = False  # This is set while the current chunk is its frame's last.
+        self._rest = b""  # The start of an incomplete frame.
+        self._view: memoryview | None = None  # The unfilled part of a large frame's buffer.
+        self._left = 0  # The number of bytes that the current chunk still lacks.
+        self._chunk_ends = False  # Whether the current chunk is its frame's last.
         self.is_within_frame = False
         """Whether a frame is partly received.  If not, `buffer` is None and `missing_bytes` is 0."""
 

@@ -116,7 +116,7 @@ class Link:
         self._blocked = False
         self._peer_busy = False
         self._resuming = False
-        self._largest = 0  # This is the size of the largest frame added since the queue was last empty.
+        self._largest = 0  # The size of the largest frame added since the queue was last empty.
         _prepare(connection)
         reactor.register(connection.fileno(), self._ready, MASK, filtered=False)
         self._resume_soon()

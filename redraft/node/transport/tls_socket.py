@@ -50,7 +50,7 @@ class TlsSocket:
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self._unsent: Data = b""  # The kernel hasn't accepted these encrypted records yet.
-        # This many plaintext bytes are already encrypted, but the caller will pass them again.
+        # The number of plaintext bytes that are already encrypted, but that the caller will pass again.
         self._unreported = 0
         self._ended = False
         self._failure: OSError | None = None

@@ -31,7 +31,7 @@ def _role(command: Command) -> Role:
         return Role.DIVISIBLE if command.divides_by_key else Role.JOINABLE
     if command.kind is not CommandKind.LOCAL:
         return Role.CONTAINER if command.subcommands or command.no_multi else Role.PLAIN
-    # Such a command changes no session state.
+    # The local commands that pass this test change no session state.
     if command.in_scripts and not (command.subcommands or command.databases):
         assert command.channels or not command.keys[0], "the multiplexer would not check its keys"
         return Role.EARLY if command.runs_early else Role.LATE if command.pipelined else Role.OTHER

@@ -255,6 +255,7 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
     source_ms = ctx.from_unix(source.clock_ms)
     ownership.clock_ms = max(ownership.clock_ms, source_ms)
     ctx.now_ms = keyspace.now_ms = max(ctx.now_ms, source_ms)
+    # Imported collections keep their ids, so this group must never assign those ids again.
     keyspace.collections_made = max(keyspace.collections_made, source.collections_made)
     keyspace.mark_modified(known.slots)
     keyspace.set_ownership(ownership)
