@@ -127,8 +127,8 @@ def main(node_directory: str, address: str, mode: str, number: str, *server: str
     """Write the RDB file and any replication stream to standard output, or else an error reply."""
     for each in _ENDING_SIGNALS:
         signal.signal(each, lambda *_: sys.exit(1))
-    # Print a traceback in one write.  The node reads standard error only at exit, so many small writes would
-    # block.
+    # Print a traceback in one write.  The node reads standard error only at exit, and a series of small
+    # writes would block.
     sys.excepthook = lambda *failure: sys.stderr.write("".join(traceback.format_exception(*failure)))
     recipient = Recipient(Dialect(server[0]), server[1:]) if server else Recipient()
     path = Path(node_directory, EXPORT, number, "dump.rdb")

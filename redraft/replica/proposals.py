@@ -203,7 +203,7 @@ class Proposals:
                 request.fail(TIMEOUT if batch.sends else CLUSTERDOWN)
 
     def close(self) -> list[Request]:
-        """Fail the requests that were sent to a group that no longer exists, and return the rest in order."""
+        """Handle the end of the group: fail requests that may have executed, and return the rest in order."""
         inflight, self.inflight = self.inflight, {}
         unsent = [request for batch in inflight.values() if not batch.sends for request in batch.requests]
         unsent += self.postponed

@@ -220,7 +220,7 @@ def count_connections(requests: Iterable[Request]) -> int:
 
 
 def refuse_all(requests: Iterable[Request], refuse: Refuse) -> None:
-    """Refuse every command of the given requests, because their group no longer exists."""
+    """Answer every command of the requests with REFUSED, so that `refuse` can route them again."""
     for request in split_all(requests):
         deliver((request,), [REFUSED] * request.count, refuse)
 

@@ -46,7 +46,7 @@ from redraft.replica.state.splits import SplitStep
 from redraft.storage.keyspace.budget import UNLIMITED
 
 FLAG_DENY_OOM: Final = 1
-"""The payload flag that says the leader was over `maxmemory`, so commands that add data get -OOM."""
+"""The payload flag for a leader over `maxmemory`.  All replicas then reject `denyoom` commands with -OOM."""
 
 FLAG_SETTINGS: Final = 2
 """The flag of a payload that ends with settings, which are included only if they aren't the defaults."""
@@ -236,7 +236,10 @@ def decode_ended_sessions(payload: bytes) -> tuple[int, ...]:
 
 
 def expired_keys_max(header: PayloadHeader) -> int:
-    """Return the maximum number of keys that an EXPIRE entry removes.  A stored 0 means the default."""
+    """Return the maximum number of keys that an EXPIRE entry removes.
+
+    The limit is stored in place of the seed.  0 means the default, and is all that releases before 0.3 write.
+    """
     return header.seed or EXPIRE_KEYS_MAX
 
 

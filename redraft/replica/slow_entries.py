@@ -40,7 +40,10 @@ class SlowEntries:
         self._forget_ms = 0.0
 
     def is_next(self, replica: Replica, now_ms: float) -> bool:
-        """Return whether any of the committed entries that will be applied next is likely to be slow."""
+        """Return whether any of the committed entries that will be applied next is likely to be slow.
+
+        A new leader may commit several entries at once, so checking the first is not enough.
+        """
         if now_ms >= self._forget_ms:
             self._suspected.clear()
             self._forget_ms = now_ms + SUSPECTED_EVERY_MS

@@ -3,7 +3,7 @@
 The request is a fast-path bundle of many clients' commands, or part of one client's pipeline.  Its commands
 and MULTI blocks needn't be atomic together.  They share an attempt only so that no Python code runs per
 command: one native call divides them by group, and another merges the replies
-(`redraft.accel.request_division`).  A failed attempt has no effect, so the request can then *fall apart*:
+(`redraft.accel.request_division`).  If the attempt fails without any effect, the request *falls apart*:
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
   This happens after a locked, changed or migrating key or a group's error, and before the first attempt if

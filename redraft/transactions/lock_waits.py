@@ -95,7 +95,10 @@ class LockWaits:
         return node.semantics < RELEASE_0_4 or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
 
     def are_busy(self, keys: Iterable[bytes]) -> bool:
-        """Return whether a write recently waited for any of `keys`, so an optimistic attempt would fail."""
+        """Return whether a write recently waited for any of `keys`.
+
+        An optimistic attempt on such keys would probably fail.
+        """
         return bool(self._busy) and not self._busy.isdisjoint(keys)
 
     def note_busy(self, keys: Keys) -> None:

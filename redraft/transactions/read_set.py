@@ -219,9 +219,8 @@ class ReadSet:
         replica, index = self._replicas.get(group), self.views[group].index
         if not local_reads.can_read(replica, index):
             return None
-        if (
-            local_reads.index_of(replica) > index
-        ):  # Recheck the key, whose record may have come from another node or from before a wait.
+        if local_reads.index_of(replica) > index:
+            # Recheck the key, whose record may have come from another node or from before a wait.
             self._read_members(MemberValues, key, ())
         return local_reads.table_of(replica)
 

@@ -1,9 +1,9 @@
 """The state of a client's transaction across its attempts, and the retry policy for all strategies.
 
 An attempt that conflicts with another client has no effect, and raises ConflictError.  The first attempts are
-optimistic, and never wait for a lock.  Later attempts queue for their locks, so they succeed however busy the
-keys are.  Retries stop when the request has waited for `leader_wait_ms`, or when its commands have run for
-that long in total over at least SCRIPT_TRIES_MIN attempts.
+optimistic, and take only locks that are free.  Later attempts queue for their locks, so they succeed however
+busy the keys are.  Retries stop when the request has waited for `leader_wait_ms`, or when its commands have
+run for that long in total over at least SCRIPT_TRIES_MIN attempts.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Retries:
 
     @property
     def should_pause(self) -> bool:
-        """Whether so many attempts have failed that the next should wait for the node's next tick."""
+        """Whether the immediate retries are used up, so that the next attempt waits for a tick."""
         return self.conflicts > self.optimistic_tries + QUICK_TRIES_MAX
 
     def skip_optimistic_tries(self) -> None:

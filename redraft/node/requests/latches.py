@@ -8,7 +8,9 @@ requests on a latched key wait here, which costs neither a round trip nor a log 
     other transactions  until COMMIT is answered, in arrival order, so the keys are unlocked in between
 
 If its keys are uncontended, a transaction that has already answered its clients delays COMMIT until the
-node's next write.  Another write over several groups may then follow COMMIT in the same entry.
+node's next write.  Another write over several groups may then follow COMMIT in the same entry.  A client that
+sends one transaction after another thus needs one entry per group for each.  The delay ends at once if a
+local read or workspace needs the keys.
 
 A latch only orders requests.  Safety, and fairness to other nodes, come from the groups' locks.
 

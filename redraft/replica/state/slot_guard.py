@@ -103,10 +103,8 @@ def execute_guarded(
                 priority_left = int(words[2])
             is_step = changes_ownership(request)
             reserved = _reserved_among(ctx, request) if priority_left < 0 and not refusing else ()
-            if (
-                is_step or reserved
-                # Migration steps and reservation checks must see the effects of all earlier requests.
-            ) and not execute_pending():
+            # Migration steps and reservation checks must see the effects of all earlier requests.
+            if (is_step or reserved) and not execute_pending():
                 return replies
             refusing = refusing or _is_refused(ctx, request) or keyspace.is_reserved(reserved)
             if refusing:

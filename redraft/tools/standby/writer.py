@@ -92,7 +92,7 @@ class Writer:
         """The replication position that is stored with each transaction."""
         self.capacity = Capacity.of(self.client, {})
         self.instant_ms = self.clock_ms = 0
-        """`clock_ms` is the standby's latest group clock when this writer took over, or 0 until then."""
+        """The last announced time, and the standby's latest group clock at the takeover.  Both start at 0."""
 
     def take_over(self, before: Role, source_id: str) -> None:
         """Become the standby's only writer, provided that its owner is still the one in `before`."""

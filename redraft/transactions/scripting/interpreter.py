@@ -47,7 +47,11 @@ log = logging.getLogger("redraft.scripts")
 
 
 class AbortError(Exception):
-    """Ends a script or transaction with an error `reply`.  A script can't catch it, and loses its writes."""
+    """Ends a script or transaction with an error `reply`.
+
+    A script can't catch it, and its writes are discarded.  If it is raised during a commit, the reply may
+    instead say that the outcome is unknown.
+    """
 
     def __init__(self, reply: bytes) -> None:
         super().__init__(reply)

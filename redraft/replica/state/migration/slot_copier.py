@@ -35,7 +35,7 @@ STEP_SLOTS_MAX: Final = 4096
 """The most slots that one copy step may start, which bounds the time spent on empty slots."""
 AHEAD_BYTES: Final = 4 << 20
 AHEAD_SLOTS: Final = 256
-"""The maximum number of upcoming slots whose keys the copier prefetches after a cache miss."""
+"""After a cache miss, the copier prefetches the keys of up to this many slots, or AHEAD_BYTES of data."""
 
 T = TypeVar("T")
 
@@ -129,7 +129,7 @@ class SlotCopier:
     def _take_with_members(
         self, found: list[tuple[bytes, bytes]], operations: list[Operation], budget: Budget
     ) -> int:
-        """Copy the members of the `found` keys until the budget runs out, and return the keys covered."""
+        """Copy the members of the `found` keys within the budget, and return the number of keys reached."""
         for count, (key, record) in enumerate(found, start=1):
             budget.take(len(key) + len(record))
             if number := collection_id(record):

@@ -3,9 +3,9 @@
 Each import contains keys from the copier's pass, keys that were written after being copied, and the
 `Progress` of the copy.  The target stores the progress atomically with the imported keys.
 
-Before the cursor, every key or member that hasn't changed after `Progress.index` is identical in the source
-and the target.  The target has no key at or after the cursor.  A new leader therefore resumes at the cursor,
-and resends what has changed after that index:
+In the slots before the cursor, every key or member that hasn't changed after `Progress.index` is identical in
+the source and the target.  The target has no key at or after the cursor.  A new leader therefore resumes at
+the cursor, and resends what has changed after that index:
 
 - If its write history reaches back to the index, it resends individual keys and members.  Rewritten keys get
   half of each import, which keeps the index recent, so this is the usual case unless the node has just

@@ -17,7 +17,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 
 HISTORY_BYTES_MAX: Final = 32 * MIB
-"""The memory limit of a write history.  It holds about 150,000 writes, which is at least a few seconds."""
+"""The memory limit of a write history.  It holds about 150,000 writes, or a few seconds of peak load."""
 CHANGE_BYTES: Final = 176
 NAME_BYTES: Final = 48
 """The estimated memory overhead of each key or member name in the write history."""
