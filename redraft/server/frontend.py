@@ -242,7 +242,7 @@ class FrontEnd(Services):
 
     @property
     def waiting(self) -> bool:
-        """Whether refused commands wait for their slots to be served."""
+        """Whether any command is waiting to be retried because a group did not serve its slot."""
         return self.redirects.waiting
 
     @property

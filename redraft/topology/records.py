@@ -151,7 +151,7 @@ class Gathering(msgspec.Struct, frozen=True):
     spreading: bool = False
     """Whether previously gathered slots are being spread over the groups again."""
     changed_ms: int = 0
-    """The Unix time at which gathering or spreading last began, or the leader followed its clients."""
+    """The Unix time at which the controller last began to change the layout of slots or leaders."""
     changes: int = 0
     """The number of times that slots were gathered or the shared leader moved, decayed in calm periods."""
     leader: int | msgspec.UnsetType = msgspec.UNSET
