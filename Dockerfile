@@ -9,12 +9,13 @@ COPY pyproject.toml setup.py README.md LICENSE ./
 COPY native native
 COPY redraft redraft
 # The environment gets no pip of its own, and loses what a node never loads: zstandard's backend for PyPy,
-# other versions of Lua than 5.1, the tests of libraries, and debugging symbols.
+# other versions of Lua than 5.1, and the tests of libraries.  Only redraft's own modules are stripped, because
+# `strip` can corrupt a library that was patched to fit into a wheel.
 RUN python -m venv --without-pip /opt/redraft \
     && python -m pip --python /opt/redraft/bin/python install --no-cache-dir --no-compile . \
     && cd /opt/redraft/lib/python3.11/site-packages \
     && rm -rf zstandard/_cffi.*.so lupa/lua5[2-9].*.so lupa/luajit*.so greenlet/tests trio/_tests trio/_core/_tests \
-    && find . -name '*.so' -not -path './rocksdict/*' -exec strip --strip-debug {} +
+    && find . -path './redraft/*.so' -exec strip --strip-debug {} +
 
 FROM python:3.11-slim-bookworm
 # Group 0 may write to /data, as OpenShift and `docker run --user` give it to any user.
