@@ -29,8 +29,8 @@ from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
 from redraft.storage.archive.locations import delete_files, location_of
-from tests.cluster.harness import ROOT, Cluster, connect
-from tests.object_store import SeaweedFS
+from tests.support.cluster.harness import ROOT, Cluster, connect
+from tests.support.object_store import SeaweedFS
 
 FOLDER, BUCKET, ENCRYPTED = DESTINATIONS = ("folder", "bucket", "encrypted bucket")
 CHECKED_KEYS = 1000

@@ -15,8 +15,8 @@ from typing import Any
 import click
 
 import redraft
-from tests.server.harness import request
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.harness import request
+from tests.support.server.served_cluster import ServedCluster
 
 PACKAGE = str(Path(redraft.__file__).parent)
 TURNS = 30

@@ -28,7 +28,7 @@ from benchmarks.fill import fill_redis
 from benchmarks.load import Case, Rate, redis_load
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
-from tests.cluster.harness import Node, connect
+from tests.support.cluster.harness import Node, connect
 
 ROUNDS = 3
 LATE_S = 300.0

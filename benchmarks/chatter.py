@@ -15,7 +15,6 @@ from statistics import median
 from types import SimpleNamespace
 from typing import Any
 
-from benchmarks.big_node import least
 from redraft.base.configuration.config import Config
 from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
@@ -30,6 +29,7 @@ from redraft.raft.liveness import Liveness
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.topology.records import Topology
+from tests.support.node.big_node import least
 
 GROUPS_LED = 100
 BEATS = 20

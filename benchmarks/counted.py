@@ -21,7 +21,7 @@ from benchmarks.results import write_json
 from redraft.accel.scan import key_slot
 from redraft.node.runtime.questions import topology_question
 from redraft.topology.state import Place
-from tests.node.cluster_in_memory import Cluster
+from tests.support.node.cluster_in_memory import Cluster
 
 WARMUP_MS = 10
 VALUE = "x" * 64

@@ -14,10 +14,10 @@ import redis
 
 from benchmarks import machine
 from benchmarks.load import HOST
-from tests.cluster.harness import connect
-from tests.cluster.ports import free_client_port
-from tests.cluster.processes import Process
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import connect
+from tests.support.cluster.ports import free_client_port
+from tests.support.cluster.processes import Process
+from tests.support.cluster.wait import wait_until
 
 START_S: Final = 60.0
 POLL_S: Final = 0.005

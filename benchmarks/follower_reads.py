@@ -31,8 +31,8 @@ from benchmarks.results import write_json
 from benchmarks.systems import Redraft
 from redraft.accel.scan import key_slot
 from redraft.base.limits import PRIMARY_PORT_OFFSET
-from tests.cluster.harness import connect
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import connect
+from tests.support.cluster.wait import wait_until
 
 KEYS = 20_000
 SPREAD_S = 30.0

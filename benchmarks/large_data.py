@@ -30,9 +30,9 @@ from benchmarks.resize import ask
 from benchmarks.results import write_json
 from benchmarks.systems import Kvrocks, settings_of_checkout
 from redraft.accel.scan import key_slot
-from tests.cluster.harness import Cluster, connect
-from tests.cluster.processes import Process
-from tests.cluster.wait import DeadlineError, wait_until
+from tests.support.cluster.harness import Cluster, connect
+from tests.support.cluster.processes import Process
+from tests.support.cluster.wait import DeadlineError, wait_until
 
 Rows = dict[str, float]
 

@@ -31,7 +31,7 @@ from redraft.base.resp import encode_request
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
-from tests.node.cluster_in_memory import Cluster, Disk
+from tests.support.node.cluster_in_memory import Cluster, Disk
 
 PACKAGE = str(Path(redraft.__file__).parent) + "/"
 

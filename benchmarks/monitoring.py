@@ -14,8 +14,8 @@ from redraft.accel.usage import uses_of
 from redraft.node.runtime.measurements import SlotUses
 from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import all_metrics
-from tests.monitoring.watched_cluster import WatchedCluster
-from tests.node.cluster_in_memory import Cluster
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.server.watched_cluster import WatchedCluster
 
 ROUNDS = 9
 

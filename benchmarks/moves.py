@@ -23,7 +23,7 @@ from benchmarks.fill import fill_redis
 from benchmarks.paced import start_writer, summary
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 MOVING, STAYING = "0-4095", "4096-8191"
 """Of the first group of two."""

@@ -25,7 +25,7 @@ from benchmarks.load import LoadError, timed_load
 from benchmarks.paired import DEFAULT, PEER, Plan, chosen, plan_options, report, run_rounds, side_by_side
 from benchmarks.results import Results
 from benchmarks.systems import Kvrocks, SpeaksRedis
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 KEYS: Final = 10_000
 KVROCKS: Final = "Kvrocks"

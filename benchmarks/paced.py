@@ -28,7 +28,7 @@ from benchmarks.fill import key, noise
 from benchmarks.load import HOST
 from redraft.accel.scan import key_slot
 from redraft.topology.slots import SLOTS, parse_ranges, slots_in
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 GRACE_S = 20.0
 ZIPF_EXPONENT = 0.99

@@ -23,11 +23,11 @@ from benchmarks.compare import before_option
 from benchmarks.load import HOST, Rate
 from benchmarks.results import Case, Results, write_json
 from benchmarks.systems import NODES, START_S, SpeaksRedis, settings_of_checkout
-from tests.certificates import Authority
-from tests.cluster.harness import Cluster, connect, redraft_command
-from tests.cluster.ports import free_client_port, free_ports
-from tests.cluster.processes import Process
-from tests.cluster.wait import wait_until
+from tests.support.certificates import Authority
+from tests.support.cluster.harness import Cluster, connect, redraft_command
+from tests.support.cluster.ports import free_client_port, free_ports
+from tests.support.cluster.processes import Process
+from tests.support.cluster.wait import wait_until
 
 PEER: Final = "Valkey"
 DEFAULT: Final = "redraft"

@@ -25,10 +25,10 @@ from benchmarks.machine import console, precise_cpu_s
 from benchmarks.results import Results
 from benchmarks.systems import START_S, settings_of_checkout
 from redraft.base.limits import PRIMARY_PORT_OFFSET
-from tests.certificates import Authority
-from tests.cluster.machines import Machine
-from tests.cluster.ports import free_client_port
-from tests.cluster.wait import wait_until
+from tests.support.certificates import Authority
+from tests.support.cluster.machines import Machine
+from tests.support.cluster.ports import free_client_port
+from tests.support.cluster.wait import wait_until
 
 BASE: Final = "1 process"
 TLS_PORT_OFFSET: Final = 500

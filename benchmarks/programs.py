@@ -24,8 +24,8 @@ import click
 from benchmarks.load import GRACE_S, LoadError, Rate
 from benchmarks.paired import PEER, Contender, Plan, chosen, plan_options, report, run_rounds, side_by_side
 from benchmarks.results import Results
-from tests.cluster.harness import ROOT
-from tests.cluster.processes import Process
+from tests.support.cluster.harness import ROOT
+from tests.support.cluster.processes import Process
 
 WINDOW: Final = 100
 

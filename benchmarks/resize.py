@@ -30,8 +30,8 @@ from benchmarks.fill import fill_at_once
 from benchmarks.paced import start_writer, summary
 from benchmarks.results import write_json
 from redraft.storage.stores.registry import STORES
-from tests.cluster.harness import HOST, ROOT, Cluster, Node, connect, redraft_command
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import HOST, ROOT, Cluster, Node, connect, redraft_command
+from tests.support.cluster.wait import wait_until
 
 SLOWEST_BYTES_PER_S = 1_000_000
 """A step that is slower than this, after two minutes of grace, has failed."""

@@ -19,7 +19,6 @@ import click
 from rich.table import Table
 
 from benchmarks import machine
-from benchmarks.big_node import done, held, saved, session_bytes
 from benchmarks.chatter import heartbeats, reports
 from benchmarks.results import write_json
 from redraft.topology.cluster_map import ClusterMap
@@ -36,8 +35,9 @@ from redraft.topology.records import (
 from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted
 from redraft.topology.slots import contiguous_ranges
 from redraft.topology.state import Place, Remove, apply
-from tests.server.fake_node import FakeNode
-from tests.server.harness import Client, Site, request
+from tests.support.node.big_node import done, held, saved, session_bytes
+from tests.support.server.fake_node import FakeNode
+from tests.support.server.harness import Client, Site, request
 
 RUNS = 3
 SESSIONS = 10_000

@@ -31,7 +31,7 @@ from benchmarks.load import HOST, LoadError, timed_load
 from benchmarks.memory import resident
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 DIMENSIONS: Final = 384
 NEIGHBORS: Final = 10

@@ -23,7 +23,7 @@ from benchmarks.first_write import COMMANDS, FirstWrite, first_write
 from benchmarks.results import write_json
 from benchmarks.systems import Redis, Redraft
 from redraft.storage.stores.registry import STORES
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 AOF = ("--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0")
 

@@ -33,10 +33,10 @@ from benchmarks.load import (
     redis_load,
     redis_requests,
 )
-from tests.cluster.harness import Cluster, connect, redraft_command
-from tests.cluster.ports import free_ports
-from tests.cluster.processes import Process
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import Cluster, connect, redraft_command
+from tests.support.cluster.ports import free_ports
+from tests.support.cluster.processes import Process
+from tests.support.cluster.wait import wait_until
 
 START_S = 60.0
 NODES = 3

@@ -26,7 +26,7 @@ from benchmarks.paired import (
     side_by_side,
 )
 from benchmarks.results import Results
-from tests.cluster.harness import connect
+from tests.support.cluster.harness import connect
 
 KEYS: Final = 100_000
 KEY: Final = "k:__rand_int__"

@@ -1,1 +1,1 @@
-"""The test suites, one folder per package; `benchmarks/` starts its clusters with `tests.cluster` too."""
+"""The tests, in folders that mirror the package; docs/internals/testing.md describes the other folders."""

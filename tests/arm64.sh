@@ -38,9 +38,9 @@ unset PYTHONPATH PYTHONDONTWRITEBYTECODE
 "$python" -m redraft version
 if [ "$#" -eq 0 ]; then
     # The logs and the data directory in tests/compatibility were written on x86-64.
-    set -- -n "${WORKERS:-$(nproc)}" -m 'not slow' tests/accel tests/engine/test_native_*.py \
-        tests/engine/test_record_heads.py tests/engine/test_cached_disk_engine.py tests/engine/test_preload.py \
-        tests/engine/test_store_threads.py tests/wal/test_write_ahead_log.py tests/compatibility/test_data_directories.py \
+    set -- -n "${WORKERS:-$(nproc)}" -m 'not slow' tests/accel tests/storage/engine/test_native_*.py \
+        tests/storage/engine/test_record_heads.py tests/storage/engine/test_cached_disk_engine.py tests/storage/engine/test_preload.py \
+        tests/storage/stores/test_store_threads.py tests/storage/wal/test_write_ahead_log.py tests/compatibility/test_data_directories.py \
         tests/compatibility/test_entries.py::test_log_of_the_release_has_the_same_results
 fi
 CC=aarch64-linux-gnu-gcc "$python" -m pytest "$@"

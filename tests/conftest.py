@@ -27,17 +27,18 @@ from hypothesis import HealthCheck, Phase, is_hypothesis_test, settings
 from redraft.accel.native import OUTDATED, PURE_REASON
 from redraft.storage.stores import registry
 from redraft.testing._plugin import pytest_runtest_logreport  # noqa: F401 - shows the logs of nodes
-from tests import campaign, redis_server
-from tests.commands.executors import Executor, executors
-from tests.commands.newer_servers import NewerOracle
-from tests.commands.oracle import Oracle
-from tests.object_store import SeaweedFS
-from tests.recordings import recorder
 from tests.rules import checks
 from tests.rules.catalog import RULES, files_by_rule
-from tests.server.three_groups import Ours
+from tests.support import campaign, redis_server
+from tests.support.commands.executors import Executor, executors
+from tests.support.commands.newer_servers import NewerOracle
+from tests.support.commands.oracle import Oracle
+from tests.support.object_store import SeaweedFS
+from tests.support.recordings import recorder
+from tests.support.server.three_groups import Ours
 
-LIVE = tuple(Path(__file__).parent / name for name in ("cli", "cluster", "testing"))
+TESTS = Path(__file__).parent
+LIVE = tuple(TESTS / name for name in ("cli", "cluster", "testing"))
 """Folders of tests that start nodes as processes."""
 SHARED = "cluster"
 """The fixture of a cluster that many tests use: these run in the same worker, one after another."""
@@ -145,15 +146,18 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark live tests, and keep tests that share fixtures in one worker; xdist reads the marks next."""
     if PURE_REASON and "fast_path" in item.nodeid:
         item.add_marker(pytest.mark.skip(reason="the fast path needs the C extension"))
-    if item.path.parent in LIVE:
+    if any(map(item.path.is_relative_to, LIVE)):
         item.add_marker("live")
     fixtures = getattr(item, "fixturenames", ())
     if ORACLES.intersection(fixtures):
         item.add_marker("oracle")
     shares_cluster = SHARED in fixtures
-    item.add_marker(
-        pytest.mark.xdist_group(SHARED if shares_cluster else f"{item.path.parent.name}.{item.path.stem}")
-    )
+    item.add_marker(pytest.mark.xdist_group(SHARED if shares_cluster else _module_of(item)))
+
+
+def _module_of(item: pytest.Item) -> str:
+    """Return a name such as "commands.lists.test_oracle_lists", which the module's recordings have too."""
+    return ".".join(item.path.relative_to(TESTS).with_suffix("").parts)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -181,7 +185,7 @@ def pytest_collection_finish() -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Choose the test's recording; what Hypothesis generates depends on its version."""
     is_generated = is_hypothesis_test(getattr(item, "function", None))
-    recorder.begin(f"{item.path.parent.name}.{item.path.stem}", None if is_generated else item.name)
+    recorder.begin(_module_of(item), None if is_generated else item.name)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
@@ -243,7 +247,7 @@ def engines_on_demand(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engi
 
 @pytest.fixture(scope="session")
 def redis_8(tmp_path_factory: pytest.TempPathFactory, engines_on_demand: Engines) -> Iterator[NewerOracle]:
-    """For what is newer than Redis 7: see `tests.commands.newer_servers`."""
+    """For what is newer than Redis 7: see `tests.support.commands.newer_servers`."""
     directory = tmp_path_factory.mktemp("redis")
     with closing(NewerOracle(redis_server.REDIS_8, directory, engines_on_demand)) as oracle:
         yield oracle

@@ -17,4 +17,4 @@ CC=${CC:-clang} REDRAFT_CFLAGS="-g -O1 -fsanitize=address,fuzzer-no-link" "$pyth
 
 runtime=$("$python" -c 'import atheris; print(atheris.path())')/asan_with_fuzzer.so
 PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0:malloc_context_size=0 LD_PRELOAD=$runtime \
-    "$python" -m tests.engine.fuzz -artifact_prefix="$here/" -len_control=0 -detect_leaks=0 "$@"
+    "$python" -m tests.storage.engine.fuzz -artifact_prefix="$here/" -len_control=0 -detect_leaks=0 "$@"

@@ -19,7 +19,7 @@ cd "$work/run"
 unset PYTHONPATH
 "$work/venv/bin/redraft" version
 "$work/venv/bin/pytest" --no-skips tests/project/test_standard_library.py tests/accel/test_native.py \
-    tests/accel/test_lua.py tests/engine/test_native_hash_engine.py tests/cluster/test_redis_py.py
+    tests/accel/test_lua.py tests/storage/engine/test_native_hash_engine.py tests/cluster/clients/test_redis_py.py
 
 cd "$work/example" # a project of its own, whose pytest finds the plugin by itself
 "$work/venv/bin/python" "$root/tests/testing/example_project.py" "$root/docs/using/python-testing.md" .

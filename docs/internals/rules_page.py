@@ -1,7 +1,7 @@
 """Generates a page: `python -m docs.internals.rules_page > docs/internals/rules.md`.
 
 The rules come from tests/rules, their links from the tests' `@checks` decorators, and the failures of other
-systems from the docstrings in tests/known_failures.  A test checks that the page is up to date.
+systems from the docstrings in tests/rules/known_failures.  A test checks that the page is up to date.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def rules_page() -> str:
         INTRODUCTION.format(modules=modules),
         *(_section(section, rules) for section, rules in sections()),
         FAILURES,
-        *map(_failures, sorted(TESTS.glob("known_failures/test_*.py"))),
+        *map(_failures, sorted(TESTS.glob("rules/known_failures/test_*.py"))),
     ])  # fmt: skip
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.accel.bloom import ABSENT, PRESENT, hash_items, hash_items_python, probe, probe_python
 from redraft.accel.native import NATIVE
-from tests.campaign import seeds
+from tests.support.campaign import seeds
 
 
 @pytest.mark.parametrize("seed", seeds(20, 500))

@@ -11,8 +11,8 @@ import pytest
 from redraft.accel import keepalive
 from redraft.accel.keepalive import MESSAGE, KeepaliveThread, PythonKeepalive
 from redraft.base.limits import NODES_MAX
-from tests.polling import is_readable
 from tests.rules import checks, raft_rules
+from tests.support.polling import is_readable
 
 DEADLINE_S = 30.0
 

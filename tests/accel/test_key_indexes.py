@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from redraft.accel.key_indexes import DUMPED, KeyIndexes, PythonKeyIndexes
-from tests.campaign import seeds
+from tests.support.campaign import seeds
 
 
 @pytest.mark.parametrize("by_bucket", [False, True])

@@ -17,8 +17,8 @@ from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import parse_script
-from tests.campaign import seeds
-from tests.scripting.test_oracle_lua import CHOICES, NUMBERS, value
+from tests.support.campaign import seeds
+from tests.transactions.scripting.test_oracle_lua import CHOICES, NUMBERS, value
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="the C extension is not in use")
 

@@ -21,8 +21,8 @@ from redraft.accel.twins.record import (
     ScanCursor,
     ScanStatus,
 )
-from tests.campaign import runs
 from tests.rules import checks, storage_rules
+from tests.support.campaign import runs
 
 SEED = 0x12345678
 Record = tuple[int, int, int, int, int, bytes]  # group, type, kind, term, index, data

@@ -14,8 +14,8 @@ from redraft.base.configuration.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
 from redraft.commands.acl.rules import describe, hash_password
 from redraft.node.control.acl_file import configured_users
-from tests import redis_server
-from tests.cluster.ports import HOST, free_ports
+from tests.support import redis_server
+from tests.support.cluster.ports import HOST, free_ports
 
 USUAL = """\
 # it's a comment

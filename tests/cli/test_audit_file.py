@@ -14,7 +14,7 @@ import redis
 from redraft.base.limits import AUDIT_QUEUE_LINES_MAX
 from redraft.cli.serve.logs import AuditFile
 from redraft.testing import Server
-from tests.cluster.wait import wait_until
+from tests.support.cluster.wait import wait_until
 
 
 def line(outcome: str) -> logging.LogRecord:

@@ -18,8 +18,8 @@ from redraft.base.configuration.config_loader import load_config, read_settings
 from redraft.base.errors import AddressError, ConfigError
 from redraft.cli.serve import free_ports
 from redraft.cli.serve.free_ports import free_port, with_free_ports
-from tests.cluster.harness import connect, server_environment
-from tests.cluster.ports import HOST
+from tests.support.cluster.harness import connect, server_environment
+from tests.support.cluster.ports import HOST
 
 
 @contextmanager

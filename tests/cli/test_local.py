@@ -18,7 +18,7 @@ from redraft.cli.serve import child_process, local, local_directory, local_view
 from redraft.cli.serve.local import LocalCluster
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.cli.serve.local_view import LocalView
-from tests.cluster.ports import LOCALHOST, free_client_port
+from tests.support.cluster.ports import LOCALHOST, free_client_port
 
 FAKE_NODE = str(Path(__file__).with_name("fake_node.py"))
 PATIENCE_S = 30.0

@@ -14,8 +14,8 @@ from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.system_memory import system_memory
 from redraft.cli.main import run
 from redraft.cli.serve.local_directory import ClusterShape, LocalDirectory, node_environment
-from tests.certificates import Authority
-from tests.cluster.ports import LOCALHOST, free_client_port
+from tests.support.certificates import Authority
+from tests.support.cluster.ports import LOCALHOST, free_client_port
 
 
 def made(path: Path, **asked: object) -> None:

@@ -15,8 +15,8 @@ import pytest
 from redraft import __version__
 from redraft.base.errors import ConfigError, RemovedError, reason_of
 from redraft.cli.main import run
-from tests.campaign import first_then_slow
-from tests.cluster.ports import LOCALHOST, free_client_port
+from tests.support.campaign import first_then_slow
+from tests.support.cluster.ports import LOCALHOST, free_client_port
 
 
 def complaint(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:

@@ -13,8 +13,8 @@ from redraft.cli.main import run
 from redraft.cli.pod.api import GONE, Api, ApiError, DeniedError, Scale
 from redraft.cli.pod.names import Addresses, locality_of
 from redraft.tools.status import NodeRow
-from tests.certificates import Authority
-from tests.cluster.kubernetes_api import MockApi
+from tests.support.certificates import Authority
+from tests.support.deploy.kubernetes_api import MockApi
 
 PATH = "/apis/apps/v1/namespaces/shop/statefulsets/cache"
 THREE = {"metadata": {}, "spec": {"replicas": 3}}

@@ -27,8 +27,8 @@ from redraft.node.startup.machine_directory import (
     process_directories,
 )
 from redraft.node.transport.listening import bind_all, reserve_port
-from tests.cluster.ports import HOST, free_ports
 from tests.rules import checks, cluster_rules
+from tests.support.cluster.ports import HOST, free_ports
 
 COMMAND = [sys.executable, "-IS", str(Path(__file__).with_name("fake_process.py"))]
 

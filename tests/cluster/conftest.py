@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster
+from tests.support.cluster.harness import Cluster
 
 
 @pytest.fixture(scope="package")

@@ -32,8 +32,8 @@ from redraft.base.resp import encode_request
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.commands.table.all_commands import ROWS
 from tests.cluster.extreme_requests import ODD_SCRIPTS, REQUEST_BYTES_MAX, VALUES, Requests, as_bytes
-from tests.cluster.harness import Cluster, redraft_command
-from tests.cluster.ports import HOST
+from tests.support.cluster.harness import Cluster, redraft_command
+from tests.support.cluster.ports import HOST
 
 WRAPPINGS = ("alone", "pipeline", "multi", "script")
 STALL_CPU_S = 30

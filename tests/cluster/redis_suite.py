@@ -45,9 +45,9 @@ from pathlib import Path
 
 import click
 
-from tests.cluster.harness import Cluster, redraft_command
-from tests.cluster.ports import LOCALHOST, free_ports
-from tests.commands.oracle import Oracle
+from tests.support.cluster.harness import Cluster, redraft_command
+from tests.support.cluster.ports import LOCALHOST, free_ports
+from tests.support.commands.oracle import Oracle
 
 UNITS = {
     "data types": "type/hash type/incr type/list type/list-2 type/list-3 type/set type/stream "

@@ -15,7 +15,7 @@ from benchmarks.first_write import first_write
 from benchmarks.load import WRITTEN_BYTES_MAX, Case, Rate, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
-from tests.cluster.harness import ROOT
+from tests.support.cluster.harness import ROOT
 
 CASE = Case("set", 50, 16, 64)
 

@@ -8,8 +8,8 @@ import pytest
 import redis
 
 from redraft.base.limits import JSON_BYTES_MAX, MIB
-from tests import campaign
 from tests.cluster import extremes
+from tests.support import campaign
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.xdist_group("extremes")]
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests import redis_server
-from tests.cluster.harness import Cluster
-from tests.cluster.ports import HOST
-from tests.cluster.processes import DiedError
-from tests.cluster.wait import wait_until
-from tests.cluster.workload import Workload
+from tests.support import redis_server
+from tests.support.cluster.harness import Cluster
+from tests.support.cluster.ports import HOST
+from tests.support.cluster.processes import DiedError
+from tests.support.cluster.wait import wait_until
+from tests.support.cluster.workload import Workload
 
 SEED = 20_011
 REGISTERS = [f"register:{number}" for number in range(20)]

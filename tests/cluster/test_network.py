@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.network import Network
-from tests.cluster.ports import HOST, PEER_DISTANCE, free_client_port
+from tests.support.cluster.network import Network
+from tests.support.cluster.ports import HOST, PEER_DISTANCE, free_client_port
 
 SILENCE_S = 0.1
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.commands.executors import executors
-from tests.commands.oracle import Oracle, started
+from tests.support.commands.executors import executors
+from tests.support.commands.oracle import Oracle, started
 
 _ORACLE = pytest.StashKey[Oracle]()
 

@@ -19,7 +19,7 @@ from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.budget import EXCEEDED
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
-from tests.engine.python_engines import PythonHashEngine
+from tests.support.storage.python_engines import PythonHashEngine
 
 FILTER = "BF.RESERVE f 0.001 1000000000"
 

@@ -17,10 +17,10 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.topology.slots import SLOTS
-from tests.commands.executors import check_counts, set_native_limits
-from tests.commands.oracle import execute_one
-from tests.engine.python_engines import PythonHashEngine
 from tests.rules import checks, raft_rules, request_rules, storage_rules
+from tests.support.commands.executors import check_counts, set_native_limits
+from tests.support.commands.oracle import execute_one
+from tests.support.storage.python_engines import PythonHashEngine
 
 NOW_MS = 1_700_000_000_000
 

@@ -9,8 +9,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from redraft.accel.glob import matches
-from tests.campaign import runs
-from tests.commands.oracle import Oracle
+from tests.support.campaign import runs
+from tests.support.commands.oracle import Oracle
 
 NAMES = [
     b"a",

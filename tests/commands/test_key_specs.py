@@ -15,7 +15,7 @@ from redraft.commands.key_specs import (
     single_key,
 )
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from tests.commands.oracle import Oracle
+from tests.support.commands.oracle import Oracle
 
 
 def found(spec: KeySpec, line: str) -> KeyPositions:

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.commands import long_double
-from tests.commands.oracle import Oracle, compare, generated
 from tests.rules import checks, storage_rules
+from tests.support.commands.oracle import Oracle, compare, generated
 
 DIGITS = st.text("0123456789", max_size=25)
 NUMBERS = st.one_of(

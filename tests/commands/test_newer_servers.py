@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.campaign import seeds
-from tests.commands.newer_servers import NewerOracle, drawn_requests
-from tests.commands.oracle import requests_of
-from tests.recordings import Recorder
+from tests.support.campaign import seeds
+from tests.support.commands.newer_servers import NewerOracle, drawn_requests
+from tests.support.commands.oracle import requests_of
+from tests.support.recordings import Recorder
 
 FORMS = """
     SET <key> <value> <option> | HSET <key> <value> <value> | RENAME <key> <key> | MGET <key> <key>

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.commands.oracle import Oracle, compare, generated
-from tests.commands.strategies import (
+from tests.support.commands.oracle import Oracle, compare, generated
+from tests.support.commands.strategies import (
     CONDITIONS,
     EXPIRIES,
     INDEXES,

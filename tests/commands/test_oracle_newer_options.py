@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from tests.campaign import seeds
-from tests.commands.newer_servers import NewerOracle, drawn_requests
-from tests.commands.oracle import requests_of
-from tests.commands.test_long_strings import use_short_pieces
+from tests.commands.strings.test_long_strings import use_short_pieces
+from tests.support.campaign import seeds
+from tests.support.commands.newer_servers import NewerOracle, drawn_requests
+from tests.support.commands.oracle import requests_of
 
 DIGEST_OF_1 = "65cd25028f98f158"
 LONG = "".join(map(str, range(150)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.oracle import Oracle, compare, requests_of
+from tests.support.commands.oracle import Oracle, compare, requests_of
 
 LONG = "x" * 45
 A90, A200 = "a" * 90, "a" * 200

@@ -10,20 +10,17 @@ from collections.abc import Sequence
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from tests.commands import (
-    test_oracle_bitmaps,
-    test_oracle_consumer_groups,
-    test_oracle_generated,
-    test_oracle_geo,
-    test_oracle_hashes,
-    test_oracle_hyperloglog,
-    test_oracle_lists,
-    test_oracle_sets,
-    test_oracle_sort,
-    test_oracle_sorted_sets,
-    test_oracle_streams,
-)
-from tests.commands.oracle import (
+from tests.commands import test_oracle_generated
+from tests.commands.generic import test_oracle_sort
+from tests.commands.geo import test_oracle_geo
+from tests.commands.hashes import test_oracle_hashes
+from tests.commands.hyperloglog import test_oracle_hyperloglog
+from tests.commands.lists import test_oracle_lists
+from tests.commands.sets import test_oracle_sets
+from tests.commands.sorted_sets import test_oracle_sorted_sets
+from tests.commands.streams import test_oracle_consumer_groups, test_oracle_streams
+from tests.commands.strings import test_oracle_bitmaps
+from tests.support.commands.oracle import (
     Oracle,
     compare,
     context,
@@ -33,7 +30,7 @@ from tests.commands.oracle import (
     run,
     without_small_sets,
 )
-from tests.commands.strategies import (
+from tests.support.commands.strategies import (
     INDEXES,
     KEYS,
     TIMES,

@@ -8,8 +8,8 @@ from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.commands.errors import INTERNAL_ERROR
-from tests.commands.executors import new_context
-from tests.commands.oracle import execute_one
+from tests.support.commands.executors import new_context
+from tests.support.commands.oracle import execute_one
 
 NOW_MS = 1_700_000_000_000
 

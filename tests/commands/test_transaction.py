@@ -22,9 +22,9 @@ from redraft.storage.keyspace import keyspace
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
-from tests.commands.executors import CheckedKeyspace, check_counts, set_native_limits
-from tests.engine.python_engines import PythonHashEngine
 from tests.rules import checks, storage_rules, transaction_rules
+from tests.support.commands.executors import CheckedKeyspace, check_counts, set_native_limits
+from tests.support.storage.python_engines import PythonHashEngine
 
 NOW_MS = 1_700_000_000_000
 

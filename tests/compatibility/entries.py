@@ -25,7 +25,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.records import decode_topology, encode_topology
 from redraft.topology.slots import SLOTS
-from tests.raft.memory_log import MemoryLog
+from tests.support.raft.memory_log import MemoryLog
 
 FILE: Final = Path(__file__).parent / "data" / "entries.msgpack.xz"
 

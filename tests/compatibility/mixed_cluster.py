@@ -16,13 +16,13 @@ from typing import Any
 
 import click
 
-from tests.cluster.harness import Cluster, Node, redraft_command, server_environment
-from tests.cluster.parameters import SEED
-from tests.cluster.test_slot_migration import begin_move, until_no_moves
-from tests.cluster.wait import wait_until
-from tests.cluster.workload import Workload
+from tests.cluster.sharding.test_slot_migration import begin_move, until_no_moves
 from tests.compatibility import release
-from tests.compatibility.digests import check_digests, groups
+from tests.support.cluster.digests import check_digests, groups
+from tests.support.cluster.harness import Cluster, Node, redraft_command, server_environment
+from tests.support.cluster.parameters import SEED
+from tests.support.cluster.wait import wait_until
+from tests.support.cluster.workload import Workload
 
 SETTINGS = {"REDRAFT_SNAPSHOT_LOG_BYTES": "64kb", "REDRAFT_LOG_TAIL_BYTES": "1kb"}
 FILL_KEYS, FILL_BYTES_MAX = 300, 2000

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import READY_S, server_environment
-from tests.cluster.wait import wait_until
 from tests.compatibility.mixed_cluster import MixedCluster
+from tests.support.cluster.harness import READY_S, server_environment
+from tests.support.cluster.wait import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 

@@ -9,12 +9,8 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.campaign import first_then_slow
-from tests.cluster.harness import Cluster
-from tests.cluster.test_slot_migration import status, until_no_moves
-from tests.cluster.wait import wait_until
+from tests.cluster.sharding.test_slot_migration import status, until_no_moves
 from tests.compatibility import contents
-from tests.compatibility.digests import groups, wait_for_digests
 from tests.compatibility.write_data_directories import (
     ARCHIVE,
     BACKUP,
@@ -25,6 +21,10 @@ from tests.compatibility.write_data_directories import (
     WITH_BACKUP,
     node_command,
 )
+from tests.support.campaign import first_then_slow
+from tests.support.cluster.digests import groups, wait_for_digests
+from tests.support.cluster.harness import Cluster
+from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.live
 

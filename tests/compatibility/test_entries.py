@@ -16,13 +16,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from redraft.replica.request_batch import decode_batches, decode_header
-from tests.campaign import first_then_slow, runs
 from tests.commands.test_oracle_types import SEQUENCES
 from tests.compatibility import entries, release
 from tests.compatibility.entries import Applied, RecordedLog
 from tests.compatibility.entry_recorder import EntryRecorder
 from tests.compatibility.proposals import Proposer, Request
 from tests.rules import checks, storage_rules
+from tests.support.campaign import first_then_slow, runs
 
 LOGS = {log.name: log for log in entries.load()}
 EXAMPLES = runs(20, 300)

@@ -7,12 +7,12 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.cluster.harness import READY_S
-from tests.cluster.machines import Machine
-from tests.cluster.ports import HOST, free_client_port
-from tests.cluster.test_processes import KEYS, read_keys
-from tests.cluster.wait import wait_until
+from tests.cluster.operation.test_processes import KEYS, read_keys
 from tests.compatibility import release
+from tests.support.cluster.harness import READY_S
+from tests.support.cluster.machines import Machine
+from tests.support.cluster.ports import HOST, free_client_port
+from tests.support.cluster.wait import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 

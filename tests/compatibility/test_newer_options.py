@@ -16,17 +16,17 @@ import redis
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, ROWS
 from redraft.commands.table.version_gate import refusal
-from tests.campaign import seeds
-from tests.cluster.wait import wait_until
-from tests.commands.executors import executed, new_context
-from tests.commands.newer_servers import drawn_requests
-from tests.commands.oracle import requests_of
 from tests.compatibility import release
 from tests.compatibility.entry_recorder import EntryRecorder
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.compatibility.proposals import Proposer
 from tests.compatibility.test_entries import check
-from tests.server.harness import Site
+from tests.support.campaign import seeds
+from tests.support.cluster.wait import wait_until
+from tests.support.commands.executors import executed, new_context
+from tests.support.commands.newer_servers import drawn_requests
+from tests.support.commands.oracle import requests_of
+from tests.support.server.harness import Site
 
 KEYS = requests_of("""
     SET {k}s 1 | HSET {k}h f v | ZADD {k}z 1 m | GEOADD {k}g 1 1 m | XADD {k}x 1 f v | XGROUP CREATE {k}x g 0

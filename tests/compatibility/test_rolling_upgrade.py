@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.cluster.harness import Node
-from tests.cluster.parameters import SEED, report
-from tests.cluster.test_slot_migration import begin_move, until_no_moves
-from tests.cluster.wait import wait_until
-from tests.cluster.workload import Workload
+from tests.cluster.sharding.test_slot_migration import begin_move, until_no_moves
 from tests.compatibility import contents, release
-from tests.compatibility.digests import wait_for_equal_counts
 from tests.compatibility.mixed_cluster import INSTALLED, SENT, MixedCluster
+from tests.support.cluster.digests import wait_for_equal_counts
+from tests.support.cluster.harness import Node
+from tests.support.cluster.parameters import SEED, report
+from tests.support.cluster.wait import wait_until
+from tests.support.cluster.workload import Workload
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 EACH_ENGINE = pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])

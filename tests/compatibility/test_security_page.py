@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.cluster.harness import READY_S, ROOT, Cluster, server_environment
-from tests.cluster.ports import HOST
-from tests.cluster.wait import wait_until
 from tests.compatibility.mixed_cluster import MixedCluster
+from tests.support.cluster.harness import READY_S, ROOT, Cluster, server_environment
+from tests.support.cluster.ports import HOST
+from tests.support.cluster.wait import wait_until
 
 
 def execute(block: str, cluster: Cluster) -> None:

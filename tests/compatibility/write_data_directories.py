@@ -17,11 +17,11 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.cluster.harness import Cluster, Command
-from tests.cluster.ports import HOST, PEER_DISTANCE
-from tests.cluster.wait import wait_until
 from tests.compatibility import contents, release
-from tests.compatibility.digests import groups, make_digests
+from tests.support.cluster.digests import groups, make_digests
+from tests.support.cluster.harness import Cluster, Command
+from tests.support.cluster.ports import HOST, PEER_DISTANCE
+from tests.support.cluster.wait import wait_until
 
 DATA = Path(__file__).parent / "data"
 ADDRESS = "127.0.0.1:6379"

@@ -23,26 +23,23 @@ from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, 
 from redraft.topology.records import encode_topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.state import Announce, Drain, Forget, Place, Recover, Remove, Settled
-from tests.commands import (
-    test_oracle_bitmaps,
-    test_oracle_blocking,
-    test_oracle_consumer_groups,
-    test_oracle_geo,
-    test_oracle_hashes,
-    test_oracle_hyperloglog,
-    test_oracle_lists,
-    test_oracle_scripts,
-    test_oracle_sets,
-    test_oracle_sort,
-    test_oracle_sorted_sets,
-    test_oracle_streams,
-)
-from tests.commands.oracle import requests_of
+from tests.commands import test_oracle_scripts
+from tests.commands.blocking import test_oracle_blocking
+from tests.commands.generic import test_oracle_sort
+from tests.commands.geo import test_oracle_geo
+from tests.commands.hashes import test_oracle_hashes
+from tests.commands.hyperloglog import test_oracle_hyperloglog
+from tests.commands.lists import test_oracle_lists
+from tests.commands.sets import test_oracle_sets
+from tests.commands.sorted_sets import test_oracle_sorted_sets
+from tests.commands.streams import test_oracle_consumer_groups, test_oracle_streams
+from tests.commands.strings import test_oracle_bitmaps
 from tests.commands.test_oracle_types import SEQUENCES
 from tests.compatibility import entries, release
 from tests.compatibility.entry_recorder import EntryRecorder, Proposal
 from tests.compatibility.proposals import BEGIN_MS, Proposer, Request, command_of
-from tests.topology.topologies import join, new_topology
+from tests.support.commands.oracle import requests_of
+from tests.support.topologies import join, new_topology
 
 SCRIPTS: Final = {
     "bitmaps": test_oracle_bitmaps.SCRIPTS,

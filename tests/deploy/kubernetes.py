@@ -24,9 +24,9 @@ from typing import Any, TypeVar
 
 import click
 
-from tests.cluster.wait import wait_until
-from tests.deploy.chart import CHART, Object
 from tests.deploy.namespace import CommandError, Namespace
+from tests.support.cluster.wait import wait_until
+from tests.support.deploy.chart import CHART, Object
 
 T = TypeVar("T")
 

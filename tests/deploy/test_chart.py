@@ -20,7 +20,7 @@ import redraft
 from redraft.base.configuration.config_loader import load_config, unknown_variables
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.cli.main import commands
-from tests.deploy.chart import CHART, Object, RefusedError, find, helm, render
+from tests.support.deploy.chart import CHART, Object, RefusedError, find, helm, render
 
 ODD_TEXT = 'a: "b" #c \\ {{ .d }} $(POD_NAME) <é>\n---\nkind: Pod'
 RECIPIENT = str(x25519.Identity.generate().to_public())

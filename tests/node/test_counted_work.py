@@ -13,7 +13,7 @@ from dataclasses import asdict
 import pytest
 
 from benchmarks.counted import Case
-from tests.cluster.harness import ROOT
+from tests.support.cluster.harness import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from redraft.base.histogram import Histogram
 from redraft.node.driver import Driver
 from redraft.node.transport.reactor import Reactor
 from redraft.storage.snapshot.worker import Worker
-from tests.node.cluster_in_memory import Cluster, Disk
+from tests.support.node.cluster_in_memory import Cluster, Disk
 
 
 class FailedLog:

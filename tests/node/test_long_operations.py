@@ -21,10 +21,10 @@ from redraft.storage.stores import btree
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
-from tests.node.test_defrag import Trees
-from tests.node.test_engines import Mixed, check_equal
-from tests.node.test_snapshot_scheduler import led_where_it_belongs
-from tests.node.test_snapshot_transfers import lose_chunks
+from tests.node.hosting.test_defrag import Trees
+from tests.node.hosting.test_engines import Mixed, check_equal
+from tests.node.snapshots.test_snapshot_scheduler import led_where_it_belongs
+from tests.node.snapshots.test_snapshot_transfers import lose_chunks
 from tests.rules import checks, cluster_rules
 
 SETTINGS = {"snapshot_log_bytes": 64 << 10, "log_tail_bytes": 8 << 10, "engine_memory_bytes": 64 << 10}

@@ -7,9 +7,9 @@ import pytest
 from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries, AppendReply
-from tests.campaign import seeds
-from tests.node.cluster_in_memory import Cluster, RecordedRequest
 from tests.rules import checks, raft_rules, request_rules
+from tests.support.campaign import seeds
+from tests.support.node.cluster_in_memory import Cluster, RecordedRequest
 
 SEEDS = seeds(1, 5)
 

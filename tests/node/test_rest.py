@@ -15,8 +15,8 @@ from redraft.node.driver import Driver
 from redraft.node.node import Node
 from redraft.raft.core import FOLLOWER
 from redraft.replica.group_clock import SLEW_MS_MAX, STEP_LASTS_MS, GroupClock
-from tests.node.cluster_in_memory import Cluster, follower
 from tests.rules import checks, raft_rules
+from tests.support.node.cluster_in_memory import Cluster, follower
 
 
 def rests(cluster: Cluster) -> bool:

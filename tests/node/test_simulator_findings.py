@@ -9,9 +9,9 @@ import pytest
 from redraft.node.transport.node_messages import ReadIndexRequest
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
-from tests.known_failures.scenarios import in_flight, replies_of, stable_cluster
-from tests.node.cluster_in_memory import Cluster
 from tests.rules import checks, raft_rules
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.scenarios import in_flight, replies_of, stable_cluster
 
 
 class Stuck:

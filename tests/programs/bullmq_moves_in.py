@@ -11,11 +11,11 @@ from pathlib import Path
 
 from redraft.cli.main import run
 from redraft.tools.client import Client
-from tests import redis_server
-from tests.cluster.harness import Cluster
-from tests.cluster.move_in import import_line, importer, wait_for_offset
-from tests.cluster.wait import wait_until
-from tests.transfer.real_redis import client_of, running
+from tests.drills.move_in import import_line, importer, wait_for_offset
+from tests.support import redis_server
+from tests.support.cluster.harness import Cluster
+from tests.support.cluster.wait import wait_until
+from tests.support.transfer.real_redis import client_of, running
 
 APPLICATION = Path(__file__).with_name("node") / "bullmq.js"
 

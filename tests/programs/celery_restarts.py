@@ -41,10 +41,10 @@ from celery.signals import worker_init
 from kombu.exceptions import OperationalError
 from kombu.transport.redis import QoS
 
-from tests.cluster.harness import Cluster, Node
-from tests.cluster.ports import HOST
-from tests.cluster.processes import DiedError, Process
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.ports import HOST
+from tests.support.cluster.processes import DiedError, Process
+from tests.support.cluster.wait import wait_until
 
 PATIENCE_S = 180  # a worker may take half a minute to notice that it has lost its broker
 BACKLOG = 12  # tasks that a producer is ahead of its worker

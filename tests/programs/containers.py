@@ -25,10 +25,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
-from tests.cluster.harness import READY_S, ROOT
-from tests.cluster.ports import HOST
-from tests.cluster.wait import wait_until
+from tests.support.certificates import Authority
+from tests.support.cluster.harness import READY_S, ROOT
+from tests.support.cluster.ports import HOST
+from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -24,12 +24,12 @@ import redis
 from playwright.sync_api import expect, sync_playwright
 
 from redraft.accel.twins.scan import key_slot
-from tests import redis_server
-from tests.cluster.harness import server_environment
-from tests.cluster.ports import LOCALHOST, free_client_port
-from tests.cluster.wait import wait_until
-from tests.monitoring.watched_cluster import samples_of
-from tests.polling import is_readable
+from tests.support import redis_server
+from tests.support.cluster.harness import server_environment
+from tests.support.cluster.ports import LOCALHOST, free_client_port
+from tests.support.cluster.wait import wait_until
+from tests.support.polling import is_readable
+from tests.support.server.watched_cluster import samples_of
 
 PASSWORD = "open sesame"
 PATIENCE_S = 60

@@ -8,9 +8,9 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.cluster.harness import Cluster
-from tests.cluster.ports import HOST
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import Cluster
+from tests.support.cluster.ports import HOST
+from tests.support.cluster.wait import wait_until
 
 SCRIPT = Path(__file__).parent / "node/one_server.js"
 

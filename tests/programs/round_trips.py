@@ -45,8 +45,8 @@ from redis.backoff import ConstantBackoff
 from redis.cache import CacheConfig
 from redis.retry import Retry
 
-from tests.cluster.ports import LOCALHOST, free_client_port
-from tests.cluster.wait import wait_until
+from tests.support.cluster.ports import LOCALHOST, free_client_port
+from tests.support.cluster.wait import wait_until
 
 NODES = 3
 PATIENCE_S = 60

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests import redis_server
-from tests.cluster.harness import connect, redraft_command, server_environment
-from tests.cluster.ports import HOST, free_client_port
-from tests.cluster.processes import Process
-from tests.cluster.wait import wait_until
+from tests.support import redis_server
+from tests.support.cluster.harness import connect, redraft_command, server_environment
+from tests.support.cluster.ports import HOST, free_client_port
+from tests.support.cluster.processes import Process
+from tests.support.cluster.wait import wait_until
 
 HERE = Path(__file__).parent
 CLIENTS = {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from tests.cluster.harness import ROOT
 from tests.drills import SHORT_FORMS
+from tests.support.cluster.harness import ROOT
 
 
 def test_each_documented_drill_has_a_short_form() -> None:

@@ -59,7 +59,7 @@ def test_guarantees_list_every_mutation() -> None:
 def test_guarantees_list_every_known_failure() -> None:
     """Each test of a failure of another system is listed once, and nothing else is."""
     listed = re.findall(r"(?m)^- .+", rules_page().partition(FAILURES)[2])
-    assert len(set(listed)) == len(listed) == sources("known_failures/*.py").count("def test_")
+    assert len(set(listed)) == len(listed) == sources("rules/known_failures/*.py").count("def test_")
 
 
 def test_guarantees_check_can_fail(tmp_path: Path) -> None:
@@ -96,6 +96,6 @@ def test_guarantees_rules_are_found_in_any_section() -> None:
 def test_rule_option_selects_the_tests_of_a_rule() -> None:
     command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "--rule", "DURABLE_VOTES"]
     output = subprocess.check_output(command, cwd=ROOT, text=True)
-    decorated = re.findall(rf"(?ms)^{re.escape(CHECKS)}.*?def (\w+)", sources("*/test_*.py"))
+    decorated = re.findall(rf"(?ms)^{re.escape(CHECKS)}.*?def (\w+)", sources("**/test_*.py"))
     assert decorated
     assert set(re.findall(r"::(\w+)", output)) == set(decorated)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry
 from redraft.raft.log_view import matches_term
-from tests.raft.memory_log import MemoryLog
+from tests.support.raft.memory_log import MemoryLog
 
 
 class Snapshot(NamedTuple):

@@ -12,7 +12,7 @@ from redraft.raft.core import Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendReply, RaftMessage, RequestVote, SnapshotMessage, VoteReply
 from tests.raft.disk import Disk, Snapshot, applied
-from tests.raft.memory_log import MemoryLog
+from tests.support.raft.memory_log import MemoryLog
 
 Life = tuple[int, int]
 """A process: (node, number of its starts)."""

@@ -32,7 +32,7 @@ from redraft.raft.messages import (
 )
 from tests.raft.disk import Disk, Snapshot, applied
 from tests.raft.invariants import Invariants
-from tests.raft.memory_log import MemoryLog
+from tests.support.raft.memory_log import MemoryLog
 
 GROUP = 1
 TICK_MS = 20.0

@@ -7,8 +7,8 @@ import pytest
 from redraft.raft.core import RaftOptions, Role
 from redraft.raft.entry import EntryKind, HardState
 from redraft.raft.messages import AppendEntries, AppendReply, RequestVote, VoteReply
-from tests.raft.group import TIMEOUT_MS, Group, raft_of, sent
 from tests.rules import checks, raft_rules
+from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
 
 LEASE = RaftOptions(election_timeout_ms=TIMEOUT_MS, lease=True)
 

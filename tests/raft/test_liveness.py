@@ -19,8 +19,8 @@ from redraft.raft.messages import (
     Support,
     WithdrawSupport,
 )
-from tests.campaign import seeds
 from tests.rules import checks, raft_rules
+from tests.support.campaign import seeds
 
 VOTERS = (1, 2, 3)
 NEVER = float("-inf")

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.campaign import seeds
 from tests.raft.simulated_group import NO_FAULTS, FaultRates
 from tests.raft.simulation import Simulation
+from tests.support.campaign import seeds
 
 MANY_FAULTS = FaultRates(
     lose=0.1, duplicate=0.05, reorder=0.15, crash=0.01, cut=0.02, pause=0.01, slow_sync=0.05, stall=0.05

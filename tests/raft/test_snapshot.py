@@ -17,8 +17,8 @@ from redraft.raft.messages import (
     VoteReply,
 )
 from redraft.raft.progress import ProgressState
-from tests.raft.group import TIMEOUT_MS, Group, raft_of, sent
-from tests.raft.memory_log import MemoryLog, terms_of
+from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
+from tests.support.raft.memory_log import MemoryLog, terms_of
 
 THREE = Configuration((1, 2, 3))
 

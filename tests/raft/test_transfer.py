@@ -7,8 +7,8 @@ import pytest
 from redraft.raft.core import Role
 from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries, RequestVote, TimeoutNow
-from tests.raft.group import TIMEOUT_MS, Group
 from tests.rules import checks, raft_rules
+from tests.support.raft.group import TIMEOUT_MS, Group
 
 
 def test_transfer_to_an_up_to_date_node_takes_one_round() -> None:

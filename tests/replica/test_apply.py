@@ -14,8 +14,8 @@ from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
-from tests.raft.memory_log import MemoryLog
 from tests.rules import checks, storage_rules
+from tests.support.raft.memory_log import MemoryLog
 
 CLOCK_MS = 1_700_000_000_000
 KEYS = [b"key:%d" % number for number in range(50)]

@@ -24,9 +24,9 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of
-from tests.campaign import seeds
-from tests.engine.python_engines import PythonHashEngine
 from tests.rules import checks, cluster_rules
+from tests.support.campaign import seeds
+from tests.support.storage.python_engines import PythonHashEngine
 
 MIGRATION, CHILD = 7, 2
 TAGS = [b"{%d}" % number for number in range(6)]

@@ -21,9 +21,9 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.recent_writes import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
-from tests.campaign import seeds
-from tests.engine.python_engines import PythonHashEngine
 from tests.rules import checks, transaction_rules
+from tests.support.campaign import seeds
+from tests.support.storage.python_engines import PythonHashEngine
 
 SLOT = key_slot(b"{t}")
 SAME_CRC = b"{t}plumless", b"{t}buckeroo"

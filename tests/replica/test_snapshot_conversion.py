@@ -17,10 +17,10 @@ from redraft.storage.engine.interface import Chunk
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
-from tests.campaign import seeds
-from tests.commands.executors import check_counts
-from tests.raft.memory_log import MemoryLog
 from tests.rules import checks, storage_rules
+from tests.support.campaign import seeds
+from tests.support.commands.executors import check_counts
+from tests.support.raft.memory_log import MemoryLog
 
 COMMANDS = (
     b"SET %s %d",

@@ -24,10 +24,10 @@ from redraft.storage.engine.value_record import payload
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Command, Drain, Place, Remove
-from tests.campaign import seeds
-from tests.raft.memory_log import MemoryLog
+from tests.support.campaign import seeds
+from tests.support.raft.memory_log import MemoryLog
+from tests.support.topologies import join, new_topology
 from tests.topology.test_map_builder import command_on
-from tests.topology.topologies import join, new_topology
 
 
 class Machine:

@@ -17,9 +17,9 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.wait_queue import SWEPT_KEYS_MAX, WOKEN_MS_MAX, Ticket, WaitQueue
 from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
-from tests.campaign import seeds
-from tests.commands.executors import new_context
 from tests.rules import checks, request_rules
+from tests.support.campaign import seeds
+from tests.support.commands.executors import new_context
 
 
 class State:

@@ -78,7 +78,7 @@ def checked_rules(path: Path) -> set[str]:
 
 
 def known_failures(path: Path) -> tuple[str, list[tuple[str, str]]]:
-    """Return the summary of a file in tests/known_failures, and the source and failure of each of its tests.
+    """Return the summary of a file in known_failures/, and the source and failure of each of its tests.
 
     Raises ValueError unless the docstring of each test begins like "etcd #13766: What went wrong."
     """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster
 
 
 @pytest.fixture(scope="module")

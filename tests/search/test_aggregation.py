@@ -9,7 +9,7 @@ import pytest
 
 from redraft.search.aggregate import cursors, execution, values
 from redraft.search.cluster.groups import Groups
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster
 
 SCHEMA = "n NUMERIC color AS c TAG SORTABLE t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
 ORIGIN = "DIALECT", 2, "PARAMS", 2, "v", struct.pack("<f", 0)

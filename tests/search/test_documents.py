@@ -20,7 +20,7 @@ from redraft.search.model.selection import Selection
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
-from tests.commands.executors import executed
+from tests.support.commands.executors import executed
 
 TAG = TagField(name=b"f", source=b"$.f", separator=b",")
 TEXT = TextField(name=b"f", source=b"$.f")

@@ -21,9 +21,9 @@ from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.transactions.commit import Commit
 from redraft.transactions.plan import ClientCommand
-from tests.node.test_engines import Mixed
-from tests.node.test_prefetch import Site, SlowStore
-from tests.server.served_cluster import ServedCluster
+from tests.node.hosting.test_engines import Mixed
+from tests.node.requests.test_prefetch import Site, SlowStore
+from tests.support.server.served_cluster import ServedCluster
 
 A, B, C = "d:{a}", "d:{b}", "d:{c}"
 CREATE = ("FT.CREATE", "i", "PREFIX", 1, "d:", "SCHEMA", "n", "NUMERIC", "t", "TEXT")

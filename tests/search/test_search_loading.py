@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster
 
 
 def test_only_search_commands_wait_for_the_libraries():

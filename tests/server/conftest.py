@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.commands.oracle import Oracle
-from tests.server.harness import Site
-from tests.server.served_cluster import ServedCluster
+from tests.support.commands.oracle import Oracle
+from tests.support.server.harness import Site
+from tests.support.server.served_cluster import ServedCluster
 
 
 @pytest.fixture

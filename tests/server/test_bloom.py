@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import apply_rules, describe, new_user
-from tests.server.served_cluster import ServedCluster
-from tests.server.test_tracking import invalidated, tracker
+from tests.server.pubsub.test_tracking import invalidated, tracker
+from tests.support.server.served_cluster import ServedCluster
 
 
 def test_transactions_and_scripts_change_filters_of_several_groups(served: ServedCluster) -> None:

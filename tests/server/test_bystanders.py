@@ -13,8 +13,8 @@ from redraft.node.peers.broadcast_budget import BURST_FRAMES, FRAME_BYTES, FRAME
 from redraft.node.requests.key_usage import MS_PER_MESSAGE
 from redraft.server.pubsub.channels import ChannelKind, Channels
 from tests.rules import checks, request_rules
-from tests.server.harness import request
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.harness import request
+from tests.support.server.served_cluster import ServedCluster
 
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 

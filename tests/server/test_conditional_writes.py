@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.commands.semantics import RELEASE_0_2
-from tests.server.harness import Site
-from tests.server.served_cluster import ServedCluster
-from tests.server.test_notifications import EVENT
+from tests.server.pubsub.test_notifications import EVENT
+from tests.support.server.harness import Site
+from tests.support.server.served_cluster import ServedCluster
 
 EVENTS = {
     "SET a keepttl IFNE 1": "new a|set a",

@@ -16,8 +16,8 @@ from redraft.commands.semantics import OLDEST
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.protocol.selected_database import RESERVED_NAME
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
-from tests.campaign import runs
-from tests.server.harness import Site, request
+from tests.support.campaign import runs
+from tests.support.server.harness import Site, request
 
 KEYS = (b"a", b"b", b"c", b"{a}c", b"")
 CALL = b"return redis.pcall(unpack(ARGV))"

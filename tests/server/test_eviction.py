@@ -17,8 +17,8 @@ from redraft.storage.engine.value_record import with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
-from tests.server.harness import request
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.harness import request
+from tests.support.server.served_cluster import ServedCluster
 
 LIMIT = 200_000
 VALUE = "v" * 800

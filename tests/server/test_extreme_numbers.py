@@ -13,9 +13,9 @@ from redraft.base.limits import TICK_MS
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.commands.table.all_commands import ROWS
 from redraft.commands.table.usage_syntax import Argument, arguments_of
-from tests.campaign import first_then_slow, seeds
-from tests.server.harness import Site
-from tests.server.served_cluster import ServedCluster
+from tests.support.campaign import first_then_slow, seeds
+from tests.support.server.harness import Site
+from tests.support.server.served_cluster import ServedCluster
 
 NUMBERS = [
     *(str(sign * (2**bits + step)) for sign in (1, -1) for bits in (32, 53, 62, 63, 64) for step in (-1, 0)),

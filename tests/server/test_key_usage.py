@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.resp import encode_request
-from tests.commands.oracle import requests_of
-from tests.server.served_cluster import ServedCluster
 from tests.server.test_thresholds_generated import WRAPPINGS, alone
+from tests.support.commands.oracle import requests_of
+from tests.support.server.served_cluster import ServedCluster
 
 
 @pytest.fixture(params=[1, 2, 4], ids=["leader", "follower", "no replica"])

@@ -13,9 +13,9 @@ from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.control import controller
 from redraft.topology.slots import SLOTS, slot_count
-from tests.node.cluster_in_memory import Cluster
 from tests.rules import checks, cluster_rules
-from tests.server.served_cluster import ServedCluster
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.server.served_cluster import ServedCluster
 
 SECOND_MS = 100
 """Between two reports."""

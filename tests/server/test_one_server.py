@@ -15,7 +15,7 @@ from redraft.server.node_commands.keyspace import SCAN_REQUESTS_MAX
 from redraft.server.pubsub.peer_subscriptions import UPDATE_BYTES_MAX
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, request_rules
-from tests.server.harness import Site, request
+from tests.support.server.harness import Site, request
 
 
 def ids(listed):

@@ -17,20 +17,20 @@ from hypothesis import strategies as st
 
 from redraft.base.resp import encode_request
 from redraft.node.hosting.replica_storage import MemoryStorage
-from tests.campaign import first_then_slow, runs, seeds
-from tests.commands import test_newer_streams as streams
-from tests.commands import test_oracle_field_expiry as fields
 from tests.commands import test_oracle_types as types
-from tests.commands.json_model import Model
-from tests.commands.newer_servers import drawn_requests
-from tests.commands.oracle import TOLERANCE, Oracle, difference, items_of, requests_of
-from tests.commands.strategies import untied
-from tests.node.test_prefetch import OnSlowStores, Site
-from tests.server import test_multi_group_generated as groups
-from tests.server.served_cluster import ServedCluster
-from tests.server.test_multi import Theirs
-from tests.server.three_groups import Told, Words, play
-from tests.thresholds import scale_down
+from tests.commands.hashes import test_oracle_field_expiry as fields
+from tests.commands.streams import test_newer_streams as streams
+from tests.node.requests.test_prefetch import OnSlowStores, Site
+from tests.server.execution import test_multi_group_generated as groups
+from tests.server.sessions.test_multi import Theirs
+from tests.support.campaign import first_then_slow, runs, seeds
+from tests.support.commands.json_model import Model
+from tests.support.commands.newer_servers import drawn_requests
+from tests.support.commands.oracle import TOLERANCE, Oracle, difference, items_of, requests_of
+from tests.support.commands.strategies import untied
+from tests.support.server.served_cluster import ServedCluster
+from tests.support.server.three_groups import Told, Words, play
+from tests.support.thresholds import scale_down
 
 Send = Callable[[list[Words]], list[bytes]]
 """Sends requests in one pipeline, and returns their replies."""

@@ -9,8 +9,8 @@ from redraft.simulation.campaign import Failure, detect, run_seed
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
 from redraft.simulation.scenarios.stage import SCENARIOS
 from redraft.simulation.world import machine
-from tests.campaign import first_seed, seeds
 from tests.rules import checks, cluster_rules, raft_rules, request_rules, storage_rules, transaction_rules
+from tests.support.campaign import first_seed, seeds
 
 TRIES = 4
 """A scenario provokes its mutations with nearly every seed, but not all depend on the script alone."""

@@ -26,9 +26,9 @@ from redraft.simulation.workloads import clients
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
 from redraft.simulation.world.violations import Checker
-from tests.campaign import first_seed, runs, seeds
-from tests.commands.executors import set_native_limits
 from tests.rules import checks, request_rules, storage_rules
+from tests.support.campaign import first_seed, runs, seeds
+from tests.support.commands.executors import set_native_limits
 
 PLAIN = RunOptions(kind=Kind.PLAIN)
 SHORT = 4000

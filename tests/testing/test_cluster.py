@@ -11,7 +11,7 @@ import redis
 from redraft.testing import Cluster, NodeError
 from redraft.testing._logs import sections, shown_on_failure
 from redraft.testing._process import Process
-from tests.cluster.network import Network
+from tests.support.cluster.network import Network
 
 
 def test_what_a_cluster_cannot_have_is_refused_at_once() -> None:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import READY_S, ROOT, server_environment
-from tests.cluster.machines import has_ended
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import READY_S, ROOT, server_environment
+from tests.support.cluster.machines import has_ended
+from tests.support.cluster.wait import wait_until
 from tests.testing.example_project import write_example
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]

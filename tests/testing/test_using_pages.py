@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from redraft.testing import Server
-from tests.cluster.ports import free_ports
+from tests.support.cluster.ports import free_ports
 
 PAGES = Path(__file__).resolve().parents[2] / "docs/using"
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import READY_S, server_environment
-from tests.cluster.machines import has_ended
-from tests.cluster.wait import wait_until
+from tests.support.cluster.harness import READY_S, server_environment
+from tests.support.cluster.machines import has_ended
+from tests.support.cluster.wait import wait_until
 
 OWNER = """
 import os, signal, sys

@@ -5,7 +5,7 @@ from __future__ import annotations
 from redraft.topology.change_checks import objection
 from redraft.topology.records import Topology
 from redraft.topology.state import Place, Refused, Remove, apply
-from tests.topology.topologies import join, new_topology
+from tests.support.topologies import join, new_topology
 
 
 def reason(topology: Topology, command: Place | Remove, dead: set[int]) -> str:

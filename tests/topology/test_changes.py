@@ -19,9 +19,9 @@ from redraft.topology.changes import (
 from redraft.topology.records import decode_topology, encode_topology
 from redraft.topology.state import ChangeSettings, Command, Place, Recover, apply
 from redraft.topology.users import ChangeUsers
-from tests.campaign import seeds
+from tests.support.campaign import seeds
+from tests.support.topologies import new_topology
 from tests.topology.test_map_builder import command_on
-from tests.topology.topologies import new_topology
 
 Pair = tuple[int, int]
 

@@ -28,9 +28,9 @@ from redraft.topology.state import (
     decode_command,
     encode_command,
 )
-from tests.campaign import seeds
 from tests.rules import checks, cluster_rules
-from tests.topology.topologies import new_topology
+from tests.support.campaign import seeds
+from tests.support.topologies import new_topology
 
 
 def do(topology: Topology, command: Command) -> tuple[Topology, int]:

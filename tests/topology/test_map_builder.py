@@ -13,8 +13,8 @@ from redraft.topology.records import Topology, decode_topology, encode_topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.slots import ranges_of
 from redraft.topology.state import Announce, Command, Place, Refused, Remove, Settled, apply
-from tests.campaign import seeds
-from tests.topology.topologies import join, new_topology
+from tests.support.campaign import seeds
+from tests.support.topologies import join, new_topology
 
 
 def command_on(topology: Topology, chance: random.Random) -> Command:

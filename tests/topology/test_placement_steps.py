@@ -8,8 +8,8 @@ from typing import NamedTuple
 import pytest
 
 from redraft.topology.placement_steps import Step, is_settled, next_step, reachable_voters
-from tests.campaign import seeds
 from tests.rules import checks, raft_rules
+from tests.support.campaign import seeds
 
 
 class Configuration(NamedTuple):

@@ -18,9 +18,9 @@ from redraft.topology.slot_migrations import (
 )
 from redraft.topology.slots import SLOTS, format_ranges, parse_ranges, slots_in
 from redraft.topology.state import Refused, apply
-from tests.campaign import seeds
 from tests.rules import checks, cluster_rules
-from tests.topology.topologies import new_topology
+from tests.support.campaign import seeds
+from tests.support.topologies import new_topology
 
 
 def do(

@@ -30,9 +30,9 @@ from redraft.topology.state import (
     initial_topology,
     topology_group_placement,
 )
-from tests.campaign import seeds
 from tests.rules import checks, cluster_rules
-from tests.topology.topologies import join, member, new_topology
+from tests.support.campaign import seeds
+from tests.support.topologies import join, member, new_topology
 
 
 class Machine:

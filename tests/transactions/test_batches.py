@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
 from redraft.transactions.batches import BATCH_BYTES_MAX, BUSY_MS_MAX, Batches, Done
-from tests.server.fake_node import FakeNode
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.fake_node import FakeNode
+from tests.support.server.served_cluster import ServedCluster
 
 
 class Queues:

@@ -14,8 +14,8 @@ from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import Commit
 from redraft.transactions.transaction import Retries
 from tests.rules import checks, transaction_rules
-from tests.server.harness import request
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.harness import request
+from tests.support.server.served_cluster import ServedCluster
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,7 @@ from redraft.node.runtime.questions import Answer
 from redraft.replica.state.group_transactions import YES
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.transactions.lock_waits import ASK_MS, LockWaits
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster
 
 
 def test_an_answer_counts_although_the_next_question_is_due():

@@ -12,8 +12,8 @@ from redraft.replica.request import Request
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.tools.status import GroupRow, LockRow, Report
 from tests.rules import checks, transaction_rules
-from tests.server.harness import Client, Site, request
-from tests.server.served_cluster import ServedCluster
+from tests.support.server.harness import Client, Site, request
+from tests.support.server.served_cluster import ServedCluster
 
 # The keys b, c and a are in the groups 1, 2 and 3.
 

@@ -24,8 +24,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Executed, Outcome
 from redraft.transactions.plan import ClientCommand
-from tests.campaign import seeds
-from tests.node.cluster_in_memory import Cluster
+from tests.support.campaign import seeds
+from tests.support.node.cluster_in_memory import Cluster
 
 STEPS = 150
 ELEMENTS = 12

@@ -1,0 +1,1 @@
+"""Tests of real clusters through the clients of Redis."""

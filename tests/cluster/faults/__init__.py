@@ -1,0 +1,1 @@
+"""Tests of real clusters whose processes, links and disks fail."""

@@ -1,0 +1,1 @@
+"""Tests of how operators start, resize and maintain real clusters."""

@@ -1,0 +1,165 @@
+"""The README and the tutorial, executed as they are written: each command must print what the page shows.
+
+In shown output, `...` stands for any text in a line, and a line of only `...` for any lines.  Only the ports
+are changed, to free ones.  A server keeps running, as in a terminal of its own, until the page is done.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.harness import READY_S, ROOT, server_environment
+from tests.support.cluster.ports import DISTANCES, LOCALHOST, free_client_port
+from tests.support.cluster.processes import STOP_S
+from tests.support.cluster.programs import path_of
+from tests.support.cluster.wait import wait_until
+
+FIRST_PORT, NODES = 6379, 4
+PORT = re.compile(r"\b(?:6379|638[0-2])\b")
+INSTALL = "python3 -m venv .venv && .venv/bin/pip install . && "
+NOT_RUN = re.compile(r"pip install |docker build |.*/pytest$")
+"""These need a registry or a container engine; CI itself runs the last."""
+SERVER = re.compile(r"(?:\.venv/bin/)?redraft (local|server)\b")
+OBSERVER = re.compile(r"redraft (?:controller|group list|node list)(?: --at \S+)?$")
+"""These change nothing, and are repeated until the cluster has got as far as a reader would find it."""
+TERMINAL = {"FORCE_COLOR": "1", "TERM": "dumb", "COLUMNS": "200", "LINES": "50"}
+
+
+def matches(shown: str, printed: str) -> bool:
+    """Whether output is as shown, apart from empty lines and the widths of columns."""
+
+    def lines(text: str) -> list[str]:
+        return [re.sub("─+", "─", " ".join(line.split())) for line in text.splitlines() if line.strip()]
+
+    pattern = "".join(
+        r"(?:.*\n)*" if line == "..." else ".*".join(map(re.escape, line.split("..."))) + r"\n"
+        for line in lines(shown)
+    )
+    return bool(re.fullmatch(pattern, "".join(f"{line}\n" for line in lines(printed))))
+
+
+class Reader:
+    """Follows a page in an empty directory."""
+
+    def __init__(self, directory: Path, servers: ExitStack) -> None:
+        self._directory = directory
+        self._servers = servers
+        self._port = free_client_port(NODES, LOCALHOST)
+        self._spare_ports = servers.enter_context(ExitStack())  # held until the last node joins
+        for distance in DISTANCES:
+            self._spare_ports.enter_context(
+                socket.create_server((LOCALHOST, self._port + NODES - 1 + distance))
+            )
+        programs = directory / ".venv/bin"
+        programs.mkdir(parents=True)
+        python = shlex.quote(sys.executable)
+        for name, script in {
+            "python": f'exec {python} "$@"',
+            "redraft": f'[ "$1" != local ] || set -- "$@" --port {self._port}\nexec {python} -m redraft "$@"',
+            "redis-cli": f'exec {shlex.quote(path_of("redis-cli"))} --no-raw "$@"',  # as on a terminal
+        }.items():
+            (programs / name).write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
+            (programs / name).chmod(0o755)
+        self._environment = server_environment(
+            {"PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "REDRAFT_AT": f"{LOCALHOST}:{self._port}"}
+        )
+        del self._environment["REDRAFT_CONTROLLER"]
+
+    def follow(self, page: str) -> int:
+        """Save the page's Python files and run its commands; return how many have run."""
+        page = PORT.sub(lambda port: str(int(port[0]) - FIRST_PORT + self._port), page)
+        count = 0
+        for language, block in re.findall(r"(?ms)^```(\w*)\n(.*?)^```", page):
+            if language == "python":
+                (self._directory / block.split()[1]).write_text(block, encoding="utf-8")
+                continue
+            assert block.startswith("$ "), block
+            for step in re.split(r"(?m)^\$ ", block)[1:]:
+                command, _, shown = step.removeprefix(INSTALL).partition("\n")
+                if not NOT_RUN.match(command):
+                    (self._start if SERVER.match(command) else self._run)(command, shown)
+                    count += 1
+        return count
+
+    def _run(self, command: str, shown: str) -> None:
+        assert not command.startswith("redis-cli") or " -p " in command, "its port would not be changed"
+
+        def check() -> bool:
+            done = subprocess.run(
+                ["/bin/sh", "-c", command],
+                cwd=self._directory, env=self._environment, timeout=2 * READY_S, check=False, text=True,
+                stdin=subprocess.DEVNULL, capture_output=True,
+            )  # fmt: skip
+            said = f"$ {command}\n{done.stdout}{done.stderr}\nThe page shows:\n{shown}"
+            assert done.returncode == 0, said
+            assert matches(shown, done.stdout), said
+            return True
+
+        if OBSERVER.match(command):
+            wait_until(check, timeout_s=READY_S, what=command, poll_s=1.0, expected=(AssertionError,))
+        else:
+            check()
+
+    def _start(self, command: str, shown: str) -> None:
+        screen = self._directory / f"terminal-{len(list(self._directory.glob('terminal-*')))}.log"
+        if "--join" in command:
+            self._spare_ports.close()
+        process = self._servers.enter_context(self._terminal(command, screen))
+        sign = "Ctrl-C" if SERVER.match(command)[1] == "local" else "serving clients"
+        wait_until(
+            lambda: sign.encode() in screen.read_bytes() or process.poll() is not None,
+            timeout_s=READY_S, what=command,
+        )  # fmt: skip
+        printed = re.sub(r"\x1b\[[\d;?]*\w", "", screen.read_text(encoding="utf-8", errors="replace"))
+        assert process.poll() is None, printed
+        assert matches(shown, printed), f"$ {command}\n{printed}\nThe page shows:\n{shown}"
+
+    @contextmanager
+    def _terminal(self, command: str, screen: Path) -> Iterator[subprocess.Popen[bytes]]:
+        """Run a server, and press Ctrl-C at the end."""
+        with screen.open("wb") as output:
+            process = subprocess.Popen(
+                ["/bin/sh", "-c", f"exec {command}"],
+                cwd=self._directory, env=self._environment | TERMINAL, start_new_session=True,
+                stdin=subprocess.DEVNULL, stdout=output, stderr=output,
+            )  # fmt: skip
+        try:
+            yield process
+            process.send_signal(signal.SIGINT)
+            assert process.wait(READY_S) == 0, screen.read_text(encoding="utf-8")
+        finally:
+            with suppress(subprocess.TimeoutExpired):
+                process.terminate()
+                process.wait(STOP_S)
+            process.kill()
+            process.wait()
+
+
+def follow(page: str, directory: Path) -> int:
+    with ExitStack() as servers:
+        return Reader(directory, servers).follow(page)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "commands_min"), [("README.md", 4), ("docs/start/tutorial.md", 20)])
+def test_page_works_as_written(name: str, commands_min: int, tmp_path: Path) -> None:
+    assert follow((ROOT / name).read_text(encoding="utf-8"), tmp_path) >= commands_min
+
+
+@pytest.mark.parametrize(
+    "step", ["echo 1\n2", "echo 1", "false", "echo 1; echo 2\n1", "echo 1; echo 2\n1..."]
+)
+def test_wrong_page_fails(step: str, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="The page shows"):
+        follow(f"```console\n$ {step}\n```\n", tmp_path)

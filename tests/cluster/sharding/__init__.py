@@ -1,0 +1,1 @@
+"""Tests of real clusters whose groups split and whose slots move."""

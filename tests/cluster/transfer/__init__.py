@@ -1,0 +1,1 @@
+"""Tests that move data into and out of real clusters."""

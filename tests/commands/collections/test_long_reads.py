@@ -1,0 +1,224 @@
+"""Replies that are made in slices equal those made in one go, whatever is written in between."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from redraft.base.long_reply import whole
+from redraft.base.resp import encode_request
+from redraft.commands.collections.long_read import LongRead
+from redraft.commands.collections.member_reader import MembersGoneError
+from redraft.commands.context import Context
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import SLOTS
+from tests.commands.strings.test_long_strings import use_short_pieces
+from tests.rules import checks, raft_rules
+from tests.storage.engine.test_engines import ENGINES
+from tests.support.campaign import seeds
+from tests.support.commands.executors import NOTHING, set_native_limits, without_packing
+
+KEY = b"k"
+OTHER, SMALL, PACKED = b"other", b"small", b"packed"
+"""Sets that are combined with that of `KEY`."""
+LONG = 8
+"""The sizes that the tests set: reads of more members are long, and are made in slices of fewer."""
+SLICE = 5
+
+
+@pytest.fixture(autouse=True)
+def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.commands.collections.collection.LONG_READ_MEMBERS", LONG)
+    monkeypatch.setattr("redraft.commands.collections.member_reader.SLICE_MEMBERS", SLICE)
+    monkeypatch.setattr("redraft.commands.collections.member_reader.SLICE_BYTES", 200)
+    monkeypatch.setattr("redraft.commands.collections.long_read.SLICE_MEMBERS", SLICE)
+    monkeypatch.setattr("redraft.commands.collections.long_read.LARGE_REPLY_BYTES", 100)
+    monkeypatch.setattr("redraft.commands.reply.UNCOPIED_BYTES", 50)
+    set_native_limits(monkeypatch, read_members=LONG, read_bytes=1000)
+    monkeypatch.setattr("redraft.commands.strings.long_string_reads.LONG_READ_BYTES", LONG)
+    monkeypatch.setattr("redraft.commands.strings.comparisons.LONG_READ_BYTES", LONG)
+    use_short_pieces(monkeypatch)
+
+
+class Group:
+    """One group's keyspace: executes entries, and reads like a node does."""
+
+    def __init__(self, kind: str, directory: Path) -> None:
+        self.engine = ENGINES[kind](directory)
+        self.keyspace = Keyspace(self.engine, range(SLOTS), NOTHING)
+        self.ctx = Context(self.keyspace)
+
+    def write(self, *words: bytes) -> bytes:
+        self.keyspace.index += 1
+        self.ctx.begin(now_ms=1, write=True, seed=self.keyspace.index)
+        (reply,) = execute_batch(self.ctx, encode_request(words), [(1, 2)])
+        self.engine.commit(self.keyspace.index)
+        assert not self.ctx.bugs
+        return reply
+
+    def read(self, words: tuple[bytes, ...], proto: int = 2, *, long: bool = False) -> bytes:
+        """Return the reply; with `long` it may be a `LongRead`."""
+        self.ctx.begin(now_ms=1, write=False)
+        if long:
+            self.ctx.long_replies, self.ctx.allows_long_reads = 0, True
+        (reply,) = execute_batch(self.ctx, encode_request(words), [(1, proto)])
+        assert not self.ctx.bugs
+        return reply
+
+    def checkpoint(self, step: int) -> None:
+        """Take one step of a checkpoint, if the engine has some."""
+        if isinstance(self.engine, DiskEngine):
+            if step % 3 == 0:
+                self.engine.begin_checkpoint(b"state")
+            elif step % 3 == 1:
+                self.engine.write_checkpoint()
+            else:
+                self.engine.finish_checkpoint()
+
+
+@pytest.fixture(params=ENGINES)
+def group(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Group]:
+    made = Group(request.param, tmp_path)
+    made.write(b"SADD", PACKED, b"7", b"x", b"4")
+    with without_packing():
+        yield made
+    made.engine.close()
+
+
+def finish(read: LongRead) -> bytes:
+    """Make the other slices."""
+    while True:
+        try:
+            next(read.slices)
+        except StopIteration as end:
+            reply: bytes = end.value
+            return reply
+
+
+def member(rng: random.Random) -> bytes:
+    return b"%d" % rng.randrange(60) * rng.choice([1, 1, 1, 30])
+
+
+def random_write(rng: random.Random, kind: str) -> tuple[bytes, ...]:
+    """Return a command that changes some of a collection's members."""
+    some = [member(rng) for _ in range(rng.choice([1, 3, 40]))]
+    pairs = [part for each in some for part in (each, member(rng))]
+    scored = [part for each in some for part in (b"%d" % rng.randint(-3, 3), each)]
+    sides = (b"LPUSH", b"RPUSH")
+    index = b"%d" % rng.randrange(5)
+    writes: dict[str, list[tuple[bytes, ...]]] = {
+        "string": [
+            (b"APPEND", KEY, some[0][:5]),
+            (b"SETRANGE", KEY, b"%d" % rng.randrange(60), some[0]),
+            (b"SETRANGE", b"second", b"%d" % rng.randrange(60), some[0]),
+        ],
+        "hash": [(b"HSET", KEY, *pairs), (b"HDEL", KEY, *some)],
+        "set": [(b"SADD", KEY, *some), (b"SREM", KEY, *some), (b"SPOP", KEY)],
+        "list": [
+            (rng.choice(sides), KEY, *some),
+            (b"LTRIM", KEY, index, b"60"),
+            (b"RPOP", KEY),
+            (b"LSET", KEY, index, some[0]),
+            (b"LINSERT", KEY, b"AFTER", some[0], b"new"),
+            (b"LREM", KEY, b"1", some[0]),
+        ],
+        "zset": [(b"ZADD", KEY, *scored), (b"ZREM", KEY, *some), (b"ZPOPMIN", KEY)],
+        "stream": [(b"XADD", KEY, b"*", *pairs), (b"XTRIM", KEY, b"MAXLEN", b"25")],
+    }
+    return rng.choice(writes[kind])
+
+
+def random_read(rng: random.Random, kind: str) -> tuple[bytes, ...]:
+    """Return a command that reads all of a collection, or a range."""
+    ends = (b"%d" % rng.randint(-40, 5), b"%d" % rng.randint(-5, 40))
+    scores = (rng.choice([b"-inf", b"-2", b"(0"]), rng.choice([b"+inf", b"2", b"(1"]))
+    limit = rng.choice([(), (b"LIMIT", b"%d" % rng.randrange(30), b"%d" % rng.randint(-1, 30))])
+    with_scores = rng.choice([(), (b"WITHSCORES",)])
+    reads: dict[str, list[tuple[bytes, ...]]] = {
+        "string": [
+            (b"GET", KEY),
+            (b"GETRANGE", KEY, *ends),
+            (b"MGET", KEY, OTHER, b"second", KEY),
+            (b"DIGEST", KEY),
+        ],
+        "hash": [(b"HGETALL", KEY), (b"HKEYS", KEY), (b"HVALS", KEY)],
+        "set": [
+            (b"SMEMBERS", KEY),
+            (b"SUNION", OTHER, KEY, b"none"),
+            (b"SINTER", KEY, OTHER),
+            (b"SDIFF", KEY, OTHER, SMALL),
+            (rng.choice([b"SUNION", b"SINTER", b"SDIFF"]), *rng.sample([KEY, PACKED], 2)),
+        ],
+        "list": [(b"LRANGE", KEY, b"0", b"-1"), (b"LRANGE", KEY, *ends)],
+        "zset": [
+            (b"ZRANGE", KEY, *ends, *rng.choice([(), (b"REV",)]), *with_scores),
+            (b"ZRANGEBYSCORE", KEY, *scores, *limit, *with_scores),
+            (b"ZREVRANGEBYSCORE", KEY, *scores[::-1], *limit, *with_scores),
+            (b"ZRANGEBYLEX", KEY, b"-", b"[4", *limit),
+        ],
+        "stream": [
+            (b"XRANGE", KEY, b"-", b"+", *rng.choice([(), (b"COUNT", b"20")])),
+            (b"XREVRANGE", KEY, b"+", b"-"),
+        ],
+    }
+    return rng.choice(reads[kind])
+
+
+@checks(raft_rules.LONG_READ_IS_ATOMIC)
+@pytest.mark.parametrize("seed", seeds(1, 6))
+@pytest.mark.parametrize("kind", ["string", "hash", "set", "list", "zset", "stream"])
+def test_slices_show_the_state_at_the_start(group: Group, kind: str, seed: int) -> None:
+    """Also if their members are changed, deleted and added between the slices."""
+    rng = random.Random(seed)
+    steps = sliced = changed = 0
+    group.write(b"SADD", OTHER, *(b"%d" % number for number in range(0, 60, 2)))
+    group.write(b"SADD", SMALL, b"1", b"2", b"3", b"5")
+    for _ in range(40):
+        while True:
+            group.write(*random_write(rng, kind))
+            if rng.random() < 0.3:
+                break
+        words, proto = random_read(rng, kind), rng.choice([2, 3])
+        expected = group.read(words, proto)
+        reply = group.read(words, proto, long=True)
+        if type(reply) is LongRead:
+            sliced += 1
+            try:
+                while True:
+                    for _ in range(rng.choice([0, 1, 3])):
+                        group.write(*random_write(rng, kind))
+                        group.write(rng.choice([b"SADD", b"SREM"]), OTHER, b"%d" % rng.randrange(60))
+                    if rng.random() < 0.5:
+                        group.checkpoint(steps)
+                        steps += 1
+                    next(reply.slices)
+            except StopIteration as end:
+                reply = end.value
+            except MembersGoneError:
+                assert group.read((b"EXISTS", KEY)) == b":0\r\n"
+                continue
+            changed += group.read(words, proto) != expected
+        reply = whole(reply)
+        if words[0] in (b"SUNION", b"SINTER", b"SDIFF"):  # in any order
+            assert reply.split(b"\r\n")[0] == expected.split(b"\r\n")[0]
+            reply, expected = (b"".join(sorted(each.split(b"\r\n"))) for each in (reply, expected))
+        assert reply == expected, f"seed {seed}: {words}"
+        assert not group.keyspace.readers
+    assert sliced > 5, f"seed {seed}"
+    assert changed > 3, f"seed {seed}"
+
+
+def test_few_long_elements_of_many_are_sent_in_pieces(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The average says nothing of these."""
+    monkeypatch.setattr("redraft.commands.lists.list_commands.LONG_READ_BYTES", 1000)
+    group.write(b"RPUSH", KEY, *[b"x"] * 100, *[b"long" * 100] * 4)
+    words = (b"LRANGE", KEY, b"-4", b"-1")
+    reply = group.read(words, long=True)
+    assert type(reply) is LongRead
+    assert whole(finish(reply)) == group.read(words)
+    assert type(group.read((b"LRANGE", KEY, b"0", b"3"), long=True)) is bytes

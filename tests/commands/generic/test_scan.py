@@ -1,0 +1,181 @@
+"""SCAN over one or several groups: complete, limited by COUNT, and the same on every replica."""
+
+from __future__ import annotations
+
+import random
+import re
+
+import pytest
+
+from redraft.accel.scan import key_slot
+from redraft.commands.collections import member_scan
+from redraft.commands.context import Context
+from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import SLOTS, contiguous_ranges
+from tests.rules import checks, storage_rules
+from tests.support.commands.executors import without_packing
+from tests.support.commands.oracle import execute_one
+
+NOW_MS = 1_700_000_000_000
+
+
+def cluster(groups: int) -> list[Context]:
+    """Return contexts of groups that share all slots."""
+    contexts = []
+    for first, last in contiguous_ranges(groups):
+        ctx = Context(Keyspace(HashEngine(), range(first, last + 1)))
+        ctx.begin(now_ms=NOW_MS, write=True)
+        contexts.append(ctx)
+    return contexts
+
+
+def owner(contexts: list[Context], slot: int) -> Context:
+    """Return the context of the group that owns a slot."""
+    return next(ctx for ctx in contexts if slot in ctx.keyspace.slots)
+
+
+def scan(contexts: list[Context], cursor: int, *options: bytes) -> tuple[int, list[bytes]]:
+    """Send SCAN to the group of the cursor's slot, like a node; return the next cursor and the keys."""
+    ctx = owner(contexts, cursor >> CURSOR_POSITION_BITS)
+    reply = execute_one(ctx, [b"SCAN", b"%d" % cursor, *options])
+    match = re.match(rb"\*2\r\n\$\d+\r\n(\d+)\r\n\*(\d+)\r\n", reply)
+    assert match is not None
+    keys = re.findall(rb"\$\d+\r\n([^\r]*)\r\n", reply[match.end() :])
+    assert len(keys) == int(match[2])
+    return int(match[1]), keys
+
+
+def scan_all(contexts: list[Context], *options: bytes, limit: int = 100_000) -> list[bytes]:
+    """Return the keys of a complete iteration, including duplicates."""
+    cursor, found = scan(contexts, 0, *options)
+    for _ in range(limit):
+        if cursor == 0:
+            return found
+        cursor, keys = scan(contexts, cursor, *options)
+        found += keys
+    raise AssertionError("the scan does not end")
+
+
+def fill(contexts: list[Context], names: list[bytes]) -> None:
+    """Set each key at its group."""
+    for name in names:
+        execute_one(owner(contexts, key_slot(name)), [b"SET", name, b"v"])
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+@pytest.mark.parametrize("count", [1, 10, 1000])
+def test_scan_returns_each_key_once(groups: int, count: int) -> None:
+    """Without changes, for any COUNT and number of groups."""
+    contexts = cluster(groups)
+    names = [b"key:%d" % number for number in range(300)] + [b"{tag}%d" % number for number in range(700)]
+    fill(contexts, names)
+    assert sorted(scan_all(contexts, b"COUNT", b"%d" % count)) == sorted(names)
+
+
+@checks(storage_rules.SCAN_CURSOR_PORTABLE)
+def test_scan_returns_keys_that_exist_throughout() -> None:
+    """While other keys are created and deleted, in small and in large slots."""
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    rng = random.Random(seed)
+    contexts = cluster(2)
+    stay = [b"stay:%d" % number for number in range(200)] + [b"{big}%d" % number for number in range(800)]
+    fill(contexts, stay)
+    cursor, found = scan(contexts, 0, b"COUNT", b"7")
+    while cursor:
+        name = rng.choice([b"{big}go:%d", b"go:%d"]) % rng.randrange(100)
+        execute_one(owner(contexts, key_slot(name)), [rng.choice([b"SET", b"GETSET"]), name, b"v"])
+        name = rng.choice([b"{big}go:%d", b"go:%d"]) % rng.randrange(100)
+        execute_one(owner(contexts, key_slot(name)), [rng.choice([b"DEL", b"UNLINK"]), name])
+        cursor, keys = scan(contexts, cursor, b"COUNT", b"7")
+        found += keys
+    assert set(stay) <= set(found)
+
+
+def test_scan_examines_about_count_keys() -> None:
+    """More only if several keys have the same position."""
+    contexts = cluster(1)
+    fill(
+        contexts, [b"{big}%d" % number for number in range(2000)] + [b"%d" % number for number in range(2000)]
+    )
+    cursor, keys = scan(contexts, 0, b"COUNT", b"100")
+    while cursor:
+        assert 100 <= len(keys) <= 102
+        cursor, keys = scan(contexts, cursor, b"COUNT", b"100")
+
+
+@pytest.mark.parametrize("command", ["SCAN 0", "SSCAN set 0", "HSCAN hash 0", "ZSCAN zset 0"])
+@without_packing()
+def test_scan_limits_count(monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+    """A call returns a limited number of members, and a cursor for the rest; entries of version 1 do not."""
+    monkeypatch.setattr(member_scan, "SCAN_COUNT_MAX", 10)
+    (ctx,) = cluster(1)
+    members = [b"%d" % number for number in range(100)]
+    execute_one(ctx, [b"SADD", b"set", *members])
+    execute_one(ctx, [b"HSET", b"hash", *members])
+    execute_one(ctx, [b"ZADD", b"zset", *members])
+    for member in members:
+        execute_one(ctx, [b"SET", member, b""])
+    request = [*command.encode().split(), b"COUNT", b"1000000"]
+    assert not execute_one(ctx, request).startswith(b"*2\r\n$1\r\n0\r\n")
+    ctx.begin(now_ms=NOW_MS, write=True, version=1)
+    assert execute_one(ctx, request).startswith(b"*2\r\n$1\r\n0\r\n")
+
+
+@checks(storage_rules.SCAN_CURSOR_PORTABLE)
+def test_scan_cursor_is_valid_on_another_replica() -> None:
+    """Even if that replica created its keys in another order."""
+    names = [b"{big}%d" % number for number in range(1000)] + [b"key:%d" % number for number in range(100)]
+    here, there = cluster(1), cluster(1)
+    fill(here, names)
+    fill(there, random.Random(1).sample(names, len(names)))
+    cursor, found = scan(here, 0)
+    turn = 0
+    while cursor:
+        turn += 1
+        cursor, keys = scan((here, there)[turn % 2], cursor)
+        found += keys
+    assert sorted(found) == sorted(names)
+
+
+def test_scan_filters_by_pattern_type_and_deadline() -> None:
+    """Expired keys are skipped, in reads too."""
+    contexts = cluster(1)
+    fill(contexts, [b"a1", b"a2", b"b1"])
+    execute_one(contexts[0], [b"SET", b"a3", b"v", b"PX", b"10"])
+    assert sorted(scan_all(contexts, b"MATCH", b"a*")) == [b"a1", b"a2", b"a3"]
+    assert len(scan_all(contexts, b"TYPE", b"STRING")) == 4
+    assert scan_all(contexts, b"TYPE", b"list") == []
+    for write in (False, True):
+        contexts[0].begin(now_ms=NOW_MS + 10, write=write)
+        assert sorted(scan_all(contexts, b"MATCH", b"a*")) == [b"a1", b"a2"]
+
+
+def test_scan_of_an_empty_keyspace() -> None:
+    """One call per group is enough."""
+    assert scan(cluster(1), 0) == (0, [])
+    assert scan_all(cluster(3), limit=3) == []
+
+
+def test_scan_cursor_beyond_the_slots_is_the_end() -> None:
+    """An invalid cursor is not an error, but ends the iteration."""
+    contexts = cluster(1)
+    for cursor in (SLOTS << CURSOR_POSITION_BITS, 2**64 - 1):
+        assert execute_one(contexts[0], [b"SCAN", b"%d" % cursor]) == b"*2\r\n$1\r\n0\r\n*0\r\n"
+
+
+def test_keys_of_a_slot_are_counted_and_listed() -> None:
+    """CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT."""
+    (ctx,) = cluster(1)
+    fill([ctx], [b"{tag}1", b"{tag}2", b"{tag}3"])
+    slot = b"%d" % key_slot(b"tag")
+    assert execute_one(ctx, [b"CLUSTER", b"COUNTKEYSINSLOT", slot]) == b":3\r\n"
+    assert execute_one(ctx, [b"CLUSTER", b"GETKEYSINSLOT", slot, b"2"]).startswith(b"*2\r\n$6\r\n{tag}")
+    assert execute_one(ctx, [b"CLUSTER", b"GETKEYSINSLOT", slot, b"0"]) == b"*0\r\n"
+    assert execute_one(ctx, [b"CLUSTER", b"COUNTKEYSINSLOT", b"16384"]) == b"-ERR Invalid slot\r\n"
+    assert (
+        execute_one(ctx, [b"CLUSTER", b"GETKEYSINSLOT", b"1", b"-1"])
+        == b"-ERR Invalid slot or number of keys\r\n"
+    )

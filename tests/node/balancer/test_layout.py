@@ -1,0 +1,419 @@
+"""The layout rule, as a pure policy on a model of a cluster and its clients."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Mapping
+from itertools import groupby, pairwise
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from redraft.base.limits import GIB, MIB
+from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState, GroupFacts, NodeFacts
+from redraft.node.balancer.layout import describe
+from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.plan import Decision, DecisionKind, Plan
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
+from redraft.node.control.load_reporter import NEARLY_FULL
+from redraft.node.startup.initial_cluster import with_gathered_slots
+from redraft.topology.map_builder import build_map
+from redraft.topology.records import Gathering, Topology, decode_topology, encode_topology
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
+from redraft.topology.slots import SLOTS, slot_count
+from redraft.topology.state import (
+    Command,
+    Drain,
+    Join,
+    Place,
+    Refused,
+    SetGathering,
+    SetLocality,
+    Settled,
+    apply,
+)
+from tests.node.balancer.simulated_cluster import rotated, topology_of
+from tests.rules import checks, cluster_rules
+from tests.support.campaign import seeds
+
+LAYOUT = {DecisionKind.SPREAD, DecisionKind.GATHER, DecisionKind.FOLLOW}
+GATHERED = SLOTS - 2
+Clients = Mapping[int, Traffic]
+
+
+def at(node: int, commands: float = 1000.0) -> Clients:
+    return {node: Traffic(commands)}
+
+
+def everywhere(cluster: float = 0.0) -> Clients:
+    return dict.fromkeys((1, 2, 3), Traffic(9000.0, cluster=9000.0 * cluster))
+
+
+class Model:
+    """Each second the plan is made from the topology alone, as by a new controller, and carried out."""
+
+    def __init__(self, nodes: int = 3, groups: int = 3) -> None:
+        topology = topology_of(nodes, rotated(nodes, groups, min(nodes, 3)))
+        self.topology: Topology = replace(topology, next_group_id=groups + 1)
+        self.thresholds = Thresholds(groups_max=1) if groups == 1 else Thresholds()
+        self.clients: Clients = {}
+        self.stored, self.keys, self.maxmemory = 20.0 * MIB, 200_000.0, math.inf
+        self.cpu_per_command = 1 / 30_000
+        """The seconds that a leader needs, so that `everywhere` saturates a single one."""
+        self.silent: set[int] = set()
+        self.may_gather, self.may_follow, self.leader_locality = True, True, ""
+        self.now_ms = 1.7e12
+        self.log: list[Decision] = []
+        self._changed_ms: dict[int, float] = {}
+
+    def facts(self) -> ClusterFacts:
+        commands = sum(each.commands for each in self.clients.values())
+        groups, cpu = {}, dict.fromkeys(range(1, self.topology.next_node_id), 0.0)
+        for each in build_map(self.topology, "", {}).groups:
+            share = slot_count(each.slots) / SLOTS
+            steady_ms = self.now_ms - self._changed_ms.get(each.group_id, 0.0)
+            load = self.keys * share, self.stored * share, commands * share
+            groups[each.group_id] = GroupFacts(each.group_id, each.voters[0], *load, steady_ms, each.voters)
+            cpu[each.voters[0]] += commands * share * self.cpu_per_command
+        nodes = {}
+        for node, used in cpu.items():
+            sent, is_full = self.clients.get(node, Traffic()), self.stored > 0.9 * self.maxmemory
+            nodes[node] = NodeFacts(
+                node, 0, min(1, used), is_full, sent, sent, self.stored, 0.0, min(1, used)
+            )
+        nodes |= {node: NodeFacts(node, 1000.0) for node in self.silent}
+        return ClusterFacts(
+            self.topology,
+            nodes,
+            groups,
+            self.leader_locality,
+            self.may_gather,
+            self.may_follow,
+            self.now_ms,
+            True,
+            maxmemory=self.maxmemory,
+        )
+
+    def plan(self) -> Plan:
+        return make_plan(self.facts(), self.thresholds)
+
+    def do(self, command: Command) -> None:
+        self.topology, answer = apply(self.topology, command, self.topology.epoch + 1)
+        assert not isinstance(answer, Refused), answer
+
+    def run(self, seconds: int, clients: Clients | None = None, step_s: int = 1) -> list[Decision]:
+        """Return the decisions on the layout; migrations take one step."""
+        self.clients, before = self.clients if clients is None else clients, len(self.log)
+        for _ in range(0, seconds, step_s):
+            self._finish_changes()
+            masters = self.masters()
+            decisions = self.plan().decisions
+            for decision in decisions:
+                self.do(decision.action)
+            if decisions and decisions[0].kind in LAYOUT:
+                assert self.masters()[: len(masters)] == masters, "cluster clients see other masters"
+            self.log += decisions
+            self.now_ms += 1000 * step_s
+        return [each for each in self.log[before:] if each.kind in LAYOUT]
+
+    def _finish_changes(self) -> None:
+        for each in self.topology.migrations:
+            if not each.cancelled:
+                self.do(MigrationAccepted(each.migration_id))
+                self._changed_ms |= dict.fromkeys((each.source, each.target), self.now_ms)
+            self.do(EndMigration(each.migration_id))
+        for group in self.topology.groups:
+            assert group.slots or group.group_id not in self._changed_ms, "a group has lost its last slot"
+            self.do(Settled(group.group_id, group.placed))
+
+    def masters(self) -> list[int]:
+        return [each.primary or each.voters[0] for each in build_map(self.topology, "", {}).groups]
+
+    def slots(self) -> list[int]:
+        return [slot_count(each.slots) for each in self.topology.groups]
+
+    def leaders(self) -> list[int]:
+        return [each.voters[0] for each in build_map(self.topology, "", {}).groups]
+
+
+def gathered() -> Model:
+    model = Model()
+    model.run(15, at(1))
+    assert model.slots() == [GATHERED, 1, 1]
+    return model
+
+
+@pytest.mark.parametrize(("nodes", "node"), [(1, 1), (2, 2), (3, 1), (3, 3)])
+def test_slots_are_gathered_and_led_at_the_node_of_the_clients(nodes: int, node: int) -> None:
+    model = Model(nodes)
+    made = model.run(3, at(node, 100.0))
+    assert (model.slots(), model.leaders()[0]) == ([GATHERED, 1, 1], node)
+    assert f"the clients of node {node} send 100% of 100 commands/s" in made[0].reason
+    assert decode_topology(encode_topology(model.topology)) == model.topology
+
+
+def test_topology_has_the_bytes_of_older_releases_until_the_layout_changes() -> None:
+    model = Model()
+    assert b"gathering" not in encode_topology(model.topology)
+    model.may_follow = False
+    assert model.run(5, at(2))
+    assert model.run(5, everywhere(cluster=1.0))
+    assert b"leader" not in encode_topology(model.topology)
+
+
+@pytest.mark.parametrize(
+    ("clients", "facts", "why"),
+    [
+        ({}, {}, "below 20 commands/s"),
+        (at(1, 10.0), {}, "below 20 commands/s"),
+        (everywhere(cluster=0.2), {}, "20% come from cluster clients"),
+        (at(1), {"may_gather": False, "may_follow": False}, "the layout is fixed"),
+    ],
+)
+def test_nothing_comes_together_and_the_controller_says_why(clients: Clients, facts: dict, why: str) -> None:
+    model = Model()
+    vars(model).update(facts)
+    assert not model.run(5, clients)
+    assert why in describe(ClusterState(model.facts(), model.thresholds))
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"stored": 300.0 * MIB},
+        {"stored": GIB},
+        {"maxmemory": 70 * MIB},
+        {"may_gather": False},
+        {"silent": {3}},
+    ],
+)
+def test_groups_that_cannot_be_gathered_share_a_leader(facts: dict) -> None:
+    """They do so although its own clients saturate it."""
+    model = Model()
+    vars(model).update(facts)
+    model.run(300, at(2, 200_000.0), step_s=10)
+    assert (len(model.log), model.slots(), model.leaders()) == (1, Model().slots(), [2, 2, 2])
+
+
+def test_shared_leader_stays_until_cluster_clients_saturate_it() -> None:
+    model = Model()
+    model.may_gather = False
+    model.run(15, at(2))
+    assert not model.run(15, dict.fromkeys((1, 2, 3), Traffic(900, cluster=900)))
+    assert len(model.run(15, everywhere(cluster=1.0))) == 1
+    assert model.leaders() == [1, 2, 3]
+    model.run(70, step_s=10)
+    assert model.topology.gathering.leader is UNSET
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+def test_leader_follows_only_a_clear_majority_of_the_clients(groups: int) -> None:
+    model = Model(groups=groups)
+    model.run(15, at(1))
+    assert not model.run(15, {**at(1, 400.0), **at(3, 600.0)})
+    model.log.clear()
+    model.run(100, at(3), step_s=10)
+    assert model.leaders()[0] == 3
+    assert [each.kind for each in model.log] == [DecisionKind.FOLLOW]
+
+
+def test_node_that_must_not_lead_is_not_the_shared_leader() -> None:
+    models = drained, elsewhere, fixed = gathered(), gathered(), gathered()
+    for model in models:
+        model.run(1, at(3))
+        assert model.leaders()[0] == 3
+    drained.do(Drain(3, draining=True))
+    fixed.may_gather = fixed.may_follow = False
+    elsewhere.leader_locality = "zone=a"
+    for node, zone in enumerate("aab", start=1):
+        elsewhere.do(SetLocality(node, f"zone={zone}"))
+    for model in models:
+        for clients in ({}, at(3)):
+            model.run(30, clients, step_s=5)
+            assert model.leaders()[0] in (1, 2)
+
+
+def test_many_nodes_share_a_leader_only_while_one_has_the_clients() -> None:
+    """A group whose replicas move keeps its own leader, so repairs have as many senders as ever."""
+    model = Model(nodes=5, groups=5)
+    model.stored = GIB
+    model.run(2, at(3))
+    assert model.leaders() == [3, 3, 3, 4, 5]
+    model.do(Place(1, (1, 3, 4)))
+    assert model.leaders() == [1, 3, 3, 4, 5]
+    model.run(30, everywhere(), step_s=5)
+    assert model.leaders() == [1, 2, 3, 4, 5]
+
+
+def test_slots_are_spread_to_their_first_ranges() -> None:
+    model = gathered()
+    assert "node 1 is busy 90% of the time" in model.run(4, everywhere(cluster=1.0))[0].reason
+    assert [each.slots for each in model.topology.groups] == [each.slots for each in Model().topology.groups]
+    assert not model.topology.gathering.home
+
+
+@checks(cluster_rules.LAYOUT_STORED_IN_TOPOLOGY)
+@pytest.mark.parametrize("stored", [400.0 * MIB, 1.5 * GIB])
+@pytest.mark.parametrize("clients", [at(1, 200_000.0), everywhere(), {1: Traffic(900, cluster=900)}, {}])
+def test_gathered_slots_stay_where_more_leaders_would_not_help(clients: Clients, stored: float) -> None:
+    """Not even `slots` and `split` touch them, although the group is far above the mean."""
+    model = gathered()
+    model.stored, before = stored, len(model.log)
+    model.run(300, clients, step_s=10)
+    assert len(model.log) == before
+
+
+def test_nodes_that_join_a_gathered_cluster_get_a_slot_and_then_a_share_of_the_load() -> None:
+    model = gathered()
+    for port in (7004, 7005):
+        model.do(Join(f"{port:040x}", "10.0.0.1", port, 0, 0, 0))
+    model.run(10)
+    assert (model.slots(), model.masters()) == ([SLOTS - 4, 1, 1, 1, 1], [1, 2, 3, 4, 5])
+    model.run(10, everywhere(cluster=1.0))
+    assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
+
+
+def test_fixed_layout_is_left_to_the_other_kinds_once_there_is_a_reason_to_spread() -> None:
+    model = gathered()
+    model.may_gather = model.may_follow = False
+    model.run(200, at(2), step_s=10)
+    assert model.slots() == [GATHERED, 1, 1]
+    model.log.clear()
+    model.run(3, everywhere(cluster=1.0))
+    assert [each.kind for each in model.log] == [DecisionKind.SPREAD] * 2 + [DecisionKind.SPLIT]
+    assert not any(isinstance(each.action, BeginMigration) for each in model.log)
+
+
+@pytest.mark.parametrize("kind", sorted(LAYOUT))
+def test_each_kind_can_be_switched_off(kind: DecisionKind) -> None:
+    model = Model()
+    model.thresholds = Thresholds(switched_off=frozenset({kind}))
+    made = [each for load in (at(1), at(2), everywhere(cluster=1.0)) for each in model.run(15, load)]
+    assert {each.kind for each in made} == LAYOUT - {kind}
+
+
+def test_slots_migrate_only_while_nodes_have_memory_for_all_keys_twice() -> None:
+    """One slot may have them all, as with a queue under one {tag}."""
+    model = gathered()
+    model.maxmemory = 2 * model.stored / NEARLY_FULL
+    model.run(5, everywhere(cluster=1.0))
+    assert (model.slots(), model.topology.gathering.home) == ([GATHERED, 1, 1], 0)
+
+
+def test_all_machines_get_slots_before_data_arrives_under_maxmemory() -> None:
+    """Otherwise a quick fill would be refused or evicted while two of five nodes are empty."""
+    model = Model(nodes=5)
+    model.topology, model.stored, model.maxmemory = with_gathered_slots(model.topology), 0.0, 256 * MIB
+    for clients in ({}, at(1)):
+        model.run(15, clients)
+        assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
+
+
+def test_cache_of_cluster_clients_is_spread_before_it_is_full() -> None:
+    """Full nodes are given neither slots nor new groups, so one leader would serve it forever."""
+    model = gathered()
+    model.maxmemory = 256 * MIB
+    assert not model.run(5, at(1))
+    model.run(5, {1: Traffic(900, cluster=900)})
+    assert (model.slots(), model.leaders()) == (Model().slots(), [1, 1, 1])
+    model.stored = model.maxmemory
+    model.run(5, everywhere(cluster=1.0))
+    assert model.leaders() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("limit", [{"groups_max": 3}, {"switched_off": frozenset({DecisionKind.SPLIT})}])
+def test_large_home_group_that_may_not_be_split_gives_slots_to_the_others(limit: dict) -> None:
+    model = gathered()
+    model.thresholds, model.stored = Thresholds(**limit), 4 * GIB
+    model.run(1200, at(1), step_s=60)
+    assert min(model.slots()) >= SLOTS / 6
+
+
+@pytest.mark.parametrize("home", [1, 2, 3])
+def test_gathering_and_spreading_are_finished_without_their_reasons(home: int) -> None:
+    """Release 0.3 may have begun them, with any home group."""
+    model = Model()
+    for spreading in (False, True):
+        model.do(SetGathering(Gathering(home, spreading)))
+        model.run(1)
+        model.do(CancelMigration(model.topology.migrations[0].migration_id))
+        model.run(3)
+        assert model.slots() == Model().slots() if spreading else model.slots()[home - 1] == GATHERED
+
+
+def test_spreading_does_not_end_before_the_slots_have_arrived_that_are_being_gathered() -> None:
+    model = Model()
+    model.run(2, at(1))
+    model.clients = everywhere(cluster=1.0)
+    assert not model.plan().decisions
+    model.run(4)
+    assert model.slots() == Model().slots()
+
+
+def test_slots_that_an_operator_has_spread_are_not_called_gathered() -> None:
+    model = gathered()
+    model.may_gather = model.may_follow = False
+    model.do(BeginMigration(((6000, 8000),), 1, 2))
+    model.run(1)
+    assert "spread over 2 groups: the layout is fixed" in describe(ClusterState(model.facts(), Thresholds()))
+
+
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
+@pytest.mark.parametrize("other", [at(2), everywhere(cluster=1.0)])
+def test_loads_that_take_turns_are_followed_more_and_more_slowly(other: Clients) -> None:
+    model, times = Model(), []
+    for _ in range(30):
+        before = model.topology.gathering.changed_ms
+        model.run(10, at(1), step_s=2)
+        times += [model.now_ms] * (model.topology.gathering.changed_ms != before)
+        model.run(10, other, step_s=2)
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert gaps[0] == 20_000
+    assert min(gaps[-2:]) >= 120_000
+    model.run(1000, {}, step_s=100)
+    model.run(2, at(3))
+    assert (model.leaders()[0], model.topology.gathering.changes) == (3, 1)
+
+
+def random_load(rng: random.Random, model: Model) -> None:
+    cluster = rng.choice((0, 0, 0, 0.1, 0.3, 0.5, 1))
+    rates = {each.node_id: rng.choice((0, 10, 1000, 2000, 3000, 30_000)) for each in model.topology.nodes}
+    model.clients = {node: Traffic(rate, cluster=rate * cluster) for node, rate in rates.items()}
+    model.cpu_per_command = rng.choice((0, 1e-5, 1e-4, 1e-3))
+    model.stored = rng.choice((1, 1, 1, 250, 300, 500, 600)) * MIB
+
+
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("seed", seeds(5, 200))
+def test_any_steady_load_comes_to_rest(seed: int, nodes: int) -> None:
+    """It does so from any earlier layout and although each measurement is a tenth off, and undoes nothing."""
+    rng, model = random.Random(seed), Model(nodes, nodes)
+    model.thresholds = Thresholds(switched_off=frozenset({DecisionKind.SPLIT}))
+    for _ in range(6):
+        random_load(rng, model)
+        model.run(rng.choice((1, 2, 5)))
+        model.run(6, {})
+        random_load(rng, model)
+        steady, layouts = model.clients, [model.topology.gathering]
+        for _ in range(30):
+            model.run(30, {node: scaled(each, rng.uniform(0.9, 1.1)) for node, each in steady.items()}, 30)
+            layouts.append(model.topology.gathering)
+        for values in ([each.home for each in layouts], [each.leader or 0 for each in layouts]):
+            visited = [value for value, _ in groupby(values)]
+            assert len(visited) == len(set(visited)), layouts
+
+
+def scaled(sent: Traffic, factor: float) -> Traffic:
+    return Traffic(sent.commands * factor, cluster=sent.cluster * factor)
+
+
+@pytest.mark.parametrize(
+    "given", [{"gather_cluster_share": 0.5}, {"spread_node_share": 0.8}, {"light_cpu": 0.8}]
+)
+def test_thresholds_without_a_gap_are_refused(given: dict) -> None:
+    with pytest.raises(ValueError, match="must leave a gap"):
+        Thresholds(**given)

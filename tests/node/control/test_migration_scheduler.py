@@ -1,0 +1,208 @@
+"""Slot migrations on real nodes: a change of leader, a full target, a clock ahead, waiting migrations."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from redraft.accel.scan import key_slot
+from redraft.node.control import migration_scheduler
+from redraft.node.control.migration_driver import FULL_MS, SlotMigration
+from redraft.node.runtime.health import Health
+from redraft.node.runtime.questions import topology_question
+from redraft.topology.group_changes import CreateGroup
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
+from tests.rules import checks, cluster_rules, raft_rules
+from tests.support.node.cluster_in_memory import Cluster, RecordedRequest
+
+SLOTS = ((0, 8191),)
+KEY = next(key for key in (b"k%d" % number for number in range(100)) if key_slot(key) < 8192)
+OTHER = next(key for key in (b"k%d" % number for number in range(100)) if key_slot(key) >= 8192)
+
+
+@checks(cluster_rules.HANDOVER_IN_SAME_TERM)
+@pytest.mark.parametrize("seed", range(1, 13))
+def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next leader's log takes in a SET, then the old one's FREEZE, which is answered before the old one
+    has applied the SET: handed over by its copy, the SET would be gone."""
+    print("seed", seed)
+    cluster = Cluster(groups=2, seed=seed)
+    cluster.elect()
+    cluster.call(1, [b"SET", KEY, b"old"], write=True)
+    source = cluster.leader(1)
+    heir = next(number for number in cluster.nodes if number != source)
+    asked: list[RecordedRequest] = []
+    original = SlotMigration._put
+
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
+        if what == "FREEZE" and not asked:
+            node = cluster.nodes[source]
+            assert migration.replica is node.replicas[1]
+            node.leader_balance.transfer(node.replicas[1].group, heir)
+            asked.append(cluster.ask(source, [b"SET", KEY, b"new"], write=True))
+        return original(migration, group, what, *arguments)
+
+    monkeypatch.setattr(SlotMigration, "_put", put)
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
+    assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations), "the move does not end"
+    assert cluster.leader(1) == heir, "nobody was deposed"
+    assert asked[0].replies == [b"+OK\r\n"]
+    assert cluster.call(1, [b"GET", KEY], write=False, group=2) == [b"$3\r\nnew\r\n"]
+
+
+def test_migration_to_a_full_target_leaves_no_slots_frozen(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The last import is denied: the source serves the slots again, and they migrate once there is room."""
+    cluster = Cluster(groups=2, seed=3)
+    cluster.elect()
+    cluster.call(1, [b"SET", KEY, b"v"], write=True)
+    over = [False]
+    original_measure, original_put = Health.measure, SlotMigration._put
+
+    def measure(health: Health) -> None:
+        original_measure(health)
+        health.over_memory = over[0]
+
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
+        if what == "FREEZE":
+            history = migration.replica.applier.keyspace.tracker
+            assert history is not None
+            history.on_key_deleted(key_slot(KEY), KEY)  # as if it was written: there is something to send
+            over[0] = True
+            for node in cluster.nodes.values():
+                node.health.measure()
+        return original_put(migration, group, what, *arguments)
+
+    monkeypatch.setattr(Health, "measure", measure)
+    monkeypatch.setattr(SlotMigration, "_put", put)
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
+    assert cluster.run(5_000, until=lambda: over[0])
+    cluster.run(2_000)
+    assert cluster.nodes[1].api.migrations, "it can't have ended"
+    staged = cluster.nodes[cluster.leader(2)].replicas[2].applier.keyspace.ownership
+    assert staged is not None
+    assert staged.incoming, "it goes on"
+    assert cluster.call(1, [b"GET", KEY], write=False, group=1) == [b"$1\r\nv\r\n"]
+    over[0] = False
+    for node in cluster.nodes.values():
+        node.health.measure()
+    monkeypatch.setattr(SlotMigration, "_put", original_put)
+    assert cluster.run(FULL_MS + 5_000, until=lambda: not cluster.nodes[1].api.migrations)
+    assert cluster.call(1, [b"GET", KEY], write=False, group=2) == [b"$1\r\nv\r\n"]
+
+
+@checks(raft_rules.GROUP_CLOCK_IS_MONOTONIC)
+def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
+    """Ten minutes: keys written to the slots after that expire in time."""
+    cluster = Cluster(groups=1, seed=3)
+    for clock in cluster.clocks.values():
+        clock.offset_ms = 600_000.0
+    cluster.elect()
+    cluster.call(1, [b"SET", KEY, b"v", b"PX", b"60000"], write=True)
+    for clock in cluster.clocks.values():
+        clock.offset_ms = 0.0
+    cluster.run(3000)
+    cluster.change(1, CreateGroup())
+    assert cluster.run(20_000, until=lambda: all(2 in n.gateways and n.ready for n in cluster.nodes.values()))
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
+    assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
+    cluster.call(1, [b"SET", b"{" + KEY + b"}-", b"v", b"PX", b"1000"], write=True, group=2)
+    cluster.run(3_000)
+    assert cluster.call(1, [b"PTTL", b"{" + KEY + b"}-"], write=False, group=2) == [b":-2\r\n"]
+    (left,) = cluster.call(1, [b"PTTL", KEY], write=False, group=2)
+    assert 20_000 < int(left[1:]) < 58_000, "it runs on from the source's time"
+
+
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
+def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> None:
+    """A group's clock stays ahead after a wrong wall clock was corrected; that of a newer group never was."""
+    cluster = Cluster(groups=1, seed=3)
+    for clock in cluster.clocks.values():
+        clock.offset_ms = 4e10
+    cluster.elect()
+    cluster.run(5000)
+    cluster.call(1, [b"SET", KEY, b"v", b"PX", b"600000"], write=True)
+    for clock in cluster.clocks.values():
+        clock.offset_ms = 0.0
+    cluster.run(20_000)
+    cluster.change(1, CreateGroup())
+    assert cluster.run(20_000, until=lambda: all(2 in n.gateways and n.ready for n in cluster.nodes.values()))
+    (expires,) = cluster.call(1, [b"PEXPIRETIME", KEY], write=False)
+    assert int(expires[1:]) < 1.7e12 + 1e6, "by the right clock"
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
+    assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
+    offsets = [cluster.nodes[1].replicas[group].applier.clock_offset_ms for group in (1, 2)]
+    assert offsets == [pytest.approx(4e10, abs=10_000), 0]
+    assert cluster.call(1, [b"PEXPIRETIME", KEY], write=False, group=2) == [expires]
+
+
+def test_waiting_migration_is_cancelled_at_once() -> None:
+    """The one before it waits for a group without a quorum; its own groups are available."""
+    cluster = Cluster(groups=3, seed=3, settings={"replication_factor": 1})
+    cluster.elect()
+    home = {group.group_id: group.voters[0] for group in cluster.nodes[1].api.groups}
+    (first, _last), *_more = next(group.slots for group in cluster.nodes[1].api.groups if group.group_id == 1)
+    at = home[1]
+    cluster.crash(home[2])
+    cluster.change(at, BeginMigration(((first, first + 10),), 1, 2))
+    number = int(cluster.change(at, BeginMigration(((first + 20, first + 30),), 1, 3))[1:])
+    cluster.run(3000)
+    assert [move.migration_id for move in cluster.nodes[at].api.migrations] == [number - 1, number]
+    assert cluster.change(at, CancelMigration(number)).startswith(b":")
+    assert cluster.run(
+        5_000, until=lambda: [m.migration_id for m in cluster.nodes[at].api.migrations] == [number - 1]
+    )
+
+
+@checks(cluster_rules.MIGRATION_IDS_UNIQUE)
+def test_groups_forget_finished_migrations_below_the_oldest_open_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A waiting migration can be carried out however many later ones are finished."""
+    monkeypatch.setattr(migration_scheduler, "FINISHED_MAX", 4)
+    cluster = Cluster(groups=3, seed=3, settings={"replication_factor": 1})
+    cluster.elect()
+    home = {group.group_id: group.voters[0] for group in cluster.nodes[1].api.groups}
+    (first, _last), *_more = next(group.slots for group in cluster.nodes[1].api.groups if group.group_id == 1)
+    (third, _last), *_more = next(group.slots for group in cluster.nodes[1].api.groups if group.group_id == 3)
+    cluster.crash(home[1])
+    at = home[2]
+    assert cluster.change(at, BeginMigration(((first, first),), 1, 2)).startswith(b":")
+    for number in range(12):
+        source, target = ((3, 2), (2, 3))[number % 2]
+        cluster.change(at, BeginMigration(((third, third),), source, target))
+        assert cluster.run(20_000, until=lambda: len(cluster.nodes[at].api.migrations) == 1)
+
+    def closed(group: int) -> tuple[int, int]:
+        ownership = cluster.nodes[home[group]].replicas[group].applier.keyspace.ownership
+        assert ownership is not None
+        return len(ownership.closed), ownership.closed_below
+
+    cluster.run(2_000)
+    assert closed(2) == closed(3) == (12, 0)
+    cluster.start(home[1])
+    assert cluster.run(60_000, until=lambda: not cluster.nodes[at].api.migrations)
+    cluster.run(2_000)
+    assert closed(2) == closed(3) == (0, cluster.nodes[at].topology.current.next_migration_id)
+    assert closed(1)[0] <= 4
+    owners = {slot for low, high in cluster.nodes[at].api.groups[1].slots for slot in (low, high)}
+    assert first in owners
+
+
+def test_deposed_leader_may_hear_of_the_acceptance_before_it_hears_of_its_successor() -> None:
+    """As after a pause: it has a copy under way, which must not lose its history."""
+    cluster = Cluster(groups=2, seed=3)
+    cluster.elect()
+    cluster.call(1, [b"SET", KEY, b"v"], write=True)
+    node = cluster.nodes[cluster.leader(1)]
+    cluster.nodes[1].requests.submit(topology_question(BeginMigration(SLOTS, 1, 2), lambda _reply: None))
+    assert cluster.catch(5000, lambda: [each["phase"] for each in node.migrations.status()] == ["copying"])
+    known = node.migrations._known_members
+    (record,) = known.topology.migrations
+    known.topology = replace(known.topology, migrations=(replace(record, accepted=True),))
+    node.migrations.follow_topology()
+    node.context.scheduler.tick()
+    assert node.migrations.status()[0]["keys"] == 1

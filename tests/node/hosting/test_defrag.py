@@ -1,0 +1,70 @@
+"""Defragmenting between writes, with failures."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
+from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores import btree
+from tests.node.hosting.test_engines import SETTINGS, Mixed, contents, in_step
+
+
+class Trees(Mixed):
+    def states(self, number: int, worker: Worker) -> ReplicaStorage:
+        self.kept[number] = DiskStorage(
+            self.path / f"{number}/btree", btree.BTreeStore, worker, memory_bytes=1 << 16
+        )
+        return self.kept[number]
+
+
+@pytest.mark.parametrize("trouble", ["write", "view", "crash", "space"])
+def test_defrag_keeps_the_replica_equal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
+) -> None:
+    """Whatever happens between the copy and the switch; no copy is left."""
+    monkeypatch.setattr(btree, "SPARE_BYTES", 1 << 60 if trouble == "space" else 0)
+    with closing(Trees(path=tmp_path, engines=("btree",), settings=SETTINGS)) as cluster:
+        cluster.elect()
+        cluster.call(1, [b"SET", b"before", b"1"], write=True)
+        node, held = cluster.nodes[2], []
+        defrag, engine = node.snapshots.defrag, node.replicas[1].applier.keyspace.engine
+        submit, run_next, copies = Worker.submit, node.snapshots.checkpoints.run_next, []
+        node.snapshots.checkpoints.run_next = lambda job, done: copies.append(job) or run_next(job, done)
+
+        def hold_end_of_copy(worker, job, done, **lane) -> None:
+            is_first_copy = job in copies and not held
+            submit(
+                worker,
+                job,
+                (lambda error: held.append(partial(done, error))) if is_first_copy else done,
+                **lane,
+            )
+
+        monkeypatch.setattr(Worker, "submit", hold_end_of_copy)
+        defrag.begin()
+        assert cluster.run(5000, until=lambda: bool(held))
+        cluster.call(1, [b"SET", b"meanwhile", b"2"], write=True)
+        assert cluster.run(5000, until=lambda: in_step(cluster))
+        node.snapshots.checkpoints.begin(node.replicas[1])
+        cluster.run(100)
+        if trouble == "view":
+            engine.open_read_view()
+        if trouble != "crash":
+            held[0]()
+            assert bool(defrag.progress.sizes) == (trouble == "write")
+            engine.close_read_view()
+            assert cluster.run(5000, until=lambda: not defrag.progress.waiting)
+            assert bool(defrag.progress.failures) == (trouble == "space")
+            assert cluster.run(5000, until=lambda: not cluster.workers[2].busy and not engine.checkpointing)
+        cluster.crash(2)
+        cluster.start(2)
+        assert cluster.run(5000, until=lambda: in_step(cluster))
+        kept = contents(cluster.nodes[2].replicas[1])
+        assert len(kept) == 2
+        assert kept == contents(cluster.nodes[1].replicas[1])
+        assert not list(tmp_path.rglob(btree.NEW))

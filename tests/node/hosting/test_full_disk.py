@@ -1,0 +1,73 @@
+"""Nodes whose disks have no space for the metadata beside the log: they go on, and catch up later."""
+
+from __future__ import annotations
+
+from redraft.node.runtime.health import Health
+from redraft.node.status import status_of
+from redraft.topology.state import Place
+from tests.node.control.test_membership import WITHIN_MS, grown, settles, write
+from tests.support.node.cluster_in_memory import Cluster
+
+FULL_MS = 10_000
+
+
+def members(cluster: Cluster) -> list[int]:
+    """How many members each node knows."""
+    return [len(node.topology.cluster.members) for _, node in sorted(cluster.nodes.items())]
+
+
+def test_node_joins_a_cluster_with_full_disks() -> None:
+    """Nodes that can't save the new topology go by the old one until they can."""
+    cluster = Cluster(size=3, groups=2)
+    cluster.elect()
+    for number in (1, 2):
+        cluster.memories[number].disk_full = True
+    cluster.join(3)
+    cluster.run(FULL_MS)
+    assert members(cluster) == [3, 3, 4, 4]
+    write(cluster, 3, at=1)
+    for number in (1, 2):
+        cluster.memories[number].disk_full = False
+    assert cluster.run(WITHIN_MS, until=lambda: members(cluster) == [4, 4, 4, 4])
+
+
+def test_status_of_every_node_shows_whose_disk_is_full(monkeypatch) -> None:
+    cluster = grown()
+    monkeypatch.setattr(Health, "has_room", lambda health, _size: health is not cluster.nodes[3].health)
+    cluster.run(FULL_MS)
+    for node in cluster.nodes.values():
+        assert [row["id"] for row in status_of(node)["nodes"] if row["disk_full"]] == [3]
+
+
+def test_replica_is_dropped_once_the_disk_has_space() -> None:
+    """It must not vanish before its mark is on disk, or a restart could revive it with a vote."""
+    cluster = grown()
+    write(cluster, 3)
+    cluster.memories[3].disk_full = True
+    cluster.change(1, Place(1, (1, 2, 4)))
+    cluster.run(FULL_MS)
+    assert 1 in cluster.nodes[3].replicas
+    assert not cluster.memories[3].dropped
+    cluster.memories[3].disk_full = False
+    settles(cluster, 1, 1, 2, 4)
+    assert cluster.memories[3].dropped == {1}
+
+
+def test_replica_comes_back_once_the_disk_has_space() -> None:
+    """A replica that is marked as dropped answers for nothing before the mark is gone."""
+    cluster = grown()
+    write(cluster, 30)
+    cluster.change(1, Place(1, (1, 2, 4)))
+    settles(cluster, 1, 1, 2, 4)
+    cluster.change(1, Place(1, (3, 2, 1)))
+    assert cluster.run(WITHIN_MS, until=lambda: 1 in cluster.nodes[3].replicas)
+    cluster.memories[3].disk_full = True
+    cluster.run(FULL_MS)
+    assert cluster.nodes[3].replicas[1].raft.is_uninitialized
+    assert cluster.memories[3].dropped == {1}
+    write(cluster, 3)
+    cluster.memories[3].disk_full = False
+    settles(cluster, 1, 1, 2, 3)
+    assert cluster.memories[3].dropped == set()
+    cluster.crash(1)
+    assert cluster.call(3, [b"GET", b"k29"], write=False)[0].endswith(b"v\r\n")

@@ -1,0 +1,266 @@
+"""The memory budget of a node: its groups share it by need, and it holds whatever they do."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import count
+
+import pytest
+
+from redraft.accel.native import NATIVE
+from redraft.accel.scan import key_slot
+from redraft.base.limits import KIB, MIB
+from redraft.base.system_memory import SystemMemory
+from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
+from redraft.node.memory import engine_caches, memory_budget
+from redraft.node.memory.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
+from redraft.raft.log_view import LogView
+from redraft.replica.apply import Applier
+from redraft.simulation.campaign import Failure, run_seeds
+from redraft.simulation.runs.random_run import Kind, RunOptions
+from redraft.simulation.workloads import long_operations
+from redraft.simulation.world.memory_store import MemoryStore
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.worker import Worker
+from redraft.topology.cluster_map import Group
+from tests.support.campaign import seeds
+from tests.support.node.cluster_in_memory import Cluster
+
+BUDGET = 16 * MIB
+VALUE = b"v" * (64 * KIB)
+needs_c = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
+
+
+@dataclass
+class Budgeted(Cluster):
+    """Nodes with engines on disk, whose stores are in memory."""
+
+    size: int = 1
+    groups: int = 8
+
+    def __post_init__(self) -> None:
+        self.settings = {"engine": "rocksdb", "memory_budget": BUDGET, **self.settings}
+        super().__post_init__()
+        self.elect()
+        self.node = self.nodes[1]
+
+    def states(self, _number: int, _worker: Worker) -> ReplicaStorage:
+        def make(group: Group, view: LogView) -> Applier:
+            engine = DiskEngine(MemoryStore(), self.config.engine_memory_bytes)
+            return Applier(Keyspace(engine, group.initial_slots, (0, 0, 0)), view)
+
+        return MemoryStorage(make)
+
+    def engine(self, group: int) -> DiskEngine:
+        engine = self.node.replicas[group].applier.keyspace.engine
+        assert isinstance(engine, DiskEngine)
+        return engine
+
+    def keys(self, group: int, number: int) -> list[bytes]:
+        slots = set(self.node.replicas[group].group.initial_slots)
+        keys = (key for n in count() if key_slot(key := b"%d" % n) in slots)
+        return [next(keys) for _ in range(number)]
+
+    def write(self, group: int, keys: list[bytes]) -> None:
+        for at in range(0, len(keys), 4):
+            commands = [[b"SET", key, VALUE] for key in keys[at : at + 4]]
+            assert set(self.call(1, *commands, write=True, group=group)) == {b"+OK\r\n"}
+
+    def read(self, group: int, keys: list[bytes]) -> None:
+        for key in keys:
+            assert self.call(1, [b"STRLEN", key], write=False, group=group) == [b":%d\r\n" % len(VALUE)]
+
+    def configure(self, **settings: object) -> None:
+        self.node.api.reconfigure(self.node.context.config.changed(**settings))
+
+    @property
+    def used(self) -> int:
+        return sum(self.node.memory.parts().values())
+
+
+def test_all_groups_together_stay_within_the_budget() -> None:
+    """With more data than that, which can all be read; a lower budget holds at once too."""
+    cluster = Budgeted(settings={"memory_budget": 2 * BUDGET})
+    keys = {group: cluster.keys(group, 80) for group in range(1, 9)}
+    for group, of_group in keys.items():
+        cluster.write(group, of_group)
+        cluster.run(20)
+        assert cluster.used <= 2 * BUDGET
+    cluster.configure(memory_budget=BUDGET)
+    for group, of_group in keys.items():
+        cluster.read(group, of_group)
+        cluster.run(20)
+        assert cluster.used <= BUDGET
+
+
+def test_largest_memtable_is_written_first_and_as_late_as_possible() -> None:
+    """One busy group gets half of the memtables' share, far more than its eighth."""
+    cluster = Budgeted()
+    cluster.write(2, cluster.keys(2, 4))
+    largest = 0
+    for key in cluster.keys(1, 120):
+        cluster.write(1, [key])
+        largest = max(largest, cluster.engine(1).dirty_bytes)
+    assert BUDGET // 6 < largest < BUDGET // 4
+    assert cluster.engine(1).durable_index
+    assert not cluster.engine(2).durable_index
+
+
+@needs_c
+def test_idle_group_gives_its_cache_to_a_busy_one() -> None:
+    """Both have read more than fits."""
+    cluster = Budgeted()
+    first, second = cluster.keys(1, 160), cluster.keys(2, 160)
+    cluster.write(2, second)
+    cluster.write(1, first)
+    cluster.read(1, first)
+    assert cluster.engine(1).cached_bytes()[Cached.KEYS] > BUDGET // 3
+    cluster.read(2, second * 3)
+    assert cluster.engine(2).cached_bytes()[Cached.KEYS] > BUDGET // 3
+    assert cluster.engine(1).cached_bytes()[Cached.KEYS] < BUDGET // 8
+
+
+@needs_c
+def test_written_collections_are_evicted_by_way_of_a_checkpoint() -> None:
+    """A single write keeps a whole collection in the cache until then."""
+    cluster = Budgeted(settings={"memory_budget": 8 * BUDGET, "snapshot_log_bytes": MIB})
+    keys = {group: cluster.keys(group, 1)[0] for group in range(1, 9)}
+    for group, key in keys.items():
+        cluster.call(1, *([b"RPUSH", key, VALUE] for _ in range(48)), write=True, group=group)
+        cluster.node.snapshots.checkpoints.request(group)
+        cluster.run(100)
+        cluster.call(1, [b"RPUSH", key, b"last"], write=True, group=group)
+    assert cluster.node.memory.parts()["collections"] > BUDGET
+    cluster.configure(memory_budget=BUDGET)
+    cluster.run(2000)
+    assert cluster.used <= BUDGET
+    for group, key in keys.items():
+        assert cluster.call(1, [b"LINDEX", key, b"48"], write=False, group=group) == [b"$4\r\nlast\r\n"]
+
+
+def test_apply_waits_while_checkpoints_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    """First only in the group that fills the memory; all goes on when the disk does."""
+    cluster = Budgeted()
+    with monkeypatch.context() as patch:
+        patch.setattr(Worker, "step", lambda _worker: False)
+        requests = []
+        for key in cluster.keys(1, 130):
+            requests.append(cluster.ask(1, [b"SET", key, VALUE], write=True))
+            cluster.run(20)
+        assert requests[-1].replies is None
+        assert cluster.node.memory.parts()["memtables"] < BUDGET // 2
+        cluster.write(2, cluster.keys(2, 1))
+        for group in range(3, 9):
+            keys = cluster.keys(group, 20)
+            requests += [cluster.ask(1, [b"SET", key, VALUE], write=True, group=group) for key in keys]
+            cluster.run(20)
+        assert cluster.node.memory.parts()["memtables"] < BUDGET // 2 + 2 * MIB
+        assert all(cluster.engine(group).write_stalled for group in range(1, 9))
+    assert cluster.run(1500, until=lambda: all(each.replies == [b"+OK\r\n"] for each in requests))
+
+
+def test_unanswered_writes_stop_the_reading_of_clients() -> None:
+    """Also those that are in the log already."""
+    cluster = Budgeted()
+    assert cluster.run(5000, until=lambda: not cluster.node.api.overloaded)
+    for group in range(1, 9):
+        for key in cluster.keys(group, 20):
+            cluster.ask(1, [b"SET", key, VALUE], write=True, group=group)
+    assert not cluster.node.api.overloaded
+    cluster.node.flush()
+    assert cluster.node.api.overloaded
+    assert cluster.run(1000, until=lambda: not cluster.node.api.overloaded)
+
+
+def test_engine_memory_bytes_gives_each_group_its_own_limits() -> None:
+    """Whatever the budget is."""
+    cluster = Budgeted(settings={"engine_memory_bytes": 12 * MIB})
+    keys = cluster.keys(1, 200)
+    cluster.write(1, keys[:180])
+    assert cluster.engine(1).dirty_bytes > 11 * MIB
+    assert cluster.engine(1).stall_bytes == 24 * MIB
+    cluster.write(1, keys[180:])
+    assert cluster.engine(1).durable_index
+
+
+def test_memtables_do_not_reach_maxmemory() -> None:
+    """Without eviction it counts what is not on disk yet, and would refuse writes."""
+    cluster = Budgeted(settings={"memory_budget": 1024 * MIB, "maxmemory": 10 * MIB})
+    cluster.write(1, cluster.keys(1, 240))
+
+
+def test_log_grows_with_its_memtable_but_not_with_overwrites() -> None:
+    """Up to four times `snapshot_log_bytes`."""
+    settings = {"memory_budget": 1024 * MIB, "snapshot_log_bytes": MIB, "log_tail_bytes": 0}
+    cluster = Budgeted(settings=settings)
+    keys = cluster.keys(2, 72)
+    cluster.write(1, cluster.keys(1, 1) * 24)
+    cluster.write(2, keys[:48])
+    cluster.run(1500)
+    assert cluster.engine(1).durable_index
+    assert not cluster.engine(2).durable_index
+    cluster.write(2, keys[48:])
+    assert cluster.run(1500, until=lambda: cluster.engine(2).durable_index > 0)
+
+
+def test_followers_that_lack_entries_share_one_window() -> None:
+    """Each of the leaders' groups would send `inflight_bytes_max` to a node that comes back."""
+    cluster = Budgeted(size=3, groups=12)
+    cluster.crash(3)
+    for group in range(1, 13):
+        cluster.write(group, cluster.keys(group, 1))
+    cluster.run(100)
+    led = [replica.raft for replica in cluster.node.replicas.values() if replica.leads]
+    assert len(led) >= 4
+    assert sum(raft.options.inflight_bytes_max for raft in led) <= BUDGET // 8
+    back = cluster.start(3)
+    assert cluster.run(
+        5000, until=lambda: all(back.replicas[g].applier.keyspace.key_count for g in range(1, 13))
+    )
+
+
+class FakeHeap:
+    """Has `free` bytes that it can return."""
+
+    def __init__(self) -> None:
+        self.size = self.free = 0
+
+    def resident_bytes(self) -> int:
+        return self.size + self.free
+
+    def trim(self) -> None:
+        self.free = 0
+
+
+def test_growth_of_the_heap_beyond_the_budget_is_withheld() -> None:
+    """Not free pages, and not again while the heap stays as it is; room gives it back."""
+    heap, times = FakeHeap(), count(0, CHECK_MS)
+    feedback, limit = HeapFeedback(heap), BUDGET + INTERPRETER_BYTES
+    heap.size, heap.free = limit, 8 * MIB
+    assert not feedback.check(next(times), BUDGET)
+    heap.size += 2 * MIB
+    assert feedback.check(next(times), BUDGET)
+    assert feedback.withheld_bytes == 2 * MIB
+    assert not any(feedback.check(next(times), BUDGET) for _ in range(10))
+    assert MIB < feedback.withheld_bytes < 2 * MIB
+    heap.size += BUDGET
+    feedback.check(next(times), BUDGET)
+    assert feedback.withheld_bytes == BUDGET // 2
+    heap.size = INTERPRETER_BYTES
+    for _ in range(4):
+        feedback.check(next(times), BUDGET)
+    assert not feedback.withheld_bytes
+
+
+@pytest.mark.parametrize("seed", seeds(1, 200))
+def test_simulated_run_with_a_tiny_budget(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Evictions, stalls and small windows meet all faults."""
+    monkeypatch.setattr(SystemMemory, "budget", lambda _self, _setting, _processes=1: 16 * KIB)
+    monkeypatch.setattr(memory_budget, "WINDOW_BYTES_MIN", KIB)
+    monkeypatch.setattr(engine_caches, "EVICTED_BYTES_MIN", 100)
+    monkeypatch.setitem(long_operations.SETTINGS, "engine_memory_bytes", 0)
+    options = RunOptions(kind=Kind.LONG if seed % 4 else None)  # the kind that has engines on disk
+    for result in run_seeds(range(seed, seed + 1), options, jobs=1):
+        assert not isinstance(result, Failure), f"seed {seed}: {result.what}"

@@ -1,0 +1,268 @@
+"""The data directory: lock, permanent identity, and error messages."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.node.startup import data_directory
+from redraft.node.startup.data_directory import IDENTITY, RESERVE_BYTES, DataDirectory
+from tests.support.topologies import new_topology
+
+
+def test_identity_is_permanent_and_counts_starts(tmp_path: Path) -> None:
+    """The id stays the same.  The incarnation on disk increases at each start."""
+    path = tmp_path / "deep" / "data"
+    seen = []
+    for _ in range(3):
+        directory = DataDirectory.open(path)
+        seen.append(directory.identity)
+        directory.close()
+    assert [each.incarnation for each in seen] == [1, 2, 3]
+    assert len({each.hex_id for each in seen}) == 1
+    assert len(seen[0].hex_id) == 40
+    assert (path / IDENTITY).read_bytes().startswith(b'{"format":1,')
+
+
+def test_identity_keeps_saved_fields(tmp_path: Path) -> None:
+    """Saved fields are there at the next start."""
+    directory = DataDirectory.open(tmp_path)
+    directory.save(msgspec.structs.replace(directory.identity, cluster_id="c", groups=5))
+    directory.close()
+    again = DataDirectory.open(tmp_path)
+    assert (again.identity.cluster_id, again.identity.groups) == ("c", 5)
+    again.close()
+
+
+def test_data_directory_in_use_names_the_process(tmp_path: Path) -> None:
+    """An open directory is refused.  After it is closed it can be opened again."""
+    directory = DataDirectory.open(tmp_path)
+    with pytest.raises(DirectoryError, match=rf"in use by a running node \(process {os.getpid()}\): stop"):
+        DataDirectory.open(tmp_path)
+    directory.close()
+    DataDirectory.open(tmp_path).close()
+
+
+def test_damaged_identity_is_refused(tmp_path: Path) -> None:
+    """A flipped bit is detected, and so is a log without an identity."""
+    DataDirectory.open(tmp_path).close()
+    file = tmp_path / IDENTITY
+    content = bytearray(file.read_bytes())
+    content[30] ^= 1
+    file.write_bytes(content)
+    with pytest.raises(CorruptionError, match="identity is damaged"):
+        DataDirectory.open(tmp_path)
+    file.unlink()
+    (tmp_path / "log").mkdir()
+    with pytest.raises(CorruptionError, match="has a log but no file identity"):
+        DataDirectory.open(tmp_path)
+
+
+def test_identity_survives_a_failed_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed write, on a full disk for example, leaves the old identity."""
+    directory = DataDirectory.open(tmp_path)
+    before = directory.identity
+
+    def full(descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", full)
+        with pytest.raises(OSError, match="No space"):
+            directory.save(msgspec.structs.replace(before, groups=9))
+    directory.close()
+    again = DataDirectory.open(tmp_path)
+    assert (again.identity.hex_id, again.identity.groups) == (before.hex_id, 0)
+    again.close()
+
+
+def test_identity_of_another_version_is_refused(tmp_path: Path) -> None:
+    """An unknown format is refused."""
+    directory = DataDirectory.open(tmp_path)
+    directory.save(msgspec.structs.replace(directory.identity, format=3))
+    directory.close()
+    with pytest.raises(DirectoryError, match="has format 3, but this version reads up to 2"):
+        DataDirectory.open(tmp_path)
+
+
+def test_data_directory_that_cannot_be_created_is_refused(tmp_path: Path) -> None:
+    """A path that contains a file is refused."""
+    (tmp_path / "file").write_text("")
+    for path in (tmp_path / "file", tmp_path / "file" / "data"):
+        with pytest.raises(DirectoryError, match="something in that path is a file: choose another"):
+            DataDirectory.open(path)
+
+
+@pytest.mark.parametrize(
+    ("error", "words"),
+    [
+        (PermissionError(errno.EACCES, "Permission denied"), "is not writable: make it writable"),
+        (OSError(errno.EROFS, "Read-only file system"), r"can't be used \(Read-only file system\)"),
+        (OSError(errno.ENOSPC, "No space left on device"), r"can't be used \(No space left on device\)"),
+    ],
+)
+def test_data_directory_that_cannot_be_written_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: OSError, words: str
+) -> None:
+    """The error message says what to do, and the lock is released."""
+
+    def fails(*_arguments: object) -> None:
+        raise error
+
+    with monkeypatch.context() as patch:
+        patch.setattr(data_directory, "_replace", fails)
+        with pytest.raises(DirectoryError, match=words):
+            DataDirectory.open(tmp_path)
+    DataDirectory.open(tmp_path).close()
+
+
+def test_data_directory_with_other_files_is_refused(tmp_path: Path) -> None:
+    """The first start refuses a directory with other files, and changes nothing in it."""
+    (tmp_path / "thesis.tex").write_text("years of work")
+    with pytest.raises(DirectoryError, match=r"holds other files \(thesis.tex\) but no redraft data"):
+        DataDirectory.open(tmp_path)
+    assert {each.name for each in tmp_path.iterdir()} <= {"thesis.tex", "lock"}
+
+
+def test_data_directory_keeps_the_topology(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The last saved topology is read back.  A damaged one is ignored, which is logged."""
+    directory = DataDirectory.open(tmp_path / "node")
+    assert directory.topology is None
+    directory.save_topology(new_topology())
+    directory.save_topology(new_topology(nodes=5))
+    directory.close()
+    directory = DataDirectory.open(tmp_path / "node")
+    assert directory.topology == new_topology(nodes=5)
+    path = directory.path / "topology"
+    path.write_bytes(path.read_bytes()[:-1] + b"?")
+    assert directory.topology is None
+    assert "is damaged and is ignored" in caplog.text
+    directory.close()
+
+
+def test_full_disk_leaves_space_for_the_node_s_own_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A change uses the reserve; one more fails, leaves the file as it was, and succeeds with new space."""
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        reserve = tmp_path / "reserve"
+        assert reserve.stat().st_size == RESERVE_BYTES
+        fsync = os.fsync
+
+        def full(descriptor: int) -> None:
+            if reserve.exists():
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            fsync(descriptor)
+
+        def no_space(*_arguments: int) -> None:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+        with monkeypatch.context() as disk:
+            disk.setattr(os, "fsync", full)
+            disk.setattr(os, "posix_fallocate", no_space)
+            directory.mark_dropped(1)
+            assert not reserve.exists()
+            disk.setattr(os, "fsync", no_space)
+            with pytest.raises(OSError, match="No space"):
+                directory.mark_dropped(2)
+            assert not (tmp_path / "identity.new").exists()
+        assert directory.dropped == {1}
+        directory.mark_dropped(3)
+        assert reserve.exists()
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        assert directory.dropped == {1, 3}
+
+
+def test_data_directory_keeps_the_clocks_until_the_machine_starts_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A start resets the monotonic clock."""
+    boot_id = tmp_path / "boot_id"
+    boot_id.write_text("first\n")
+    monkeypatch.setattr(data_directory, "BOOT_ID", boot_id)
+    directory = DataDirectory.open(tmp_path / "node")
+    assert directory.wall_offset_ms is None
+    directory.save_wall_offset(1.5)
+    assert directory.wall_offset_ms == 1.5
+    boot_id.write_text("second\n")
+    assert directory.wall_offset_ms is None
+    boot_id.unlink()
+    directory.save_wall_offset(2.5)
+    assert directory.wall_offset_ms is None
+    directory.close()
+
+
+def test_data_directory_keeps_the_semantics_version(tmp_path: Path) -> None:
+    """Without the file, as after an upgrade from a release that has none, it is the oldest."""
+    with closing(DataDirectory.open(tmp_path / "node")) as directory:
+        assert directory.semantics == OLDEST
+        directory.save_semantics(NEWEST)
+        assert directory.semantics == NEWEST
+
+
+def test_a_directory_that_was_set_aside_takes_a_new_node(tmp_path: Path) -> None:
+    """Also after an export that was killed."""
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        (tmp_path / "export").mkdir()
+        assert (directory.set_aside() / "export").exists()
+    DataDirectory.open(tmp_path).close()
+
+
+def member_in(path: Path) -> DataDirectory:
+    """Open a directory as node 2 of the cluster "c", with a log and a snapshot."""
+    directory = DataDirectory.open(path)
+    directory.save(msgspec.structs.replace(directory.identity, stage="formed", cluster_id="c", node_id=2))
+    for folder in (directory.log_path, directory.snapshots_path):
+        folder.mkdir()
+        (folder / "file").write_text("data")
+    return directory
+
+
+@pytest.mark.parametrize("steps", range(1, 6))
+def test_retirement_that_is_interrupted_is_finished_by_the_next_start(
+    tmp_path: Path, steps: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The old id never runs without its log, and the new one can't bootstrap."""
+    calls = iter(range(steps - 1, -1, -1))
+
+    def fail_at_last(*_arguments: object) -> None:
+        if not next(calls):
+            raise OSError(errno.EIO, "crash")
+
+    with closing(member_in(tmp_path)) as directory, monkeypatch.context() as patch:
+        old, rename = directory.identity, Path.rename
+        patch.setattr(data_directory, "fsync_path", fail_at_last)
+        patch.setattr(Path, "rename", lambda source, target: (rename(source, target), fail_at_last()))
+        with pytest.raises(OSError, match="crash"):
+            directory.retire()
+    assert not data_directory.may_be_member(tmp_path)
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        new = directory.identity
+        assert (new.hex_id != old.hex_id, new.must_join, new.stage, new.incarnation) == (True, True, "new", 1)
+        assert not directory.log_path.exists()
+    (kept,) = tmp_path.glob("former-*")
+    assert len(list(kept.glob("*/file"))) == 2
+    with closing(DataDirectory.open(kept)) as former:
+        assert former.identity.hex_id == old.hex_id
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "is_removed", "is_kept"), [("c", True, False), ("c", False, True), ("other", True, True)]
+)
+def test_former_node_is_deleted_only_if_its_own_cluster_has_removed_it(
+    tmp_path: Path, cluster_id: str, is_removed: bool, is_kept: bool
+) -> None:
+    topology = new_topology()
+    nodes = tuple(each for each in topology.nodes if each.node_id != 2 or not is_removed)
+    with closing(member_in(tmp_path)) as directory:
+        kept = directory.retire()
+        directory.save(msgspec.structs.replace(directory.identity, cluster_id=cluster_id))
+        directory.delete_former_nodes(msgspec.structs.replace(topology, nodes=nodes))
+    assert kept.exists() == (kept / "log" / "file").exists() == is_kept

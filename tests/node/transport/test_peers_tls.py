@@ -1,0 +1,207 @@
+"""Peers with mutual TLS, and with secrets that change."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from redraft.accel.keepalive import encode_message
+from redraft.base.configuration.config import Config
+from redraft.base.errors import ConfigError, PeerRefusedError
+from redraft.node.transport import link, peers
+from redraft.node.transport.certificates import TlsContexts
+from redraft.node.transport.handshake import Admitted, NodeDescriptor, SessionKeys
+from redraft.node.transport.keepalive import KeepaliveConnections
+from redraft.node.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
+from redraft.raft.messages import Busy
+from tests.node.transport.test_peers import Process, process, until
+from tests.support.certificates import Authority
+
+OLD, NEW = "o" * 16, "n" * 16
+
+
+@pytest.fixture
+def ca(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+def secure(node: Process, **settings: Any) -> None:
+    node.peers.secure(Security(Config(**{"cluster_secret": OLD, **settings})))
+
+
+@asynccontextmanager
+async def two_nodes(**settings: Any) -> AsyncIterator[tuple[Process, Process, trio.Nursery]]:
+    async with process(1) as one, process(2) as two, trio.open_nursery() as nursery:
+        secure(one, **settings)
+        secure(two, **settings)
+        yield one, two, nursery
+        nursery.cancel_scope.cancel()
+
+
+async def linked(*nodes: Process, tls: bool) -> None:
+    await until(lambda: all([each.tls for each in node.peers.links.values()] == [tls] for node in nodes))
+
+
+async def test_link_delivers_what_the_tls_layer_holds(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A turn that ends within a record is continued without an event."""
+    monkeypatch.setattr(link, "RECEIVE_BYTES", 100)
+    monkeypatch.setattr(link, "CYCLE_BYTES_MAX", 1)
+    sent = [Published(shard=False, channel=b"c", message=bytes(size)) for size in (3_000_000, *range(50))]
+    async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, nursery):
+        nursery.start_soon(one.keep_linked, two)
+        nursery.start_soon(two.keep_linked, one)
+        await linked(one, two, tls=True)
+        for message in sent:
+            one.peers.links[2].send(NO_GROUP, message)
+        one.reactor.wake()
+        await until(lambda: len(two.messages) == len(sent))
+        assert [message for _, _, message in two.messages] == sent
+
+
+async def test_links_follow_the_setting(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plain links are replaced, new certificates cost no link, and a busy node is still heard."""
+    monkeypatch.setattr(peers, "SEMANTICS_MIN", 1)
+    async with two_nodes(**ca.settings()) as (one, two, nursery):
+        nursery.start_soon(one.keep_linked, two)
+        nursery.start_soon(two.keep_linked, one)
+        await linked(one, two, tls=False)
+        secure(one, **ca.settings(tls_cluster="prefer"))
+        await linked(one, two, tls=True)
+        kept = one.peers.links[2]
+        for node in (one, two):
+            secure(node, **ca.settings(tls_cluster="yes"))
+            node.peers.tick(7)
+        await until(lambda: (1, NO_GROUP, Busy(7)) in two.messages and (2, NO_GROUP, Busy(7)) in one.messages)
+        assert not kept.closed
+
+
+async def test_node_joins_with_tls(ca: Authority) -> None:
+    """The reply may be larger than the socket's buffers."""
+    answer = Admitted(3, bytes(4_000_000))
+
+    async def admit(_peer: NodeDescriptor) -> Admitted:
+        return answer
+
+    async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, _):
+        two.peers.admit = admit
+        assert (await one.peers.join(two.host, two.port))[1] == answer
+
+
+@pytest.mark.parametrize("fault", ["has expired", "is not signed by a trusted CA"])
+@pytest.mark.parametrize("dials", [True, False])
+async def test_both_nodes_say_whose_certificate_is_bad(
+    ca: Authority, tmp_path: Path, caplog: pytest.LogCaptureFixture, fault: str, dials: bool
+) -> None:
+    """Whether its owner dials or accepts."""
+    bad = ca.issue(expired=True) if "expired" in fault else Authority(tmp_path / "other").issue()
+    with pytest.raises(ConfigError, match=fault):
+        Security(Config(**ca.settings(tls_cluster="yes", tls_cert_file=bad)))
+    async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, _):
+        security = Security(Config(cluster_secret=OLD))
+        security.contexts = TlsContexts(None, ca.context(bad, server_side=True), ca.context(bad))
+        (one if dials else two).peers.secure(security)
+        own, other = f"of this node {fault}", f"of the other node {fault}"
+        with pytest.raises(PeerRefusedError, match=own if dials else other):
+            await one.peers.introduce(two.address)
+        await until(lambda: own in caplog.text and other in caplog.text)
+
+
+async def test_tls_and_plain_nodes_refuse_each_other(ca: Authority) -> None:
+    """Neither falls back to a plain connection, and a node without a certificate gets no further."""
+    async with two_nodes() as (one, two, _):
+        secure(two, **ca.settings(tls_cluster="yes"))
+        with pytest.raises(PeerRefusedError, match="connects without TLS"):
+            await one.peers.introduce(two.address)
+        with pytest.raises(PeerRefusedError, match="without a certificate"):
+            await two.peers.introduce(one.address)
+        security = Security(Config(cluster_secret=OLD))
+        security.contexts = TlsContexts(dialer=ca.context(None))
+        one.peers.secure(security)
+        with pytest.raises(PeerRefusedError, match="is missing"):
+            await one.peers.introduce(two.address)
+
+
+async def test_proxy_that_decrypts_is_refused(ca: Authority) -> None:
+    """A certificate of the cluster's CA is not enough to stand between two nodes."""
+
+    async def copy(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            async for data in source:
+                await target.send_all(data)
+
+    async def proxy(stream: trio.SocketStream) -> None:
+        near = trio.SSLStream(stream, ca.context(ca.issue(), server_side=True), server_side=True)
+        async with await trio.open_tcp_stream(two.host, two.port) as onward, trio.open_nursery() as both:
+            far = trio.SSLStream(onward, ca.context(ca.issue()))
+            both.start_soon(copy, near, far)
+            both.start_soon(copy, far, near)
+
+    async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, nursery):
+        listeners = await trio.open_tcp_listeners(0, host=two.host)
+        nursery.start_soon(trio.serve_listeners, proxy, listeners)
+        with pytest.raises(PeerRefusedError, match="different cluster secrets"):
+            await one.peers.introduce(
+                two.address._replace(given_peer_port=listeners[0].socket.getsockname()[1])
+            )
+
+
+async def test_secret_changes_node_by_node() -> None:
+    """Nodes can connect after each step; in the end the old secret is refused, and an empty one is."""
+    async with two_nodes() as (one, two, _):
+        for first, second in ((OLD, NEW), (NEW, OLD), (NEW, "")):
+            for node in (one, two):
+                secure(node, cluster_secret=first, cluster_other_secret=second)
+                await one.peers.introduce(two.address)
+                await two.peers.introduce(one.address)
+        for secret in (OLD, ""):
+            secure(one, cluster_secret=secret)
+            with pytest.raises(PeerRefusedError, match="different cluster secrets"):
+                await one.peers.introduce(two.address)
+
+
+KEYS = SessionKeys(b"s" * 32, b"r" * 32)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        encode_message(7, KEYS.receiving, 0),
+        encode_message(7, KEYS.sending, 1),
+        b"\x08" + encode_message(7, KEYS.receiving, 1)[1:],
+        3 * encode_message(7, b"", 1),
+    ],
+    ids=["repeated", "reflected", "altered", "unsigned"],
+)
+def test_keepalive_message_must_be_the_peers(wrong: bytes) -> None:
+    """Another one closes the connection; the peer's may arrive in pieces."""
+    heard: list[int] = []
+    ours, theirs = socket.socketpair()
+    with (
+        theirs,
+        closing(Reactor()) as reactor,
+        closing(KeepaliveConnections(reactor, lambda _, message: heard.append(message))) as connections,
+    ):
+        connections.add(2, ours, KEYS)
+        right = encode_message(7, KEYS.receiving, 0)
+        for data in (right[:5], right[5:], wrong):
+            theirs.send(data)
+            reactor.cycle()
+        assert heard == [7]
+        assert not connections.has(2)
+
+
+def test_reload_takes_over_only_what_was_edited(ca: Authority) -> None:
+    """A setting that CONFIG SET has changed stays."""
+    config = Config(**ca.settings(cluster_secret=OLD))
+    security = Security(config)
+    security.update(config.changed(tls_cluster="yes"))
+    security.reload(config.changed(cluster_secret=NEW))
+    assert (security.config.tls_cluster, security.config.cluster_secret) == ("yes", NEW)

@@ -1,0 +1,115 @@
+"""With `ordered_pipelines`, commands take effect in the order sent, whatever their groups."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.replica.request import TRYAGAIN
+from tests.rules import checks, request_rules
+from tests.server.execution.test_redirects import MigratingSite, slot_of
+from tests.support.server.harness import Site, request
+from tests.support.server.served_cluster import ServedCluster
+
+JOB, QUEUE = "b", "c"
+"""In the groups 1 and 2."""
+
+
+def pipeline(*lines: str) -> bytes:
+    return b"".join(request(*line.split()) for line in lines)
+
+
+@pytest.mark.parametrize("is_ordered", [False, True])
+def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
+    """The leader of the job's group stalls, and the queue's group goes on."""
+    with ServedCluster(ordered_pipelines=is_ordered) as served:
+        cluster = served.cluster
+        assert cluster.run(20_000, until=lambda: cluster.leader(1) != cluster.leader(2))
+        served.run(200)
+        stalled = cluster.leader(1)
+        producer, worker = (served.client(node) for node in sorted(cluster.nodes.keys() - {stalled}))
+        cluster.paused.add(stalled)
+        producer.send(pipeline(f"HSET {JOB} data 1", f"LPUSH {QUEUE} {JOB}"))
+        served.run(60)
+        assert worker.call("LLEN", QUEUE) == (0 if is_ordered else 1)
+        cluster.paused.clear()
+        assert [producer.next(), producer.next()] == [1, 1]
+        assert (worker.call("RPOP", QUEUE), worker.call("HLEN", JOB)) == (JOB, 1)
+
+
+@checks(request_rules.ORDERED_PIPELINES)
+@pytest.mark.parametrize("before", ["PING", "GET a", "SELECT 1"], ids=["plain", "fast path", "database"])
+@pytest.mark.parametrize(
+    ("lines", "batches"),
+    [
+        (["INCR b", "INCR b", "INCR c", "INCR b"], [(1, 2), (2, 1), (1, 1)]),
+        (["GET c", "PING", "GET b"], [(2, 1), (1, 1)]),
+        (["INCR b", "MULTI", "INCR c", "EXEC", "INCR b"], [(1, 1), (2, 1), (1, 1)]),
+    ],
+    ids=["writes", "reads", "transaction"],
+)
+def test_later_command_waits_for_an_earlier_one_in_another_group(
+    before: str, lines: list[str], batches: list[tuple[int, int]]
+) -> None:
+    """Neighbours in one group still share a request."""
+    with Site(ordered_pipelines=True) as site:
+        client = site.client()
+        client.ask(*before.split())
+        site.node.held = True
+        client.send(pipeline(*lines))
+        for expected in batches:
+            site.cycle()
+            assert [(each.group, each.count) for each in site.node.waiting] == [expected]
+            site.node.release()
+            site.cycle()
+        assert not site.node.waiting
+
+
+def test_pipeline_of_one_group_stays_on_the_fast_path() -> None:
+    """The setting costs it nothing."""
+    with Site(ordered_pipelines=True) as site:
+        client = site.client()
+        client.ask("GET", "a")
+        site.node.held = True
+        client.send(pipeline("INCR a", "INCR a"))
+        assert [(each.is_bundle, each.count) for each in site.node.waiting] == [(True, 2)]
+
+
+def test_pipeline_goes_on_after_an_error() -> None:
+    """As in Redis."""
+    with Site(ordered_pipelines=True) as site:
+        client = site.client()
+        site.node.held = True
+        client.send(pipeline("INCR b", "INCR c"))
+        site.node.held = False
+        site.node.waiting.pop().complete([TRYAGAIN])
+        client.expect(TRYAGAIN + b":1\r\n")
+
+
+@checks(request_rules.ORDERED_PIPELINES)
+@pytest.mark.parametrize(("command", "reply"), [("INCR", b":1\r\n"), ("STRLEN", b":0\r\n")])
+def test_redirected_commands_keep_their_order(command: str, reply: bytes) -> None:
+    """They were for one group, until a slot migrated."""
+    with MigratingSite(ordered_pipelines=True) as site:
+        client, moved, kept = site.client(), site.key(1), site.key(1, 1)
+        site.node.hand_over([slot_of(moved)], 2)
+        client.send(pipeline(f"{command} {moved}", f"{command} {kept}"))
+        site.node.held = True
+        site.node.show()
+        for group in (2, 1):
+            site.cycle()
+            assert [each.group for each in site.node.waiting] == [group]
+            site.node.release()
+        client.expect(reply * 2)
+
+
+def test_reads_of_several_groups_after_readonly_get_their_own_replies() -> None:
+    """READONLY has a scanner of its own; the port's has last seen another client's commands."""
+    with Site(ordered_pipelines=True) as site:
+        writer, reader, other = site.client(), *(site.client(site.front.replica_port) for _ in range(2))
+        site.node.led_by = dict.fromkeys(site.node.led_by, 2)
+        site.tick()
+        assert [writer.ask("SET", key, key) for key in (JOB, QUEUE)] == [b"+OK\r\n"] * 2
+        assert reader.ask("READONLY") == b"+OK\r\n"
+        assert other.ask("PING") == b"+PONG\r\n"
+        reader.send(pipeline(f"GET {JOB}", f"GET {QUEUE}"))
+        reader.expect(b"$1\r\nb\r\n$1\r\nc\r\n")

@@ -1,0 +1,143 @@
+"""Which commands the audit log has, with which outcome, and without which words."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from redraft.server.diagnostics import audit_log
+from tests.server.ports.test_tls import TlsClient
+from tests.support.certificates import Authority
+from tests.support.server.harness import Site, request
+from tests.support.server.served_cluster import ServedCluster
+
+FLUSH = "redis.call('flushall')"
+
+
+class Lines(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__()
+        self.all: list[dict] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.all.append(record.msg)
+
+    def take(self, fields: str = "command outcome") -> list[str]:
+        taken, self.all = self.all, []
+        return [" ".join(str(line.get(name)) for name in fields.split()) for line in taken]
+
+
+@pytest.fixture
+def lines(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Lines:
+    caplog.set_level(logging.INFO, audit_log.log.name)
+    monkeypatch.setattr(audit_log.log, "handlers", [handler := Lines()])
+    return handler
+
+
+@pytest.fixture(params=[1, 3])
+def cluster(request: pytest.FixtureRequest) -> Iterator[ServedCluster]:
+    with ServedCluster(groups=request.param) as cluster:
+        yield cluster
+
+
+def pipeline(text: str) -> bytes:
+    return b"".join(request(*each.split()) for each in text.split(";"))
+
+
+def run(client, text: str) -> None:
+    client.send(pipeline(text))
+    for _ in text.split(";"):
+        client.reply()
+
+
+def test_each_command_is_logged_once_with_its_own_outcome(cluster: ServedCluster, lines: Lines) -> None:
+    """Scripts that flush always run twice, because they first have to lock all keys."""
+    client = cluster.client(proto=3)
+    for text, expected in {
+        "SET a 1; FLUSHALL; GET a; FLUSHDB x; SWAPDB 0": "flushall ok, flushdb error, swapdb error",
+        "MULTI; FLUSHALL; EXEC": "flushall ok",
+        "MULTI; SET a -1; MGET a b; SWAPDB 0 x; FLUSHDB; EXEC; PING": "swapdb error, flushdb ok",
+        "MULTI; INFO; CONFIG SET no 1; FLUSHALL; EXEC": "config|set error, flushall ok",
+        "MULTI; FLUSHALL; DISCARD": "",
+        "MULTI; FLUSHALL; SHUTDOWN; EXEC": "shutdown error, flushall error",
+        "WATCH a; SET a 2; MULTI; FLUSHALL; EXEC": "flushall error",
+        f"EVAL redis.pcall('shutdown'){FLUSH}error() 0": "shutdown error, flushall ok",
+        f"EVAL_RO {FLUSH} 0": "flushall error",
+        f"MULTI; EVAL {FLUSH} 0; FLUSHDB; EXEC": "flushall ok, flushdb ok",
+        "SCRIPT FLUSH; FUNCTION DELETE none": "script|flush ok, function|delete error",
+        "CONFIG GET x; ACL LOG; CLIENT LIST; REDRAFT STATUS; REDRAFT DEFRAG STATUS; REDRAFT BACKUP-NEWS": "",
+        "REDRAFT BACKUP-SNAPSHOT x 1; REDRAFT BACKUP-LOG x 1 1 1": "redraft|backup-snapshot ok",
+        "REDRAFT STANDBY STATE; REDRAFT STANDBY AT x 1; REDRAFT STANDBY ATTACH x": "",
+        "REDRAFT STANDBY LOADING x": "redraft|standby error",
+        "ACL LOG RESET; MONITOR": "acl|log ok, monitor ok",
+    }.items():
+        run(client, text)
+        assert ", ".join(lines.take()) == expected, text
+    run(cluster.client(), f"MULTI; SELECT 2; FLUSHDB; EXEC; EVAL redis.call('select',3){FLUSH} 0")
+    assert lines.take("db context") == ["2 multi", "3 script"]
+    run(cluster.client(port="replica_port"), "FLUSHALL")
+    assert lines.take("error") == ["READONLY"]
+
+
+def test_outcome_is_logged_after_the_client_has_left(cluster: ServedCluster, lines: Lines) -> None:
+    """If the node stops first, the outcome is unknown."""
+    for text in ("FLUSHALL", "MULTI; FLUSHALL; EXEC", f"EVAL {FLUSH} 0", "CONFIG SET active-expire no"):
+        client = cluster.client()
+        client.sock.sendall(pipeline(text))
+        for _ in range(3):
+            cluster.reactors[1].cycle()
+        client.connection.close()
+        assert not lines.all
+        cluster.run(500)
+        assert lines.take("outcome") == ["ok"], text
+    cluster.client().sock.sendall(request("FLUSHALL"))
+    cluster.reactors[1].cycle()
+    cluster.fronts[1].close()
+    cluster.run(100)
+    assert lines.take() == ["flushall unknown"]
+
+
+def test_timeout_is_an_unknown_outcome(lines: Lines) -> None:
+    """The entry may still be committed."""
+    with ServedCluster(groups=1) as cluster:
+        client = cluster.client()
+        cluster.cluster.paused |= {2, 3}
+        client.call("FLUSHALL")
+        assert lines.take("outcome error") == ["unknown TIMEOUT"]
+
+
+def test_denials_name_the_user(served: ServedCluster, lines: Lines) -> None:
+    """Successful logins are not logged."""
+    client = served.client()
+    run(client, "ACL SETUSER bob on >pw +@all -flushall; CONFIG SET requirepass pw")
+    lines.take()
+    run(client, f"AUTH bob x; HELLO 2 AUTH bob x; AUTH bob pw; FLUSHALL; EVAL {FLUSH} 0")
+    run(client, "MULTI; FLUSHALL; EXEC; MULTI; AUTH x; EXEC; RESET; FLUSHALL")
+    who = ["bob auth", "bob hello", *3 * ["bob flushall"], "default auth", "None flushall"]
+    assert lines.take("user command outcome") == [f"{each} denied" for each in who]
+
+
+def test_secrets_stay_out_even_in_the_wrong_place(served: ServedCluster, lines: Lines) -> None:
+    """Most of these commands fail with an error that quotes the secret."""
+    text = (
+        f"ACL SETUSER bob on >? #{'abcd' * 16} +get; ACL SETUSER bob ?; ACL SETUSER >?; ACL SETUSER bob <?;"
+        "AUTH ?; AUTH ? bob; AUTH bob ? ?; HELLO 3 AUTH ? ?; CONFIG SET ? requirepass; CONFIG SET timeout ?;"
+        "CONFIG SET masterauth ?; CONFIG SET requirepass=?; SCRIPT LOAD ?; FUNCTION LOAD ?; MIGRATE AUTH ?"
+    )
+    run(served.client(), text.replace("?", "abcd"))
+    assert len(lines.all) == len(text.split(";"))
+    assert "abcd" not in str(lines.all)
+    assert lines.all[0]["arguments"] == ["bob", "on", "(redacted)", "(redacted)", "+get"]
+
+
+def test_missing_certificate_is_a_failed_login(tmp_path: Path, lines: Lines) -> None:
+    """A valid one is not logged."""
+    authority = Authority(tmp_path)
+    with Site(**authority.settings(tls_port=6400)) as site:
+        TlsClient(site, authority.context(authority.issue())).ask("PING")
+        TlsClient(site, authority.context(None))
+        site.cycle()
+    assert lines.take() == ["tls denied"]

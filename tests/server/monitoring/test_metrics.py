@@ -1,0 +1,117 @@
+"""The values of metrics, and that dashboard, alerts and documentation use their real names."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from redraft.server.monitoring import exposition
+from redraft.server.monitoring.exposition import render
+from redraft.server.monitoring.metrics import process_up
+
+ROOT = Path(__file__).resolve().parents[3]
+RULES = yaml.safe_load((ROOT / "deploy/prometheus-alerts.yml").read_bytes())["groups"][0]["rules"]
+NAME = re.compile(r"\b(?:redis|redraft)_\w+")
+
+
+def test_metrics_count_commands_and_keys(site):
+    client = site.client()
+    for command in (
+        "SET a x",
+        "GET a",
+        "GET b",
+        "INCR a",
+        "GET",
+        "SELECT 2",
+        "SET c 1 EX 99",
+        "GET c",
+        "SAVE",
+    ):
+        client.call(*command.split())
+    expected = {
+        ("redis_commands_total", "get"): 3,
+        ("redis_commands_rejected_calls_total", "get"): 1,
+        ("redis_commands_failed_calls_total", "incr"): 1,
+        ("redis_errors_total", "ERR"): 2,
+        ("redis_db_keys", "db0"): 1,
+        ("redis_db_keys", "db1"): 0,
+        ("redis_db_keys_expiring", "db2"): 1,
+        ("redraft_command_duration_seconds_bucket", "set", "+Inf"): 2,
+        ("redraft_group_keys", "3"): 1,
+        "redis_keyspace_hits_total": 2,
+        "redis_cluster_slots_ok": 16384,
+        "redraft_groups_led": 1,
+        "redraft_snapshots_written_total": 4,
+    }
+    metrics = site.metrics()
+    assert {name: metrics[name] for name in expected} == expected
+
+
+def test_metrics_time_a_commit_that_waits_for_disks(site):
+    client, before = site.client(), site.metrics()
+    site.cluster.disks[2].stuck = site.cluster.disks[3].stuck = True
+    client.post("SET", "b", 1)
+    site.run(200)
+    site.cluster.disks[2].stuck = False
+    assert client.next() == "OK"
+    grown = {name: value - before.get(name, 0) for name, value in site.metrics().items()}
+    assert grown["redraft_commit_duration_seconds_sum"] == pytest.approx(0.2, abs=0.03)
+    for series in (
+        ["redraft_commit_duration_seconds_bucket"],
+        ["redraft_command_duration_seconds_bucket", "set"],
+    ):
+        assert (grown[*series, "0.131072"], grown[*series, "0.262144"]) == (0, 1)
+
+
+def test_metrics_are_the_same_in_any_pieces(monkeypatch):
+    def text():
+        return b"".join(
+            exposition.render([exposition.labelled("a_total", "A.", "b", {'"\n': 1, 2: 2, 3: 3})])
+        )
+
+    whole = text()
+    monkeypatch.setattr(exposition, "PIECE_SAMPLES", 1)
+    assert text() == whole
+    assert whole.count(b"\n") == 5
+
+
+def test_dashboard_alerts_and_documentation_use_real_names(site):
+    site.client().call("GET")
+    text = site.text() + b"".join(render([process_up([0], [0])])).decode()
+    families = set(re.findall(r"# TYPE (\w+)", text))
+    names = set(NAME.findall(text))
+    dashboard = json.loads((ROOT / "deploy/grafana-dashboard.json").read_bytes())
+    queries = [target for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    assert len(queries) > 20
+    assert set(NAME.findall(json.dumps([dashboard, RULES]))) <= names
+    for query in (*queries, *RULES):
+        shown = set(re.findall(r"(?:\{\{|\$labels\.)(\w+)", json.dumps(query))) - {"job", "instance"}
+        shown.discard("process")  # every metric of a machine has it: test_machine.py
+        for name in NAME.findall(query["expr"]):
+            for line in re.findall(rf"^{name}\b.*", text, re.MULTILINE):
+                assert shown <= set(re.findall(r'(\w+)="', line)), query
+    documented = set(NAME.findall((ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")))
+    assert {name for name in documented ^ families if name.startswith("redraft_")} == set()
+
+
+def test_alerts_link_to_runbooks_that_exist():
+    for rule in RULES:
+        page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
+        text = (ROOT / page).read_text(encoding="utf-8").lower()
+        assert not anchor or f"# {anchor.replace('-', ' ')}\n" in text, rule["alert"]
+
+
+def test_every_node_knows_the_age_of_the_last_verified_backup(site):
+    client = site.client(2)
+    assert client.info("backup_age_seconds") == "-1"
+    assert "\nredraft_backup_age_seconds " not in site.text()
+    now_ms = int(site.cluster.nodes[2].heartbeat.wall_ms())
+    for unix_ms, age_s in ((2**62, 0), (now_ms - 50_000, 50)):  # A time in the future hides nothing.
+        assert client.call("REDRAFT", "BACKUP-VERIFIED", unix_ms) == "OK"
+        site.run(2000)
+        for node in (1, 2, 3):
+            assert 1 <= int(site.client(node).info("backup_age_seconds")) - age_s <= 6
+    assert "\nredraft_backup_age_seconds 5" in site.text()
+    assert client.call("DBSIZE") == 0

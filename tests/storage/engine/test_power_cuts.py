@@ -1,0 +1,213 @@
+"""Stores on a disk that loses unsynced data: after a power cut every written batch is complete."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from redraft.storage.stores import registry
+from redraft.storage.stores.disk_store import damage_note
+from tests.rules import checks, storage_rules
+from tests.storage.engine.power_cut_workload import (
+    BATCHES,
+    DELETED,
+    FILLED,
+    HALVED_BATCHES,
+    NUMBER,
+    Items,
+    applied,
+    batch_of,
+    filled_of,
+)
+from tests.support.storage.lossy_disk import Disk
+from tests.support.storage.power_cuts import CUTS, SEED, check_recording, cut_everywhere
+from tests.support.storage.syscall_recorder import compiled, record
+
+ROUNDS = 3
+END = b"\xff" * 600
+LOAD = "tests.storage.engine.power_cut_workload"
+
+
+@pytest.fixture(params=registry.STORES)
+def kind(request: pytest.FixtureRequest) -> str:
+    """The name of each kind of store."""
+    return str(request.param)
+
+
+@pytest.fixture(scope="module")
+def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The compiled recorder."""
+    return compiled(tmp_path_factory.mktemp("recorder"))
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    """A directory for a store, which exists durably."""
+    path = tmp_path / "store"
+    path.mkdir()
+    return path
+
+
+class Marks:
+    """The progress of the recorded process."""
+
+    def __init__(self, number: int) -> None:
+        self.begun = self.written = number
+        self.loaded = False
+
+    def take(self, text: str) -> None:
+        """Record a mark."""
+        what, _, number = text.partition(" ")
+        if what == "begun":
+            self.begun = int(number)
+        elif what == "written":
+            self.written = int(number)
+        else:
+            self.loaded = True
+
+
+def check_store(kind: str, path: Path, marks: Marks, history: list[Items]) -> int:
+    """Check that a store has a batch that it may have after a power cut; return its number."""
+    store = registry.opener(kind)(path)
+    try:
+        number = int(store.get(NUMBER) or 0)
+        assert marks.written <= number <= marks.begun
+        assert dict(store.range(b"", END)) == history[number]
+    finally:
+        store.close()
+    assert not damage_note(path)
+    return number
+
+
+def test_power_cut_keeps_every_written_batch(kind: str, library: Path, root: Path) -> None:
+    """The store has every batch whose `write` returned, and all or nothing of the next.
+
+    Then it continues from there.
+    """
+    print("seed", SEED)
+    rng = random.Random(SEED)
+    history: list[Items] = [{}]
+    for seed in range(SEED, SEED + ROUNDS):
+        first = len(history)
+        disk = Disk(root)
+        calls = record(library, root, LOAD, "write", kind, str(root), str(seed), str(first))
+        for number in range(first, first + BATCHES):
+            history.append(applied(history[-1], batch_of(seed, number)))
+        next_root = root.with_name(f"next-{seed}")
+        number = -1
+        marks = Marks(first - 1)
+
+        def check(path: Path, next_root: Path = next_root, marks: Marks = marks) -> None:
+            nonlocal number
+            kept = number < 0 or rng.random() < 10 / CUTS
+            if kept:
+                shutil.rmtree(next_root, ignore_errors=True)
+                shutil.copytree(path, next_root)
+            found = check_store(kind, path, marks, history)
+            number = found if kept else number
+
+        cut_everywhere(disk, calls, CUTS // ROUNDS, rng, marks.take, check)
+        check_recording(disk)
+        root = next_root
+        del history[number + 1 :]
+
+
+def test_power_cut_keeps_a_finished_bulk_load(kind: str, library: Path, root: Path) -> None:
+    """An unfinished bulk load leaves a store that can be opened and does not look as if it were in use."""
+    print("seed", SEED)
+    filled: Items = {}
+    for piece in range(FILLED):
+        filled |= filled_of(SEED, piece)
+    history = [filled]
+    for number in range(1, BATCHES + 1):
+        history.append(applied(history[-1], batch_of(SEED, number)))
+
+    def check(path: Path) -> None:
+        if marks.loaded:
+            check_store(kind, path, marks, history)
+            return
+        store = registry.opener(kind)(path)
+        assert store.get(NUMBER) is None
+        store.close()
+
+    disk, marks = Disk(root), Marks(0)
+    calls = record(library, root, LOAD, "fill", kind, str(root), str(SEED), "1")
+    cut_everywhere(disk, calls, CUTS, random.Random(SEED), marks.take, check)
+    check_recording(disk)
+
+
+@checks(storage_rules.STORE_COPY_AND_DELETION_CRASH_SAFE)
+def test_power_cut_keeps_a_copy_and_a_deletion_of_ranges(kind: str, library: Path, root: Path) -> None:
+    """A copy is whole or absent.  Deleting and compacting lose no other key, and bring back none."""
+    print("seed", SEED)
+    items: Items = {}
+    for number in range(1, HALVED_BATCHES + 1):
+        items = applied(items, batch_of(SEED, number))
+    left = {key: value for key, value in items.items() if not DELETED[0] <= key < DELETED[1]}
+
+    def read(path: Path) -> Items:
+        with closing(registry.opener(kind)(path)) as store:
+            return dict(store.range(b"", END))
+
+    def check(path: Path) -> None:
+        found = read(path / "store")
+        assert left.items() <= found.items() <= (left if "deleted" in marks else items).items()
+        if "copied" in marks or (path / "copy").exists():
+            assert read(path / "copy") == items
+
+    disk, marks = Disk(root), list[str]()
+    calls = record(library, root, LOAD, "halve", kind, str(root), str(SEED), "1")
+    filled = next(at for at, call in enumerate(calls) if call.op == "k")
+    for call in calls[:filled]:
+        disk.take(call)
+    cut_everywhere(disk, calls[filled:], CUTS, random.Random(SEED), marks.append, check)
+    check_recording(disk)
+
+
+@pytest.mark.parametrize("ignored", ["nothing", "files", "directories"])
+@pytest.mark.slow
+def test_power_cut_shows_missing_syncs(kind: str, library: Path, root: Path, ignored: str) -> None:
+    """If the store did not sync its files, or its directory, the tests above would fail."""
+    command = [sys.executable, "-c", WITHOUT_SYNCS, kind, str(library), str(root), ignored]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # LMDB may end the process
+    print(done.stdout, done.stderr)
+    assert "cut after" in done.stdout
+    assert ("no damage" in done.stdout) == (ignored == "nothing")
+
+
+WITHOUT_SYNCS = """
+import sys
+from pathlib import Path
+from tests.storage.engine.test_power_cuts import check_without_syncs
+
+check_without_syncs(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4])
+print("no damage")
+"""
+
+
+def check_without_syncs(kind: str, library: Path, root: Path, ignored: str) -> None:
+    """Check a store on a disk that ignores some syncs."""
+    print("seed", SEED, flush=True)
+    history: list[Items] = [{}]
+    for number in range(1, BATCHES + 1):
+        history.append(applied(history[-1], batch_of(SEED, number)))
+    disk, marks = Disk(root), Marks(0)
+    opened: dict[int, bytes] = {}
+    calls = []
+    for call in record(library, root, LOAD, "write", kind, str(root), str(SEED), "1"):
+        if call.op == "o":
+            opened[call.descriptor] = call.data
+        synced = "directories" if opened.get(call.descriptor) == bytes(root) else "files"
+        if call.op not in "sy" or synced != ignored:
+            calls.append(call)
+
+    def check(path: Path) -> None:
+        check_store(kind, path, marks, history)
+
+    cut_everywhere(disk, calls, CUTS, random.Random(SEED), marks.take, check)

@@ -1,0 +1,121 @@
+"""Loading ahead, in C and in its twin: it changes no result, and leaves no key to be read from the store."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from redraft.base.resp import encode_request
+from redraft.commands.context import Context
+from redraft.commands.reply import bulk
+from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.node.runtime.scheduler import Scheduler
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_reads import decode_found, encode_lookup
+from redraft.replica.state.preload import preload
+from redraft.simulation.world.memory_store import MemoryStore
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.engine.store_format import SLOT_BYTES
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.worker import Worker
+from redraft.topology.slots import SLOTS
+from tests.rules import checks, raft_rules
+from tests.storage.engine.test_cached_disk_engine import continue_checkpoint
+from tests.support.campaign import seeds
+from tests.support.storage import twins
+from tests.support.storage.python_engines import PythonDiskEngine
+
+
+class WatchedStore(MemoryStore):
+    """Remembers the keys that were read by the node's thread, without members."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waited_for: list[bytes] = []
+
+    def get(self, key: bytes) -> bytes | None:
+        if key[SLOT_BYTES : SLOT_BYTES + 1] == b"k":
+            self.waited_for.append(key)
+        return super().get(key)
+
+
+def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) -> Prefetch:
+    """Fetch until the requests lack nothing, as a node does."""
+    reader = keyspace.engine.reader
+    prefetch = Prefetch(reader.fetcher, reader)
+    reader.note_wait()
+    while True:
+        try:
+            reader.read_now(partial(preload, keyspace, requests, seed))
+        except NotCachedError as missed:
+            assert not prefetch.has_given_up
+            reader.fetcher.scheduler.spawn(prefetch.fetch, missed)
+            while worker.step():
+                worker.take_done()
+        else:
+            return prefetch
+
+
+@checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
+@pytest.mark.parametrize("seed", seeds(4, 200))
+def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    """In replies and contents, with evictions and checkpoints between them."""
+    print("seed", seed)
+    rng, worker = Random(seed), Worker(threaded=False)
+    prefetcher, commands = Prefetcher(worker, Scheduler(lambda: 1.0)), twins.Commands(rng)
+    engines = [kind(WatchedStore()) for kind in (DiskEngine, PythonDiskEngine)]
+    in_memory, *on_disk = [Context(Keyspace(engine, twins.SLOTS)) for engine in (HashEngine(), *engines)]
+    step = 0
+    for index in range(1, 80):
+        write = rng.randrange(4) > 0
+        requests = [commands.request(write=write) for _ in range(rng.choice((1, 2, 10)))]
+        data, results = b"".join(requests), []
+        for ctx in (in_memory, *on_disk):
+            if ctx is not in_memory:
+                ctx.keyspace.engine.reader.fetcher = prefetcher
+                prefetch = load(ctx.keyspace, data, worker, index)
+            ctx.keyspace.index = index
+            ctx.begin(now_ms=1000 + index, write=write, seed=index)
+            results.append(twins.execute(ctx, data, [(len(requests), 2)]))
+            if ctx is not in_memory:
+                waited_for = ctx.keyspace.engine.store.waited_for
+                assert not [key for key in waited_for if b"\n%b\r" % key[SLOT_BYTES + 5 :] in data]
+                waited_for.clear()
+                prefetch.release()
+        assert results[1:] == results[:-1], requests
+        if rng.randrange(2):
+            for engine in engines:
+                continue_checkpoint(engine, step)
+                for kind in Cached:
+                    engine.evict(kind, 0)
+            step += 1
+    worker.close()
+    assert (prefetcher.bytes, caplog.text) == (0, "")
+    assert prefetcher.fetched
+    for engine in engines:
+        assert twins.contents(engine) == twins.contents(in_memory.keyspace.engine)
+
+
+def test_members_for_a_lookup_are_fetched_together() -> None:
+    """With a try for each collection, the read would give up and make the node wait for the disk."""
+    engine, worker = DiskEngine(MemoryStore()), Worker(threaded=False)
+    engine.reader.fetcher = Prefetcher(worker, Scheduler(lambda: 1.0))
+    ctx, keys = Context(Keyspace(engine, range(SLOTS))), [b"%d" % number for number in range(20)]
+    ctx.begin(now_ms=1000, write=True)
+    fields = [b"%0100d" % number for number in range(400)]
+    execute_batch(ctx, b"".join(encode_request([b"HSET", key, *fields]) for key in keys), [(len(keys), 2)])
+    for step in range(8):
+        continue_checkpoint(engine, step)
+    for kind in Cached:
+        engine.evict(kind, 0)
+    lookup = encode_lookup(1, [encode_request([b"HGET", key, fields[0]]) for key in keys], keys)
+    assert load(ctx.keyspace, lookup, worker, None).tries > 1
+    ctx.begin(now_ms=1000, write=False)
+    (reply,) = engine.reader.read_now(partial(execute_batch, ctx, lookup, [(1, 2)]))
+    assert decode_found(reply).replies == [bulk(fields[1])] * len(keys)
+    worker.close()

@@ -1,0 +1,1 @@
+"""Scaffolding that tests, drills and benchmarks share.  It imports none of them."""

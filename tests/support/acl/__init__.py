@@ -1,0 +1,1 @@
+"""Generated users and commands for the tests of permissions."""

@@ -1,0 +1,1 @@
+"""Clusters and stores for the tests of backups and standbys."""

@@ -1,0 +1,69 @@
+"""How much the random and exhaustive tests do: a little by default, much more in a campaign.
+
+docs/internals/testing.md describes `pytest --campaign`.  The choice is kept in the environment, which the
+worker processes of pytest-xdist inherit.
+
+The tests marked `campaign` are too long for CI.  They cover these subjects:
+
+- Simulator: new seeds.
+- Backups: restores to random times amid transactions, splits and merges; a split at each step of a backup;
+  random backup chains against a model.
+- Imports, backups and Redis replicas: steady writes while the logs are compacted many times.
+- Redis replicas: kills, splits and merges; the limit on the number of Redis replicas.
+- Compatibility: rolling upgrades from each earlier release, and rollbacks, on each engine, with snapshots and
+  splits; a 0.2 store on a nearly full disk.
+- Full disks: a tmpfs that runs out of blocks or inodes at each step of a split or transfer (needs `unshare`,
+  `nsenter` and a mount namespace).
+- Slots, groups and blocked clients: `CLUSTER MIGRATION`, empty groups, splits and merges under load; random
+  changes while nodes are killed; clusters that use only `hash`.
+- Partitions and stalled leaders: one-way partitions; each read mode.
+- Restarts: each node in turn, a majority, all nodes.
+- Membership: growing and shrinking under load; growing from one node to three; `redraft recover`; a lost
+  disk; a damaged snapshot or log; an engine change; rejected changes.
+- Processes: a machine that is killed while it shrinks; the machine drill.
+- Controller: a node that dies permanently; switching the controller off and on; a plan for 10,000 groups.
+- Cluster clients: `redis-cli`, `redis-benchmark` and redis-py while slots migrate and nodes die.
+- Limits and benchmarks: a 512 MB value; the benchmark programs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+TIMES = "TEST_CAMPAIGN_TIMES"
+SEED = "TEST_CAMPAIGN_SEED"
+
+
+def times() -> int:
+    """Return 0 in the default run, else the factor of `--times`."""
+    return int(os.environ.get(TIMES, "0"))
+
+
+def runs(few: int, many: int) -> int:
+    """Return how many runs a random test makes: `few`, or in a campaign `many` times the factor."""
+    return many * times() or few
+
+
+def first_seed() -> int:
+    """Return the first seed: 1 by default, another one in each campaign, or that of `--seed`."""
+    return int(os.environ.get(SEED, "1"))
+
+
+def seeds(few: int, many: int) -> range:
+    """Return the seeds of a random test."""
+    return range(first_seed(), first_seed() + runs(few, many))
+
+
+def stride(default: int) -> int:
+    """Return the distance between the cases of an exhaustive test: 1 in a campaign, which tries them all."""
+    return 1 if times() else default
+
+
+def first_then_slow(cases: Iterable[object], count: int = 1) -> list[object]:
+    """Return the values of a parameter, all but the first ones marked `slow`."""
+    import pytest  # only here: `tests.support.cluster.ports` tells tests from other programs by this import
+
+    return [
+        case if at < count else pytest.param(case, marks=pytest.mark.slow) for at, case in enumerate(cases)
+    ]

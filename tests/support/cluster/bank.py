@@ -1,0 +1,185 @@
+"""A bank on a cluster: money moves between the accounts of a branch, and its sum never changes.
+
+The accounts of every fourth branch share a slot; those of the others are in any groups.  A teller is a
+thread with one connection to one node: it transfers only what it has read under WATCH, and it audits.  An
+audit that finds another sum than was paid in has seen half a transfer, or one that was lost or done twice;
+one that finds an account below zero has seen a WATCH that did not hold.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import threading
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import redis
+
+from redraft.accel.scan import key_slot
+from tests.support.cluster.harness import Cluster, Node, connect
+
+BRANCHES = 8
+ACCOUNTS = 6
+PAID_IN = 100
+RECONNECT_S = 0.05
+JOIN_S = 30.0
+MAP_S = 1.0
+"""How long a teller goes by the same map of slots, which says which transfers are between groups."""
+SHOWN_MAX = 10
+
+
+def accounts(branch: int) -> list[str]:
+    """The keys of a branch."""
+    name = f"bank:{branch}" if branch % 4 else f"{{bank:{branch}}}"
+    return [f"{name}:{number}" for number in range(ACCOUNTS)]
+
+
+class Teller:
+    """One thread at one node; its findings are there after `join`."""
+
+    def __init__(self, node: Node, seed: int) -> None:
+        self.node = node
+        self._chance = random.Random(seed)
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self.ending = threading.Event()
+        self.wrong: list[str] = []
+        self.transfers = self.between_groups = self.changed = self.audits = self.errors = 0
+        self.refused: list[str] = []
+        """Errors while the node was never out."""
+        self.longest_s = 0.0
+        """The longest time that a transfer or an audit took meanwhile."""
+        self.crash: BaseException | None = None
+        self._groups: list[tuple[int, int, int]] = []
+        self._mapped = float("-inf")
+
+    def start(self) -> None:
+        """Begin to work."""
+        self._thread.start()
+
+    def join(self) -> None:
+        """Wait for the end of what it is at."""
+        self._thread.join(JOIN_S)
+        assert not self._thread.is_alive(), f"a teller at {self.node.process.name} waits for ever"
+
+    def _run(self) -> None:
+        try:
+            while not self.ending.is_set():
+                start = time.monotonic()
+                try:
+                    with connect(self.node.port, single_connection_client=True) as client:
+                        while not self.ending.is_set():
+                            start = time.monotonic()
+                            self._work(client)
+                            self._note_time(start)
+                except redis.RedisError as error:  # a transfer is all or nothing: this one may have been done
+                    self.errors += 1
+                    if self._note_time(start):
+                        self.refused.append(f"{type(error).__name__}: {error}")
+                    self.ending.wait(RECONNECT_S)
+        except BaseException as crash:  # noqa: BLE001 - told by the bank
+            self.crash = crash
+
+    def _note_time(self, start: float) -> bool:
+        """Return whether the node was never out since `start`."""
+        now = time.monotonic()
+        served = not self.node.was_out(start, now)
+        if served:
+            self.longest_s = max(self.longest_s, now - start)
+        return served
+
+    def _work(self, client: redis.Redis) -> None:
+        if time.monotonic() - self._mapped > MAP_S:
+            groups = json.loads(client.execute_command("REDRAFT", "STATUS"))["groups"]
+            self._groups = [(low, high, group["id"]) for group in groups for low, high in group["slots"]]
+            self._mapped = time.monotonic()
+        branch = self._chance.randrange(BRANCHES)
+        if self._chance.random() < 0.3:
+            self.audit(client, branch)
+        else:
+            self._transfer(client, *self._chance.sample(accounts(branch), 2))
+
+    def _group_of(self, account: str) -> int:
+        slot = key_slot(account.encode())
+        return next((group for low, high, group in self._groups if low <= slot <= high), 0)
+
+    def _transfer(self, client: redis.Redis, source: str, target: str) -> None:
+        pipe: Any = client.pipeline(transaction=True)
+        pipe.watch(source)
+        amount = min(self._chance.randint(1, 30), int(pipe.get(source) or 0))
+        pipe.multi()
+        pipe.decrby(source, amount)
+        pipe.incrby(target, amount)
+        try:
+            pipe.execute()
+        except redis.WatchError:
+            self.changed += 1
+            return
+        self.transfers += 1
+        self.between_groups += self._group_of(source) != self._group_of(target)
+
+    def audit(self, client: redis.Redis, branch: int) -> None:
+        """Look at a branch's balances."""
+        balances = [int(balance or 0) for balance in client.mget(accounts(branch))]
+        self.audits += 1
+        if sum(balances) != ACCOUNTS * PAID_IN or min(balances) < 0:
+            self.wrong.append(f"branch {branch} at node {self.node.number}: {balances}")
+
+
+class Bank:
+    """Tellers at each node; a context manager: they work inside it."""
+
+    def __init__(
+        self, cluster: Cluster, *, seed: int, nodes: Sequence[Node] | None = None, tellers_per_node: int = 1
+    ) -> None:
+        self._cluster = cluster
+        self.tellers = [
+            Teller(node, seed * 1_000 + number)
+            for number, node in enumerate([*(nodes or cluster.nodes)] * tellers_per_node)
+        ]
+
+    def __enter__(self) -> Bank:
+        with self._cluster.client(0) as client:
+            for branch in range(BRANCHES):
+                client.mset(dict.fromkeys(accounts(branch), PAID_IN))
+        for teller in self.tellers:
+            teller.start()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        for teller in self.tellers:
+            teller.ending.set()
+        for teller in self.tellers:
+            teller.join()
+            if teller.crash is not None:
+                raise teller.crash
+
+    def judge(self) -> list[str]:
+        """Return all that audits have found wrong, and a last one's findings at each living node."""
+        for teller in self.tellers:
+            if not teller.node.living:
+                continue
+            with connect(teller.node.port) as client:
+                for branch in range(BRANCHES):
+                    teller.audit(client, branch)
+        return [wrong for teller in self.tellers for wrong in teller.wrong]
+
+    def judge_errors(self, share: float) -> list[str]:
+        """Return what tellers at living nodes were refused, if it was more than a share of the transfers."""
+        refused = [error for teller in self.tellers for error in teller.refused]
+        if len(refused) <= share * sum(teller.transfers for teller in self.tellers):
+            return []
+        return [f"{len(refused)} transfers or audits refused, e.g. {'; '.join(refused[:SHOWN_MAX])}"]
+
+    def summary(self) -> dict[str, int]:
+        """Figures for people."""
+        return {
+            "transfers": sum(teller.transfers for teller in self.tellers),
+            "transfers_between_groups": sum(teller.between_groups for teller in self.tellers),
+            "transfers_begun_again": sum(teller.changed for teller in self.tellers),
+            "audits": sum(teller.audits for teller in self.tellers),
+            "tellers_errors": sum(teller.errors for teller in self.tellers),
+            "tellers_refused": sum(len(teller.refused) for teller in self.tellers),
+            "tellers_longest_ms": round(1000 * max(teller.longest_s for teller in self.tellers)),
+        }

@@ -1,0 +1,1 @@
+"""Executors of commands, and the models and real servers that they are compared with."""

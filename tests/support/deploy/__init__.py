@@ -1,0 +1,1 @@
+"""The rendered Helm chart, and stand-ins for Kubernetes."""

@@ -1,0 +1,1 @@
+"""Real nodes in one process, over a fake network, disk and clock."""

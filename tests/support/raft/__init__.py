@@ -1,0 +1,1 @@
+"""Consensus cores and logs in memory."""

@@ -1,0 +1,1 @@
+"""Front ends in the process of the test, and their clients."""

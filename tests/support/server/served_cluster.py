@@ -1,0 +1,100 @@
+"""Front ends on the nodes of a cluster in memory: real sockets, real groups, and a test's clock."""
+
+from __future__ import annotations
+
+import re
+
+import hiredis
+
+from redraft.base.limits import TICK_MS
+from redraft.node.transport.reactor import Reactor
+from redraft.server.frontend import FrontEnd
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.server.harness import Client, request, whole_reply
+
+
+class ServedCluster:
+    """The keys "b", "c" and "a" are in the groups 1, 2 and 3."""
+
+    def __init__(self, size=3, kind=Cluster, groups=3, **settings):
+        self.cluster = cluster = kind(size=size, groups=groups, settings=settings)
+        self.reactors = {number: Reactor() for number in cluster.nodes}
+        self.fronts = {
+            number: FrontEnd(node.api, self.reactors[number]) for number, node in cluster.nodes.items()
+        }
+        self.clients = []
+        cluster.elect()
+        self.run(1500)
+
+    def client(self, node=1, *, proto=2, port="client_port"):
+        self.front = self.fronts[node]
+        client = WaitingClient(self, getattr(self.front, port))
+        self.clients.append(client)
+        client.call("HELLO", proto)
+        return client
+
+    def restart(self, node):
+        self.fronts[node].close()
+        self.reactors[node].close()
+        self.cluster.crash(node)
+        self.cluster.start(node)
+        self.reactors[node] = Reactor()
+        self.fronts[node] = FrontEnd(self.cluster.nodes[node].api, self.reactors[node])
+        self.run(1500)
+
+    def cycle(self):
+        for _ in range(3):
+            self.cluster.settle()
+            for number in self.cluster.nodes.keys() - self.cluster.paused:
+                self.reactors[number].cycle()
+
+    def run(self, duration_ms):
+        for _ in range(0, duration_ms, TICK_MS):
+            self.cluster.run(TICK_MS)
+            for number in self.cluster.nodes.keys() - self.cluster.paused:
+                self.fronts[number].tick()
+                self.reactors[number].wake()
+            self.cycle()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_error):
+        for client in self.clients:
+            client.sock.close()
+        for each in (*self.fronts.values(), *self.reactors.values(), *self.cluster.workers.values()):
+            each.close()
+
+
+class WaitingClient(Client):
+    """Lets time pass while it waits."""
+
+    def post(self, *words):
+        self.send(request(*[word if isinstance(word, bytes) else str(word) for word in words]))
+
+    def call(self, *words):
+        self.post(*words)
+        return self.next()
+
+    def next(self):
+        """Return the next reply or message, parsed."""
+        reader = hiredis.Reader(encoding="latin-1")
+        reader.feed(self.reply())
+        return reader.gets()
+
+    def reply(self):
+        for _ in range(1000):
+            if whole_reply(self.read()):
+                return super().reply()
+            self._site.run(TICK_MS)
+        raise AssertionError("no reply")
+
+    def messages(self):
+        """Return all that has come."""
+        found = []
+        while self.read():
+            found.append(self.next())
+        return found
+
+    def info(self, field):
+        return re.search(rf"\n{field}:(.*)\r", self.call("INFO", "all"))[1]

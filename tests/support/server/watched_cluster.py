@@ -1,0 +1,54 @@
+"""A cluster in memory with an observer on each node."""
+
+import msgspec
+from prometheus_client.parser import text_string_to_metric_families
+
+from redraft.base.histogram import Histogram
+from redraft.server.monitoring.exposition import render
+from redraft.server.monitoring.metrics import all_metrics
+from redraft.server.monitoring.observer import Observer
+from redraft.server.monitoring.vitals import Overview
+from tests.support.server.served_cluster import ServedCluster
+
+
+def samples_of(text):
+    """Return the values by name, or by (name, values of the labels); no series may come twice."""
+    pairs = [
+        ((each.name, *each.labels.values()) if each.labels else each.name, each.value)
+        for family in text_string_to_metric_families(text)
+        for each in family.samples
+    ]
+    assert len(dict(pairs)) == len(pairs)
+    return dict(pairs)
+
+
+class LogFigures:
+    """What an observer reads of the log, for a disk in memory."""
+
+    disk_bytes = live_bytes = 0
+    sync_times = Histogram
+    sequence = property(lambda self: self._disk._lsn)
+    durable_sequence = property(lambda self: self._disk.take_durable())
+
+    def __init__(self, disk):
+        self._disk = disk
+
+
+class WatchedCluster(ServedCluster):
+    def __init__(self, **settings):
+        self.observers = {}
+        super().__init__(**settings)
+        for number, node in self.cluster.nodes.items():
+            self.observers[number] = Observer(
+                node, self.fronts[number], LogFigures(self.cluster.disks[number])
+            )
+            self.observers[number].checks.note_applied_log()
+
+    def overview(self, node=1):
+        return msgspec.json.decode(self.client(node).call("REDRAFT", "OVERVIEW"), type=Overview)
+
+    def text(self, node=1):
+        return b"".join(render(all_metrics(self.observers[node]))).decode()
+
+    def metrics(self, node=1):
+        return samples_of(self.text(node))

@@ -1,0 +1,1 @@
+"""Real servers as the sources of imports and as replicas."""
