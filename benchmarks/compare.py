@@ -18,6 +18,7 @@ from benchmarks import machine
 from benchmarks.load import Case
 from benchmarks.results import Results, write_json
 from benchmarks.systems import NAMES, in_turn, prepare
+from tests.support import resources
 
 START_SHARE_S = 6.0  # of a turn: start, fill and stop; only for the estimate
 
@@ -83,7 +84,7 @@ def main(
 ) -> None:
     """Compare redraft with its peers on this machine; loads only 127.0.0.1."""
     console = machine.console()
-    machine.raise_open_files()
+    resources.raise_open_files()
     parent = parent or Path(tempfile.gettempdir())
     facts = machine.facts(parent)
     machine.show(console, facts)

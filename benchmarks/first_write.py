@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 import redis
 
-from benchmarks import machine
 from benchmarks.load import HOST
+from tests.support import resources
 from tests.support.cluster.harness import connect
 from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.processes import Process
@@ -82,7 +82,7 @@ def first_write(system: str, parent: Path, *flags: str) -> FirstWrite:
 def _cpu_s(pid: int) -> float:
     lists = Path(f"/proc/{pid}/task").glob("*/children")  # each thread has its own
     children = [child for path in lists for child in path.read_text().split()]
-    return sum(machine.usage(int(each)).cpu_s for each in (pid, *children))
+    return sum(resources.usage(int(each)).cpu_s for each in (pid, *children))
 
 
 def _has_spare_segments(data: Path) -> bool:

@@ -31,6 +31,7 @@ from benchmarks.results import write_json
 from benchmarks.systems import Redraft
 from redraft.accel.scan import key_slot
 from redraft.base.limits import PRIMARY_PORT_OFFSET
+from tests.support import resources
 from tests.support.cluster.harness import connect
 from tests.support.cluster.wait import wait_until
 
@@ -139,7 +140,7 @@ class Loads:
         return rate
 
     def _cpu_s(self) -> list[float]:
-        return [machine.usage(process.pid).cpu_s for process in self._ours.processes]
+        return [resources.usage(process.pid).cpu_s for process in self._ours.processes]
 
     def _commands(self) -> list[int]:
         """What each node has taken from its own clients so far, on all its ports."""

@@ -14,6 +14,7 @@ from benchmarks import machine
 from benchmarks.compare import numbers
 from benchmarks.results import write_json
 from benchmarks.systems import Etcd, Redis, Redraft, System
+from tests.support import resources
 
 SETTLE_S = 15.0
 """A node dozes some seconds after its last input."""
@@ -46,7 +47,7 @@ def main(seconds: float, groups: list[int], json_path: Path | None, parent: Path
                 rows.append({"system": name, "process": number, **row})
                 colour = "red" if row["percent"] > AIM_PERCENT else "green"
                 shown = f"[{colour}]{row['percent']:.2f}[/]"
-                mebibytes = f"{row['resident_bytes'] / machine.MEBIBYTE:.0f}"
+                mebibytes = f"{row['resident_bytes'] / resources.MEBIBYTE:.0f}"
                 table.add_row(f"{name} #{number}", shown, f"{row['switches_per_s']:.0f}", mebibytes)
     write_json(json_path, {"machine": facts, "parameters": {"seconds": seconds}, "results": rows})
     console.print(table)
@@ -55,12 +56,12 @@ def main(seconds: float, groups: list[int], json_path: Path | None, parent: Path
 def watch(system: System, seconds: float) -> Iterator[dict[str, float]]:
     """Let the system settle, watch it for a while, and yield what each process used."""
     time.sleep(SETTLE_S)
-    before = [machine.usage(process.pid) for process in system.processes]
+    before = [resources.usage(process.pid) for process in system.processes]
     start = time.monotonic()
     time.sleep(seconds)
     elapsed = time.monotonic() - start
     for process, earlier in zip(system.processes, before, strict=True):
-        later = machine.usage(process.pid)
+        later = resources.usage(process.pid)
         yield {
             "percent": (later.cpu_s - earlier.cpu_s) / elapsed * 100,
             "switches_per_s": (later.switches - earlier.switches) / elapsed,

@@ -30,6 +30,7 @@ from benchmarks.resize import ask
 from benchmarks.results import write_json
 from benchmarks.systems import Kvrocks, settings_of_checkout
 from redraft.accel.scan import key_slot
+from tests.support import resources
 from tests.support.cluster.harness import Cluster, connect
 from tests.support.cluster.processes import Process
 from tests.support.cluster.wait import DeadlineError, wait_until
@@ -67,7 +68,7 @@ class Data:
 
 
 def cpu_s(process: Process) -> float:
-    return machine.usage(process.pid).cpu_s
+    return resources.usage(process.pid).cpu_s
 
 
 def wait_until_idle(process: Process) -> None:

@@ -1,57 +1,27 @@
 """What machine, which versions, how fast its disk syncs: without them a figure says nothing.
 
-Also the few things the benchmarks ask of the machine: what a process and its files use, open files.
+`tests.support.resources` says what a process uses.
 """
 
 from __future__ import annotations
 
 import os
 import platform
-import resource
 import statistics
 import subprocess
 import time
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from rich.console import Console
 
 import redraft
+from tests.support.resources import MEBIBYTE
 
 SYNCS = 200
 SYNC_BYTES = 4_096
 DISTURBED_LOAD = 0.3  # load average per core above which other programs spoil the figures
-TICKS = os.sysconf("SC_CLK_TCK")
-MEBIBYTE = 1 << 20
 WIDTH = 150
-
-
-@dataclass(frozen=True)
-class Usage:
-    """A process at a moment: CPU seconds, resident bytes, voluntary context switches (wake-ups)."""
-
-    cpu_s: float
-    resident_bytes: int
-    switches: int
-
-
-def usage(pid: int) -> Usage:
-    """Read what the kernel counts for the process and its threads."""
-    # The name in the second field may hold blanks; what follows the last bracket is fields 3 and up.
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    status = dict(
-        line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines() if ":" in line
-    )
-    switches = sum(
-        int(line.split(":")[1])
-        for task in Path(f"/proc/{pid}/task").iterdir()
-        for line in (task / "status").read_text().splitlines()
-        if line.startswith("voluntary_ctxt_switches")
-    )
-    return Usage(
-        (int(fields[11]) + int(fields[12])) / TICKS, int(status["VmRSS"].split()[0]) * 1024, switches
-    )
 
 
 def precise_cpu_s(pid: int) -> float:
@@ -105,12 +75,6 @@ def drop_page_cache(directory: Path) -> None:
             with suppress(FileNotFoundError), Path(folder, name).open("rb") as file:
                 os.fdatasync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def raise_open_files() -> None:
-    """Let this process and its children open as many files as the hard limit allows."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def facts(directory: Path) -> dict[str, str]:

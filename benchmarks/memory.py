@@ -17,6 +17,7 @@ from benchmarks.compare import numbers
 from benchmarks.fill import fill_redis
 from benchmarks.results import write_json
 from benchmarks.systems import Redis, Redraft
+from tests.support import resources
 
 KEY_BYTES = 16
 
@@ -51,7 +52,7 @@ def main(keys: int, sizes: list[int], json_path: Path | None, parent: Path | Non
             name = f"{system.name}{', mean of three' if system.nodes > 1 else ''}"
             row = {"system": name, "size": size, "bytes_per_key": per_key, "empty": empty, "full": full}
             rows.append({**row, "ratio": per_key / base})
-            mebibytes = [f"{count / machine.MEBIBYTE:.0f}" for count in (empty, full)]
+            mebibytes = [f"{count / resources.MEBIBYTE:.0f}" for count in (empty, full)]
             table.add_row(name, str(size), f"{per_key:.0f}", f"{per_key / base:.2f}", *mebibytes)
     write_json(json_path, {"machine": facts, "parameters": {"keys": keys}, "results": rows})
     console.print(table)
@@ -59,7 +60,7 @@ def main(keys: int, sizes: list[int], json_path: Path | None, parent: Path | Non
 
 def resident(system: Redis | Redraft) -> float:
     """Mean resident bytes of the system's nodes."""
-    return sum(machine.usage(process.pid).resident_bytes for process in system.processes) / system.nodes
+    return sum(resources.usage(process.pid).resident_bytes for process in system.processes) / system.nodes
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ from benchmarks.compare import before_option
 from benchmarks.load import HOST, Rate
 from benchmarks.results import Case, Results, write_json
 from benchmarks.systems import NODES, START_S, SpeaksRedis, settings_of_checkout
+from tests.support import resources
 from tests.support.certificates import Authority
 from tests.support.cluster.harness import Cluster, connect, redraft_command
 from tests.support.cluster.ports import free_client_port, free_ports
@@ -164,7 +165,7 @@ def side_by_side(plan: Plan, *more: Contender) -> Iterator[list[Contender]]:
         systems.append(DefaultCluster(plan.parent, " ".join(flags) or DEFAULT, flags))
         if plan.before is not None:
             systems.append(DefaultCluster(plan.parent, " ".join([*flags, "before"]), flags, plan.before))
-    machine.raise_open_files()
+    resources.raise_open_files()
     with ExitStack() as stack:
         yield [stack.enter_context(system) for system in (*systems, *more)]
 

@@ -31,6 +31,7 @@ from benchmarks.load import HOST, LoadError, timed_load
 from benchmarks.memory import resident
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
+from tests.support import resources
 from tests.support.cluster.harness import connect
 
 DIMENSIONS: Final = 384
@@ -184,7 +185,7 @@ def measure_indexing(system: Redraft, size: int, rounds: int) -> Figures:
         figures["resident bytes per document"] = (resident(system) - before) / size
         info = client.execute_command("FT.INFO docs")
         megabytes = float(info[info.index(b"total_index_memory_sz_mb") + 1])
-        figures["reported bytes per document"] = megabytes * machine.MEBIBYTE / size
+        figures["reported bytes per document"] = megabytes * resources.MEBIBYTE / size
     with watched(port, figures, "indexed writes"):
         compare(figures, "indexed writes", "plain writes", [(write_rate(port, size, rounds, ports), plain)])
     return figures

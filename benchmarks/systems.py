@@ -20,7 +20,6 @@ from typing import Self
 
 import redis
 
-from benchmarks import machine
 from benchmarks.fill import ask_etcd, fill_etcd, fill_redis
 from benchmarks.load import (
     HOST,
@@ -33,6 +32,7 @@ from benchmarks.load import (
     redis_load,
     redis_requests,
 )
+from tests.support import resources
 from tests.support.cluster.harness import Cluster, connect, redraft_command
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.processes import Process
@@ -83,7 +83,7 @@ class System(ABC):
 
     def cpu_s(self) -> list[float]:
         """What each of them has used so far."""
-        return [machine.usage(process.pid).cpu_s for process in self.processes]
+        return [resources.usage(process.pid).cpu_s for process in self.processes]
 
     @abstractmethod
     def port(self, turn: int) -> int:

@@ -17,7 +17,7 @@ import random
 import resource
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from tests.rules import checks
 from tests.rules.catalog import RULES, files_by_rule
 from tests.support import campaign, redis_server
 from tests.support.commands.executors import Executor, executors
-from tests.support.commands.newer_servers import NewerOracle
+from tests.support.commands.newer_servers import Engines, NewerOracle
 from tests.support.commands.oracle import Oracle
 from tests.support.object_store import SeaweedFS
 from tests.support.recordings import recorder
@@ -225,9 +225,6 @@ def redis_7_0() -> Iterator[Oracle]:
     """For what changes with each release: Redis 7.0, or its recorded replies."""
     with closing(Oracle(databases=16, kind=redis_server.REDIS_7)) as oracle:
         yield oracle
-
-
-Engines = Callable[[], tuple[list[Executor], list[Ours]]]
 
 
 @pytest.fixture(scope="session")

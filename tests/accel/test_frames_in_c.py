@@ -15,7 +15,7 @@ from redraft.node.transport.frames import _FREQUENT, HEADER, JOIN_BYTES_MAX, Mes
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch
 from redraft.raft.entry import Entry
 from redraft.raft.messages import AppendEntries, Ping
-from tests.node.transport.test_frames import GOLDEN, groups, messages, whole
+from tests.support.node.frames import GOLDEN, groups, messages, whole
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 

@@ -18,7 +18,7 @@ from redraft.commands.table.claims import versions
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.support.campaign import seeds
-from tests.transactions.scripting.test_oracle_lua import CHOICES, NUMBERS, value
+from tests.support.requests.lua_values import CHOICES, NUMBERS, value
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="the C extension is not in use")
 

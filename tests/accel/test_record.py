@@ -12,20 +12,17 @@ from redraft.accel import record as crecord
 from redraft.accel.native import NATIVE
 from redraft.accel.twins import record as pyrecord
 from redraft.accel.twins.record import (
-    BATCH_HEADER,
     BATCH_HEADER_BYTES,
     BATCH_RECORDS_MAX,
-    MAGIC,
-    RECORD_HEADER,
     SCAN_BATCHES_MAX,
     ScanCursor,
     ScanStatus,
 )
 from tests.rules import checks, storage_rules
+from tests.support.accel.records import Record, unsealed
 from tests.support.campaign import runs
 
 SEED = 0x12345678
-Record = tuple[int, int, int, int, int, bytes]  # group, type, kind, term, index, data
 
 records = st.tuples(
     st.integers(0, 2**32 - 1),
@@ -35,16 +32,6 @@ records = st.tuples(
     st.integers(0, 2**64 - 1),
     st.binary(max_size=70),
 )
-
-
-def unsealed(sequence: int, batch: list[Record]) -> bytearray:
-    """Return a batch whose checksums are not filled in."""
-    body = b"".join(
-        RECORD_HEADER.pack(0, 0, len(data), group, of_type, kind, 0, 0, term, index) + data
-        for group, of_type, kind, term, index, data in batch
-    )
-    body += bytes(-len(body) % 8)
-    return bytearray(BATCH_HEADER.pack(0, 0, sequence, 0, len(body), len(batch), MAGIC) + body)
 
 
 def segment(batches: list[list[Record]], first: int = 1, seed: int = SEED) -> bytearray:

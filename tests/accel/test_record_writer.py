@@ -15,7 +15,7 @@ from redraft.accel.twins.record import ScanCursor, ScanStatus
 from redraft.accel.writer import NativeWriter, PythonWriter, Writer
 from redraft.base.histogram import Histogram
 from redraft.storage.wal.pending_batch import encode_batch
-from tests.accel.test_record import unsealed
+from tests.support.accel.records import unsealed
 
 SEED = 99
 VARIANTS = [NativeWriter, PythonWriter]

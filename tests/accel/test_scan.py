@@ -10,21 +10,9 @@ import pytest
 
 from redraft.accel import cscan, scan
 from redraft.accel.twins import scan as pyscan
-from redraft.base.resp import encode_request
+from tests.support.accel.scans import FACTS, GROUPS, request
 
-FACTS = [
-    (b"get", scan.KIND_READ, 2, 1, 1, 1),
-    (b"set", scan.KIND_WRITE, -3, 1, 1, 1),
-    (b"mset", scan.KIND_WRITE, -3, 1, -1, 2),
-    (b"del", scan.KIND_SLOW, -2, 1, -1, 1),
-    (b"ping", scan.KIND_SLOW, -1, 0, 0, 0),
-]
 GET, SET, MSET, DEL, PING = range(5)
-GROUPS = [1 + slot // 5462 for slot in range(scan.SLOTS)]
-
-
-def request(*args: bytes) -> bytes:
-    return encode_request(args)
 
 
 def key_of(group: int, nth: int = 0) -> bytes:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from redraft.accel import cscan, scan
 from redraft.accel.twins import scan as pyscan
-from tests.accel.test_scan import FACTS, GROUPS, request
 from tests.rules import checks, storage_rules
+from tests.support.accel.scans import FACTS, GROUPS, request
 from tests.support.campaign import runs
 
 NAMES = [facts[0] for facts in FACTS] + [b"GeT", b"unknown", b"", b"x" * 40]

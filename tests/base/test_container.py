@@ -12,6 +12,7 @@ from redraft.base.configuration.process_config import process_configs
 from redraft.base.configuration.settings import SETTINGS
 from redraft.base.container import driver_of, host_addresses
 from redraft.base.errors import ConfigError
+from tests.support.deploy.service_variables import variables_of_service
 
 IMAGE = {"REDRAFT_CONTAINER": "yes"}
 SECRET = {"REDRAFT_CLUSTER_SECRET": "s" * 64}
@@ -21,21 +22,6 @@ eth0	00000000	010011AC	0003	0	0	0	00000000	0	0	0
 eth0	000011AC	00000000	0001	0	0	0	0000FFFF	0	0	0
 eth0	0000000A	070011AC	0003	0	0	0	000000FF	0	0	0
 """
-
-
-def variables_of_service(name: str) -> dict[str, str]:
-    """What the kubelet sets for a Service with one named port."""
-    port = f"{name}_PORT_6379_TCP"
-    return {
-        f"{name}_SERVICE_HOST": "10.96.0.7",
-        f"{name}_SERVICE_PORT": "6379",
-        f"{name}_SERVICE_PORT_REDIS_TLS": "6379",
-        f"{name}_PORT": "tcp://10.96.0.7:6379",
-        port: "tcp://10.96.0.7:6379",
-        f"{port}_PROTO": "tcp",
-        f"{port}_PORT": "6379",
-        f"{port}_ADDR": "10.96.0.7",
-    }
 
 
 def test_no_name_of_a_service_sets_a_setting_or_causes_a_warning() -> None:

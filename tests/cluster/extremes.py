@@ -26,7 +26,6 @@ from random import Random
 
 import redis
 
-from benchmarks.machine import usage
 from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.commands.errors import INTERNAL_ERROR
@@ -34,6 +33,7 @@ from redraft.commands.table.all_commands import ROWS
 from tests.cluster.extreme_requests import ODD_SCRIPTS, REQUEST_BYTES_MAX, VALUES, Requests, as_bytes
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.ports import HOST
+from tests.support.resources import usage
 
 WRAPPINGS = ("alone", "pipeline", "multi", "script")
 STALL_CPU_S = 30

@@ -7,12 +7,12 @@ import random
 
 import pytest
 
-from tests.commands.strings.test_long_strings import use_short_pieces
 from tests.support.campaign import seeds
 from tests.support.commands.newer_servers import NewerOracle, drawn_requests
 from tests.support.commands.oracle import requests_of
+from tests.support.commands.short_pieces import use_short_pieces
+from tests.support.requests.newer_options import DIGEST_OF_1, FORMS, FORMS_OF_REDIS, FORMS_OF_VALKEY, POOLS
 
-DIGEST_OF_1 = "65cd25028f98f158"
 LONG = "".join(map(str, range(150)))
 """XXH3 has a method of its own for more than 240 bytes."""
 
@@ -77,30 +77,6 @@ OF_VALKEY = f"""
     GEOSEARCH b {TRIANGLE} BYRADIUS 1 m|GEOSEARCH b BYBOX 1 1 m {TRIANGLE}|GEOSEARCH b ASC ASC ASC BYPOLYGON 3
     GEOSEARCH b BYPOLYGON 3 1 1 1 1 1 1|GEOSEARCH b BYPOLYGON 4 -170 -80 170 -80 170 80 -170 80 DESC WITHDIST
     GEOSEARCHSTORE c b {TRIANGLE}|GEOSEARCHSTORE a b {TRIANGLE} COUNT 1 STOREDIST|ZREM a n"""
-
-FORMS = """
-    SET <key> <value> <expiry>|SET <key> <value> IFEQ <value> <get> <expiry>|APPEND <key> 1|TTL <key>
-    MSETEX 2 <key> <value> <key> <value> <exists> <expiry>|MSETEX 1 <key> <value> <exists> <expiry>
-    DEL <key>|SADD <key> m"""
-FORMS_OF_REDIS = """
-    SET <key> <value> <if> <expiry>|DELEX <key> <if>|DIGEST <key>|BITOP <bitop> <key> <key> <key> <more>
-    INCREX <key> <by> <low> <high> <saturate> <renewal>|INCREX <key> <by> <renewal> <high> <saturate>"""
-FORMS_OF_VALKEY = "DELIFEQ <key> <value>|BITCOUNT <key> <number>"
-POOLS = {
-    "value": "1|1|11|-3|0.25|{}|keepttl|9223372036854775807",
-    "number": "0|1|-1|3|12|-9223372036854775808|9223372036854775807",
-    "expiry": "||EX 100|PX 900000|EXAT 99999999999|KEEPTTL|KEEPTTL|EX 0",
-    "renewal": "||EX 100|PX 900000 ENX|PXAT 1|PERSIST",
-    "if": f"IFEQ <value>|IFNE <value>|IFDEQ {DIGEST_OF_1}|IFDNE {DIGEST_OF_1}",
-    "by": "|BYINT <number>|BYINT <number>|BYFLOAT <number>|BYFLOAT 0.1|BYFLOAT -1e-17",
-    "low": "||LBOUND <number>",
-    "high": "|UBOUND <number>|UBOUND 2.5",
-    "saturate": "|SATURATE",
-    "exists": "|NX|XX",
-    "get": "|GET",
-    "bitop": "DIFF|DIFF1|ANDOR|ONE",
-    "more": "|<key>",
-}
 
 
 def test_options_of_both_servers(newer_server: NewerOracle, proto: int) -> None:

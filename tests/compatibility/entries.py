@@ -12,11 +12,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import hiredis
 import msgspec
 
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
+from redraft.replica.request_batch import decode_batches, decode_header
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -91,3 +93,38 @@ def state_of(applier: Applier) -> bytes:
     while not builder.finished:
         builder.step(1000)
     return builder.hexdigest.encode()
+
+
+def check(log: RecordedLog, engine: str, directory: Path) -> None:
+    """Assert that today's results are the recorded ones.
+
+    Error messages of the topology group may differ: only people read them.
+    """
+    applied = apply_today(log, engine, directory)
+    for index, (ours, recorded) in enumerate(zip(applied, log.entries, strict=True), start=1):
+        where = f"entry {index} of log {log.name!r}"
+        assert [answer[:3] for answer in ours.answers] == [answer[:3] for answer in recorded.answers], where
+        if ours.answers != recorded.answers:
+            requests = [log.name] if log.founding else requests_of(recorded)
+            different = [
+                f"{request}: {our!r}, the release's {its!r}"
+                for request, our, its in zip(requests, replies_of(ours), replies_of(recorded), strict=True)
+                if our != its and not (log.founding and our[:5] == its[:5] == b"-ERR ")
+            ]
+            assert not different, f"{where}: {different}"
+        assert ours.state == recorded.state, f"state after {where}"
+
+
+def replies_of(applied: Applied) -> list[bytes]:
+    """Return all replies of an entry."""
+    return [reply for *_, replies in applied.answers for reply in replies]
+
+
+def requests_of(applied: Applied) -> list[object]:
+    """Return the requests of an entry that have replies."""
+    answered = {answer[:3] for answer in applied.answers}
+    reader = hiredis.Reader()
+    for batch in decode_batches(applied.data, decode_header(applied.data).batch_count):
+        if (batch.origin, batch.incarnation, batch.sequence) in answered:
+            reader.feed(batch.commands)
+    return list(iter(reader.gets, False))

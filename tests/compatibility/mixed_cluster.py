@@ -16,11 +16,11 @@ from typing import Any
 
 import click
 
-from tests.cluster.sharding.test_slot_migration import begin_move, until_no_moves
 from tests.compatibility import release
 from tests.support.cluster.digests import check_digests, groups
 from tests.support.cluster.harness import Cluster, Node, redraft_command, server_environment
 from tests.support.cluster.parameters import SEED
+from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.cluster.sharding.test_slot_migration import status, until_no_moves
 from tests.compatibility import contents
 from tests.compatibility.write_data_directories import (
     ARCHIVE,
@@ -24,6 +23,7 @@ from tests.compatibility.write_data_directories import (
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.digests import groups, wait_for_digests
 from tests.support.cluster.harness import Cluster
+from tests.support.cluster.slot_moves import status, until_no_moves
 from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.live

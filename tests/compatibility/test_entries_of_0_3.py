@@ -12,15 +12,15 @@ import pytest
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS
-from tests.commands import test_oracle_newer_options as strings
-from tests.commands.hashes import test_oracle_field_expiry as fields
-from tests.commands.streams import test_newer_streams as streams
+from tests.compatibility.entries import check
 from tests.compatibility.entry_recorder import EntryRecorder
 from tests.compatibility.proposals import Proposer
-from tests.compatibility.test_entries import check
 from tests.support.campaign import first_then_slow, seeds
 from tests.support.commands.newer_servers import drawn_requests
 from tests.support.commands.oracle import requests_of
+from tests.support.requests import field_expiry as fields
+from tests.support.requests import newer_options as strings
+from tests.support.requests import newer_streams as streams
 
 FORMS_PER_LOG = 300
 JSON_FORMS = """

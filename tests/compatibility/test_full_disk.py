@@ -16,8 +16,8 @@ from redraft.storage.engine.value_record import string_body
 from redraft.storage.stores.disk_store import DiskStore, damage_note
 from redraft.storage.stores.rocksdb import RocksDBStore
 from tests.compatibility import release
-from tests.storage.engine.test_engines import write_checkpoint
 from tests.support.cluster.small_disk import UNITS, SmallDisk, small_disk
+from tests.support.storage.engines import write_checkpoint
 
 pytestmark = pytest.mark.campaign
 ROOM_MAX = 64

@@ -17,10 +17,10 @@ from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, ROWS
 from redraft.commands.table.version_gate import refusal
 from tests.compatibility import release
+from tests.compatibility.entries import check
 from tests.compatibility.entry_recorder import EntryRecorder
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.compatibility.proposals import Proposer
-from tests.compatibility.test_entries import check
 from tests.support.campaign import seeds
 from tests.support.cluster.wait import wait_until
 from tests.support.commands.executors import executed, new_context

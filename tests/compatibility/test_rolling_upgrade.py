@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.cluster.sharding.test_slot_migration import begin_move, until_no_moves
 from tests.compatibility import contents, release
 from tests.compatibility.mixed_cluster import INSTALLED, SENT, MixedCluster
 from tests.support.cluster.digests import wait_for_equal_counts
 from tests.support.cluster.harness import Node
 from tests.support.cluster.parameters import SEED, report
+from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 

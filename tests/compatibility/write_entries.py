@@ -23,37 +23,40 @@ from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, 
 from redraft.topology.records import encode_topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.state import Announce, Drain, Forget, Place, Recover, Remove, Settled
-from tests.commands import test_oracle_scripts
-from tests.commands.blocking import test_oracle_blocking
-from tests.commands.generic import test_oracle_sort
-from tests.commands.geo import test_oracle_geo
-from tests.commands.hashes import test_oracle_hashes
-from tests.commands.hyperloglog import test_oracle_hyperloglog
-from tests.commands.lists import test_oracle_lists
-from tests.commands.sets import test_oracle_sets
-from tests.commands.sorted_sets import test_oracle_sorted_sets
-from tests.commands.streams import test_oracle_consumer_groups, test_oracle_streams
-from tests.commands.strings import test_oracle_bitmaps
-from tests.commands.test_oracle_types import SEQUENCES
 from tests.compatibility import entries, release
 from tests.compatibility.entry_recorder import EntryRecorder, Proposal
 from tests.compatibility.proposals import BEGIN_MS, Proposer, Request, command_of
 from tests.support.commands.oracle import requests_of
+from tests.support.requests import (
+    bitmaps,
+    blocking,
+    consumer_groups,
+    geo,
+    hashes,
+    hyperloglog,
+    lists,
+    sets,
+    sort,
+    sorted_sets,
+    streams,
+    strings,
+)
+from tests.support.requests.all_types import SEQUENCES
 from tests.support.topologies import join, new_topology
 
 SCRIPTS: Final = {
-    "bitmaps": test_oracle_bitmaps.SCRIPTS,
-    "blocking": test_oracle_blocking.SCRIPTS,
-    "consumer groups": test_oracle_consumer_groups.SCRIPTS,
-    "geo": test_oracle_geo.SCRIPTS,
-    "hashes": test_oracle_hashes.SCRIPTS,
-    "hyperloglog": test_oracle_hyperloglog.SCRIPTS,
-    "lists": test_oracle_lists.SCRIPTS,
-    "strings": test_oracle_scripts.SCRIPTS,
-    "sets": test_oracle_sets.SCRIPTS,
-    "sort": test_oracle_sort.SCRIPTS,
-    "sorted sets": test_oracle_sorted_sets.SCRIPTS,
-    "streams": test_oracle_streams.SCRIPTS,
+    "bitmaps": bitmaps.SCRIPTS,
+    "blocking": blocking.SCRIPTS,
+    "consumer groups": consumer_groups.SCRIPTS,
+    "geo": geo.SCRIPTS,
+    "hashes": hashes.SCRIPTS,
+    "hyperloglog": hyperloglog.SCRIPTS,
+    "lists": lists.SCRIPTS,
+    "strings": strings.SCRIPTS,
+    "sets": sets.SCRIPTS,
+    "sort": sort.SCRIPTS,
+    "sorted sets": sorted_sets.SCRIPTS,
+    "streams": streams.SCRIPTS,
 }
 MIGRATION: Final = """
     MSET {a}1 x {b}1 y|RPUSH {a}2 x y|REDRAFT MOVE BEGIN 7 0-9999 2 1|SET {a}3 x|REDRAFT MOVE FREEZE 7 1

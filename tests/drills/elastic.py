@@ -20,9 +20,9 @@ from typing import Any
 import click
 import redis
 
-from tests.cluster.operation.test_membership import done, status
 from tests.support.cluster.bank import Bank
 from tests.support.cluster.harness import Cluster, Node, redraft_command
+from tests.support.cluster.operator import done, status
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload

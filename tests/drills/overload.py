@@ -29,13 +29,13 @@ from pathlib import Path
 
 import redis
 
-from benchmarks.machine import raise_open_files, usage
 from redraft.base.limits import GIB, MIB
 from redraft.base.resp import encode_request
 from tests.drills.bystanders import REPLY_S, bystanders
 from tests.support.cluster.harness import ROOT, Cluster, Node, redraft_command
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.wait import wait_until
+from tests.support.resources import raise_open_files, usage
 
 OK = b"+OK\r\n"
 END = b"end-of-replies"

@@ -21,11 +21,10 @@ from redraft.storage.stores import btree
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
-from tests.node.hosting.test_defrag import Trees
-from tests.node.hosting.test_engines import Mixed, check_equal
-from tests.node.snapshots.test_snapshot_scheduler import led_where_it_belongs
-from tests.node.snapshots.test_snapshot_transfers import lose_chunks
 from tests.rules import checks, cluster_rules
+from tests.support.node.btree_clusters import Trees
+from tests.support.node.engines import Mixed, check_equal
+from tests.support.node.snapshots import led_where_it_belongs, lose_chunks, restarts, votes
 
 SETTINGS = {"snapshot_log_bytes": 64 << 10, "log_tail_bytes": 8 << 10, "engine_memory_bytes": 64 << 10}
 KEYS = 80
@@ -68,14 +67,6 @@ def add_replica(cluster: Mixed) -> int:
     new = cluster.join(1)
     cluster.change(1, Place(1, (1, new)))
     return new
-
-
-def votes(cluster: Mixed, number: int) -> bool:
-    return number in cluster.nodes[1].replicas[1].raft.configuration.voters
-
-
-def restarts(cluster: Mixed, operation: LongOperation = LongOperation.SNAPSHOT) -> int:
-    return sum(node.context.measurements.restarts[operation] for node in cluster.nodes.values())
 
 
 def log_bytes(cluster: Mixed) -> int:

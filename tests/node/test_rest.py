@@ -17,17 +17,7 @@ from redraft.raft.core import FOLLOWER
 from redraft.replica.group_clock import SLEW_MS_MAX, STEP_LASTS_MS, GroupClock
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster, follower
-
-
-def rests(cluster: Cluster) -> bool:
-    return not any(node.context.awake.replicas for node in cluster.nodes.values())
-
-
-def resting_cluster(groups: int = 1, seed: int = 1, **settings: object) -> Cluster:
-    cluster = Cluster(groups=groups, seed=seed, settings=settings)
-    cluster.elect()
-    assert cluster.run(30_000, until=lambda: rests(cluster))
-    return cluster
+from tests.support.node.rest import resting_cluster, rests
 
 
 def calls_while_idle(groups: int) -> int:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from redraft.cli.main import run
 from redraft.tools.client import Client
-from tests.drills.move_in import import_line, importer, wait_for_offset
 from tests.support import redis_server
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer.importer import import_line, importer, wait_for_offset
 from tests.support.transfer.real_redis import client_of, running
 
 APPLICATION = Path(__file__).with_name("node") / "bullmq.js"

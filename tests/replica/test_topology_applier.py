@@ -26,8 +26,7 @@ from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Command, Drain, Place, Remove
 from tests.support.campaign import seeds
 from tests.support.raft.memory_log import MemoryLog
-from tests.support.topologies import join, new_topology
-from tests.topology.test_map_builder import command_on
+from tests.support.topologies import command_on, join, new_topology
 
 
 class Machine:

@@ -21,8 +21,8 @@ from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.transactions.commit import Commit
 from redraft.transactions.plan import ClientCommand
-from tests.node.hosting.test_engines import Mixed
-from tests.node.requests.test_prefetch import Site, SlowStore
+from tests.support.node.engines import Mixed
+from tests.support.node.slow_stores import Site, SlowStore
 from tests.support.server.served_cluster import ServedCluster
 
 A, B, C = "d:{a}", "d:{b}", "d:{c}"

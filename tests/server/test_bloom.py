@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import apply_rules, describe, new_user
-from tests.server.pubsub.test_tracking import invalidated, tracker
+from tests.support.server.key_events import invalidated, tracker
 from tests.support.server.served_cluster import ServedCluster
 
 

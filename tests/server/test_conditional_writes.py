@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.commands.semantics import RELEASE_0_2
-from tests.server.pubsub.test_notifications import EVENT
 from tests.support.server.harness import Site
+from tests.support.server.key_events import EVENT
 from tests.support.server.served_cluster import ServedCluster
 
 EVENTS = {

@@ -17,17 +17,8 @@ from redraft.storage.engine.value_record import with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
-from tests.support.server.harness import request
+from tests.support.server.eviction import LIMIT, VALUE, pipeline
 from tests.support.server.served_cluster import ServedCluster
-
-LIMIT = 200_000
-VALUE = "v" * 800
-"""About 200 keys fit."""
-
-
-def pipeline(client, commands):
-    client.send(b"".join(request(*map(str, words)) for words in commands))
-    return [client.next() for _ in commands]
 
 
 def fill(client, name, count, *options):

@@ -8,11 +8,11 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
-from tests.node.requests.test_prefetch import Site, SlowStore
-from tests.node.test_rest import resting_cluster, rests
 from tests.rules import checks, raft_rules
-from tests.server.test_eviction import LIMIT, VALUE, pipeline
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.rest import resting_cluster, rests
+from tests.support.node.slow_stores import Site, SlowStore
+from tests.support.server.eviction import LIMIT, VALUE, pipeline
 from tests.support.server.served_cluster import ServedCluster
 
 MANY = [f"f{number}" for number in range(600)]

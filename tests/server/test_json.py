@@ -10,8 +10,8 @@ from redraft.accel.scan import key_slot
 from redraft.commands.json.pieces import PIECE_BYTES
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slot_migrations import BeginMigration
-from tests.node.requests.test_prefetch import Site, SlowStore
-from tests.server.test_eviction import pipeline
+from tests.support.node.slow_stores import Site, SlowStore
+from tests.support.server.eviction import pipeline
 from tests.support.server.served_cluster import ServedCluster
 
 CALL = ("EVAL", "return redis.call(unpack(ARGV))", 0)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.resp import encode_request
-from tests.server.test_thresholds_generated import WRAPPINGS, alone
 from tests.support.commands.oracle import requests_of
+from tests.support.requests.wrappings import WRAPPINGS, alone
 from tests.support.server.served_cluster import ServedCluster
 
 

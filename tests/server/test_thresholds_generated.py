@@ -9,7 +9,6 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
@@ -17,55 +16,26 @@ from hypothesis import strategies as st
 
 from redraft.base.resp import encode_request
 from redraft.node.hosting.replica_storage import MemoryStorage
-from tests.commands import test_oracle_types as types
-from tests.commands.hashes import test_oracle_field_expiry as fields
-from tests.commands.streams import test_newer_streams as streams
-from tests.node.requests.test_prefetch import OnSlowStores, Site
-from tests.server.execution import test_multi_group_generated as groups
-from tests.server.sessions.test_multi import Theirs
 from tests.support.campaign import first_then_slow, runs, seeds
 from tests.support.commands.json_model import Model
 from tests.support.commands.newer_servers import drawn_requests
-from tests.support.commands.oracle import TOLERANCE, Oracle, difference, items_of, requests_of
+from tests.support.commands.oracle import TOLERANCE, Oracle, difference, requests_of
 from tests.support.commands.strategies import untied
+from tests.support.node.slow_stores import OnSlowStores, Site
+from tests.support.requests import all_types as types
+from tests.support.requests import field_expiry as fields
+from tests.support.requests import newer_streams as streams
+from tests.support.requests import several_groups as groups
+from tests.support.requests.wrappings import (
+    WRAPPINGS,
+    Send,
+    in_multi,
+    in_script,
+)
+from tests.support.server.oracle_connections import Theirs
 from tests.support.server.served_cluster import ServedCluster
 from tests.support.server.three_groups import Told, Words, play
 from tests.support.thresholds import scale_down
-
-Send = Callable[[list[Words]], list[bytes]]
-"""Sends requests in one pipeline, and returns their replies."""
-
-CALL_EACH = b"""
-    local replies, at = {}, 1
-    while ARGV[at] do
-        replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + ARGV[at]))
-        at = at + ARGV[at] + 1
-    end
-    return replies"""
-
-
-def alone(send: Send, requests: list[Words]) -> list[bytes]:
-    return [send([words])[0] for words in requests]
-
-
-def pipelined(send: Send, requests: list[Words]) -> list[bytes]:
-    return send(requests)
-
-
-def in_multi(send: Send, requests: list[Words]) -> list[bytes]:
-    return _unwrapped(send([[b"MULTI"], *requests, [b"EXEC"]])[-1], len(requests))
-
-
-def in_script(send: Send, requests: list[Words]) -> list[bytes]:
-    arguments = chain.from_iterable([b"%d" % len(words), *words] for words in requests)
-    return _unwrapped(send([[b"EVAL", CALL_EACH, b"0", *arguments]])[0], len(requests))
-
-
-def _unwrapped(reply: bytes, count: int) -> list[bytes]:
-    return items_of(reply.partition(b"\r\n")[2]) if reply.startswith(b"*") else [reply] * count
-
-
-WRAPPINGS = (alone, pipelined, in_multi, in_script)
 
 
 def wrapped(send: Send, requests: list[Words], seed: int, between: Callable[[], None] = lambda: None) -> Told:

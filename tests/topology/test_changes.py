@@ -20,8 +20,7 @@ from redraft.topology.records import decode_topology, encode_topology
 from redraft.topology.state import ChangeSettings, Command, Place, Recover, apply
 from redraft.topology.users import ChangeUsers
 from tests.support.campaign import seeds
-from tests.support.topologies import new_topology
-from tests.topology.test_map_builder import command_on
+from tests.support.topologies import command_on, new_topology
 
 Pair = tuple[int, int]
 

@@ -7,39 +7,13 @@ import random
 import pytest
 
 from redraft.topology.cluster_map import ClusterMap
-from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
+from redraft.topology.group_changes import ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.map_builder import MappedTopology, build_map
-from redraft.topology.records import Topology, decode_topology, encode_topology
-from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
-from redraft.topology.slots import ranges_of
-from redraft.topology.state import Announce, Command, Place, Refused, Remove, Settled, apply
+from redraft.topology.records import decode_topology, encode_topology
+from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
+from redraft.topology.state import Refused, apply
 from tests.support.campaign import seeds
-from tests.support.topologies import join, new_topology
-
-
-def command_on(topology: Topology, chance: random.Random) -> Command:
-    """Return a random command."""
-    group = chance.choice(topology.groups)
-    nodes = [node.node_id for node in topology.nodes]
-    move = chance.choice(topology.migrations).migration_id if topology.migrations else 0
-    slots = [slot for low, high in group.slots for slot in range(low, high + 1)]
-    taken = chance.sample(slots, min(len(slots), chance.randrange(1, 9))) or [0]
-    return chance.choice([
-        join(chance.randrange(10, 16)),
-        Announce(chance.choice(nodes), chance.randrange(5000, 5003), 5001, 5002),
-        Place(group.group_id, tuple(chance.sample(nodes, min(3, len(nodes)))), replacing=True),
-        Settled(group.group_id, group.placed),
-        Remove(chance.choice(nodes)),
-        BeginMigration(tuple(ranges_of(taken)), group.group_id, chance.choice(topology.groups).group_id),
-        MigrationAccepted(move),
-        CancelMigration(move),
-        EndMigration(move),
-        CreateGroup(tuple(nodes[:3])),
-        SplitGroup(group.group_id),
-        MergeGroups(group.group_id, chance.choice(topology.groups).group_id),
-        DropGroup(group.group_id),
-        ForgetGroup(group.group_id),
-    ])  # fmt: skip
+from tests.support.topologies import command_on, new_topology
 
 
 def owners(cluster: ClusterMap) -> list[tuple[int, object]]:

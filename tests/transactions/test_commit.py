@@ -24,9 +24,9 @@ from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
 from redraft.transactions.recovery import ABANDONED_MS, SLOW_MS
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, Retries
-from tests.node.requests.test_large_writes import started
 from tests.rules import checks, transaction_rules
 from tests.support.node.cluster_in_memory import RecordedRequest
+from tests.support.node.large_requests import started
 from tests.support.server.fake_node import FakeNode
 
 LOST = error(NO_QUORUM)

@@ -11,8 +11,8 @@ from redraft.node.requests.group_gateway import GroupGateway
 from redraft.replica.state.prediction import PREDICTED_BYTES_MAX
 from redraft.transactions import commit, lock_waits
 from tests.rules import checks, transaction_rules
+from tests.support.server.pipelines import entries, last_reply, post
 from tests.support.server.served_cluster import ServedCluster
-from tests.transactions.test_latches import entries, last_reply, post
 
 COUNT = "MULTI|INCR a|INCR b|EXEC"
 NEVER_MS = 1e9

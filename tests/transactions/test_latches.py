@@ -15,6 +15,7 @@ from redraft.transactions.commit import Commit
 from redraft.transactions.transaction import Retries
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import request
+from tests.support.server.pipelines import entries, last_reply, post
 from tests.support.server.served_cluster import ServedCluster
 
 
@@ -35,18 +36,6 @@ def refusals(monkeypatch):
 
     monkeypatch.setattr(requests, "deliver", deliver_and_note)
     return found
-
-
-def post(client, text):
-    client.send(b"".join(request(*line.split()) for line in text.split("|")))
-
-
-def last_reply(client, text):
-    return [client.next() for _ in text.split("|")][-1]
-
-
-def entries(site):
-    return sum(replica.raft.last_index for replica in site.cluster.nodes[1].replicas.values())
 
 
 @pytest.mark.parametrize("node", [1, 2])

@@ -14,12 +14,12 @@ import pytest
 import redis
 
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
-from tests.cluster.sharding.test_slot_migration import MOVES, begin_move, until_no_moves
 from tests.rules import checks, request_rules
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.jobs import Jobs
 from tests.support.cluster.parameters import KILLS, SEED, report
 from tests.support.cluster.ports import HOST, LOCALHOST
+from tests.support.cluster.slot_moves import MOVES, begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.commands.oracle import Oracle
 

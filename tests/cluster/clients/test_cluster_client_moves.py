@@ -16,12 +16,12 @@ from redis.cluster import RedisCluster
 from redis.exceptions import MovedError
 
 from redraft.accel.scan import key_slot
-from tests.cluster.clients.test_cluster_clients import KEYS, counting, counting_async
-from tests.cluster.sharding.test_slot_migration import status, until_no_moves
 from tests.support.campaign import runs
+from tests.support.cluster.counting_clients import KEYS, counting, counting_async
 from tests.support.cluster.harness import READY_S, Cluster, Node
 from tests.support.cluster.ports import HOST, PRIMARY_DISTANCE
 from tests.support.cluster.programs import run
+from tests.support.cluster.slot_moves import status, until_no_moves
 from tests.support.cluster.wait import wait_until
 
 THERE_AND_BACK = runs(1, 3)

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 import redis
 
-from benchmarks.machine import MEBIBYTE, usage
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.parameters import CONNECTIONS
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.wait import wait_until
+from tests.support.resources import MEBIBYTE, usage
 
 VALUE_BYTES = 24 * MEBIBYTE
 SLOW_REPLIES = 500

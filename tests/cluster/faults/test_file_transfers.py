@@ -11,6 +11,7 @@ import redis
 
 from tests.support.cluster.digests import groups, make_digests, wait_for_digests
 from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.node_logs import LATE_S, logged
 from tests.support.cluster.parameters import SEED
 from tests.support.cluster.wait import wait_until
 
@@ -22,7 +23,6 @@ SETTINGS = {
 }
 FILE_BYTES_MAX = 256 * 1024
 """For the full disk: less than a file of the store, and more than the receiver's log needs."""
-LATE_S = 60.0
 
 
 def fill(cluster: Cluster, node: Node, rng: random.Random) -> None:
@@ -40,10 +40,6 @@ def wait_for_share(cluster: Cluster, sender: Node, share: float) -> None:
         return any(done >= share * size for done, size in sending) or "group 1: node 2 has" in logged(sender)
 
     wait_until(has_arrived, timeout_s=LATE_S, what=f"{share:.0%} of the files", expected=(redis.RedisError,))
-
-
-def logged(node: Node) -> str:
-    return node.process.log.read_text(encoding="utf-8")
 
 
 def check_copied(cluster: Cluster, sender: Node, receiver: Node) -> None:

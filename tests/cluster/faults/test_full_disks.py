@@ -14,11 +14,11 @@ import pytest
 import redis
 
 from tests.cluster.faults import filling_node
-from tests.cluster.faults.test_file_transfers import LATE_S, logged
-from tests.cluster.sharding.test_slot_migration import status
 from tests.support.cluster.digests import check_digests, wait_for_equal_counts
 from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.node_logs import LATE_S, logged
 from tests.support.cluster.parameters import SEED
+from tests.support.cluster.slot_moves import status
 from tests.support.cluster.small_disk import BLOCKS, INODES, UNITS, SmallDisk, small_disk
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload

@@ -17,12 +17,12 @@ import redis
 from redraft.base.address import Address
 from redraft.cli.client.credentials import given_credentials, login_options
 from redraft.cli.main import run, with_implied_server
-from tests.base.test_container import variables_of_service
 from tests.support.certificates import Authority
 from tests.support.cluster.harness import READY_S, connect, server_environment
 from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.cluster.processes import Process
 from tests.support.cluster.wait import wait_until
+from tests.support.deploy.service_variables import variables_of_service
 
 
 @pytest.mark.slow

@@ -3,38 +3,23 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 import redis
 
 from tests.support.campaign import runs
-from tests.support.cluster.harness import Cluster, Command, Node, redraft_command
+from tests.support.cluster.engines import ENGINES, command_with
+from tests.support.cluster.harness import Cluster, Node
 from tests.support.cluster.parameters import CLIENTS, SEED, report
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 
-ENGINES = ("hash", "btree", "rocksdb")
-EACH_OR_HASH = pytest.mark.parametrize(
-    "engines",
-    [pytest.param(("hash",), id="hash", marks=pytest.mark.campaign), pytest.param(ENGINES, id="mixed")],
-)
 SETTINGS = {
     "REDRAFT_ENGINE_MEMORY_BYTES": "64kb",
     "REDRAFT_SNAPSHOT_LOG_BYTES": "256kb",
     "REDRAFT_LOG_TAIL_BYTES": "64kb",
 }
-
-
-def command_with(engines: Sequence[str], groups: int) -> Command:
-    """How nodes are started, each with an engine of its own."""
-
-    def command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
-        engine = engines[number % len(engines)]
-        return redraft_command("--groups", str(groups), "--engine", engine)(number, ports, directory)
-
-    return command
 
 
 def fill(client: redis.Redis, rng: random.Random, count: int) -> None:

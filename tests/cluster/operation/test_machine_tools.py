@@ -9,8 +9,8 @@ import pytest
 import redis
 
 from redraft.cli.main import run
-from tests.cluster.operation.test_processes import KEYS, read_keys
 from tests.support.cluster.harness import READY_S
+from tests.support.cluster.machine_keys import KEYS, read_keys
 from tests.support.cluster.machines import Machine
 from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.cluster.wait import wait_until

@@ -2,28 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support.cluster.harness import READY_S, Cluster, Node, redraft_command
+from tests.support.cluster.operator import done, status
 from tests.support.cluster.parameters import CLIENTS, PAUSE_MAX_S, SEED, report
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
-
-
-def status(cluster: Cluster, at: Node) -> dict[str, Any]:
-    """What a node says of its cluster."""
-    with cluster.client(at) as client:
-        found: dict[str, Any] = json.loads(client.execute_command("REDRAFT", "STATUS"))
-    return found
 
 
 def stands_on(cluster: Cluster, at: Node, group: int) -> list[int]:
@@ -39,12 +31,6 @@ def settles_on(cluster: Cluster, at: Node, node: int, groups: list[int]) -> None
         return all(node in found[group]["voters"] and not found[group]["moving"] for group in groups)
 
     wait_until(settled, timeout_s=READY_S, what=f"groups {groups} stand on node {node}")
-
-
-def done(command: subprocess.CompletedProcess[str]) -> str:
-    """What a command said that succeeded."""
-    assert command.returncode == 0, command.stderr
-    return command.stdout
 
 
 def refused(command: subprocess.CompletedProcess[str]) -> str:

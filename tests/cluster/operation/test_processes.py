@@ -16,16 +16,10 @@ from redraft.cli.client.credentials import local_credentials
 from redraft.cli.main import run
 from redraft.node.startup.data_directory import cluster_of
 from tests.support.cluster.harness import READY_S, ROOT
+from tests.support.cluster.machine_keys import KEYS, read_keys
 from tests.support.cluster.machines import Machine, has_ended
 from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.cluster.wait import wait_until
-
-KEYS = {f"key:{number}": str(number) for number in range(200)}
-
-
-def read_keys(machine: Machine) -> dict[str, str]:
-    with machine.client() as client:
-        return dict(zip(KEYS, client.mget(list(KEYS)), strict=True))
 
 
 def test_a_node_becomes_a_machine_and_a_node_again(

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.operation.test_membership import done, status
 from tests.support.cluster.harness import READY_S, Cluster, Node
+from tests.support.cluster.operator import done, status
 from tests.support.cluster.wait import wait_until
 
 DEAD_MS = 3000

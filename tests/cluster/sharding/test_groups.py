@@ -10,22 +10,16 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.cluster.operation.test_engines import EACH_OR_HASH, command_with
-from tests.cluster.sharding.test_slot_migration import status, until_no_moves
 from tests.support.cluster.bank import Bank
+from tests.support.cluster.engines import EACH_OR_HASH, command_with
+from tests.support.cluster.group_keys import SETTINGS, see_all, write_all
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.parameters import CLIENTS, KILLS, PAUSE_MAX_S, SEED, report
 from tests.support.cluster.ports import HOST, PRIMARY_DISTANCE
+from tests.support.cluster.slot_moves import status, until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 
-SETTINGS = {
-    "REDRAFT_ENGINE_MEMORY_BYTES": "64kb",
-    "REDRAFT_SNAPSHOT_LOG_BYTES": "256kb",
-    "REDRAFT_REQUEST_TIMEOUT_MS": "3000",
-    "REDRAFT_LEADER_WAIT_MS": "2000",
-}
-KEYS = {b"kept:%d" % number for number in range(500)}
 GONE_S = 30.0
 GROUPS_WANTED = 5
 
@@ -55,26 +49,6 @@ def engines_of(cluster: Cluster) -> set[str]:
     """The groups whose keys are on some node's disk."""
     kept = (path for node in cluster.nodes for path in node.directory.glob("engine/*/*/*"))
     return {path.parent.name for path in kept}
-
-
-def write_all(client: redis.Redis) -> None:
-    pipe = client.pipeline(transaction=False)
-    for name in KEYS:
-        pipe.set(name, name)
-    pipe.execute()
-
-
-def see_all(cluster: Cluster, *, load: bool = False) -> None:
-    """Each node counts the keys right, and has each of ours."""
-    for node in cluster.nodes:
-        with cluster.client(node) as client:
-            assert KEYS.issubset(client.scan_iter(count=1000))
-            pipe = client.pipeline(transaction=False)
-            for name in sorted(KEYS):
-                pipe.get(name)
-            assert pipe.execute() == sorted(KEYS)
-            if not load:
-                assert client.dbsize() == len(client.keys("*"))
 
 
 @EACH_OR_HASH

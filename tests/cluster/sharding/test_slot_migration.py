@@ -2,60 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import random
 from pathlib import Path
-from typing import Any
 
 import pytest
-import redis
 
-from tests.cluster.operation.test_engines import EACH_OR_HASH, command_with
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import runs
 from tests.support.cluster.bank import Bank
-from tests.support.cluster.harness import Cluster, Node, redraft_command
+from tests.support.cluster.engines import EACH_OR_HASH, command_with
+from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.parameters import CLIENTS, KILLS, PAUSE_MAX_S, SEED, report
-from tests.support.cluster.wait import wait_until
+from tests.support.cluster.slot_moves import MOVES, SETTINGS, begin_move, status, until_no_moves
 from tests.support.cluster.workload import Workload
 
 GROUPS = 3
-MOVES = runs(3, 8)
-MOVE_S = 60.0
-SETTINGS = {"REDRAFT_ENGINE_MEMORY_BYTES": "64kb", "REDRAFT_SNAPSHOT_LOG_BYTES": "256kb"}
-
-
-def status(cluster: Cluster, node: Node | int) -> dict[str, Any]:
-    """What a node says of itself and the cluster."""
-    with cluster.client(node) as client:
-        answer: dict[str, Any] = json.loads(client.execute_command("REDRAFT", "STATUS"))
-        return answer
-
-
-def begin_move(cluster: Cluster, node: Node, chance: random.Random) -> int:
-    """Begin to move some slots of a random group to another; returns the move's id, 0 if it was refused."""
-    owners = {
-        slot: group["id"]
-        for group in status(cluster, node)["groups"]
-        for low, high in group["slots"]
-        for slot in range(low, high + 1)
-    }
-    first = chance.randrange(16384)
-    last = first
-    while last + 1 < 16384 and last - first < chance.randrange(1, 6000) and owners[last + 1] == owners[first]:
-        last += 1
-    target = chance.choice([group for group in set(owners.values()) | {1, 2, 3} if group != owners[first]])
-    with cluster.client(node) as client:
-        try:
-            return int(client.execute_command("REDRAFT", "MOVE-SLOTS", f"{first}-{last}", target))
-        except redis.ResponseError as refused:
-            assert "being migrated" in str(refused) or "several groups" in str(refused)  # noqa: PT017
-            return 0
-
-
-def until_no_moves(cluster: Cluster, node: Node) -> None:
-    """Wait until no slots are on their way, as far as a node knows."""
-    wait_until(lambda: not status(cluster, node)["moves"], timeout_s=MOVE_S, what="all moves end")
 
 
 @checks(cluster_rules.WRITES_DURING_COPY_RESENT)

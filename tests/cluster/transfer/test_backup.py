@@ -11,9 +11,9 @@ import redis
 from redraft.base.limits import ACL_RULES_MAX
 from redraft.cli.data.backup import parse_time
 from redraft.cli.main import run
-from tests.cluster.transfer.test_import_export import at
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer.imports import at
 from tests.support.transfer.real_redis import client_of
 
 LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"

@@ -11,14 +11,14 @@ import pytest
 from redraft.cli.main import run
 from redraft.tools.client import Client
 from redraft.tools.transfer import suspended_expiry
-from tests.cluster.transfer import test_redis_replica as replicas
-from tests.cluster.transfer.test_import_export import Output, at, catch_up, following, node, send
-from tests.cluster.transfer.test_newer_servers import program, source
-from tests.drills.move_in import import_line
 from tests.support import campaign, redis_server
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
 from tests.support.redis_server import REDIS_7
+from tests.support.transfer import redis_replica as replicas
+from tests.support.transfer.importer import import_line
+from tests.support.transfer.imports import Output, at, catch_up, following, node, send
+from tests.support.transfer.newer_sources import program, source
 from tests.support.transfer.real_redis import FIELD_WRITES, LATER_MS, assert_equal, random_command, running
 
 __all__ = ["node", "program", "source"]

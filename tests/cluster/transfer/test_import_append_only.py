@@ -18,7 +18,8 @@ from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.target import Target
-from tests.cluster.transfer.test_import_export import Output, at, node, send
+from tests.support.transfer.append_only import commands
+from tests.support.transfer.imports import Output, at, node, send
 from tests.support.transfer.real_redis import LATER_MS, assert_equal, library, running
 
 __all__ = ["node"]
@@ -33,10 +34,6 @@ OTHER_FILES = {
     "sorted.manifest": b"file a.10.incr.aof seq 10 type i\nfile a.9.incr.aof seq 9 type i\n",
     "empty.manifest": b"file empty.rdb seq 1 type b\n",
 }
-
-
-def commands(text: str) -> bytes:
-    return encode([each.split() for each in text.split(";")])
 
 
 def base_of(**expiry_times: int | None) -> bytes:

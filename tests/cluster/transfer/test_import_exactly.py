@@ -16,10 +16,10 @@ from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.tools.client import Client, Command, RefusedError, encode
 from redraft.tools.transfer import live_follower, replicated_commands
 from redraft.tools.transfer.target import Position, Target
-from tests.cluster.transfer.test_import_append_only import commands
-from tests.cluster.transfer.test_import_export import Output, at, catch_up, following, node, send, source
-from tests.drills.move_in import import_line
 from tests.support.campaign import seeds
+from tests.support.transfer.append_only import commands
+from tests.support.transfer.importer import import_line
+from tests.support.transfer.imports import Output, at, catch_up, following, node, send, source
 from tests.support.transfer.real_redis import LATER_MS, assert_equal
 
 __all__ = ["node", "source"]

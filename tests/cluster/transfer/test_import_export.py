@@ -7,7 +7,7 @@ import random
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,15 +24,22 @@ from redraft.tools.transfer.replication import ReplicationLink
 from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.tools.transfer.source import Source
 from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
-from tests.drills.move_in import import_line, importer, wait_for_offset, writing
 from tests.support import redis_server
 from tests.support.campaign import first_then_slow
-from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer.importer import import_line, importer, wait_for_offset, writing
+from tests.support.transfer.imports import (
+    Output,
+    at,
+    catch_up,
+    following,
+    node,
+    send,
+    source,
+)
 from tests.support.transfer.real_redis import (
     LATER_MS,
     assert_equal,
-    client_of,
     contents,
     fill,
     library,
@@ -40,42 +47,7 @@ from tests.support.transfer.real_redis import (
     write_randomly,
 )
 
-Output = pytest.CaptureFixture[str]
-
-
-@pytest.fixture
-def node(cluster: Cluster) -> Iterator[Client]:
-    with client_of(cluster.nodes[0].port) as client:
-        client.call("FUNCTION", "FLUSH")
-        yield client
-        client.call("FUNCTION", "FLUSH")
-
-
-@pytest.fixture
-def source(tmp_path: Path) -> Iterator[Client]:
-    with running(tmp_path) as client:
-        yield client
-
-
-def at(node: Client, *words: object) -> int:
-    return run([*map(str, words), "--at", str(node.endpoint.address)])
-
-
-def send(client: Client, commands: str) -> None:
-    client.call_all([each.split() for each in commands.split(";")])
-
-
-@contextmanager
-def following(source: Client, node: Client) -> Iterator[follower.Follower]:
-    """Load a snapshot; the test decides when commands are applied."""
-    with closing(ReplicationLink(source.endpoint)) as link:
-        link.request_snapshot()
-        yield PsyncImport(link, Source(source, 0), Target(node), SILENT).load_snapshot()
-
-
-def catch_up(applying: follower.Follower, source: Client) -> None:
-    while applying.position.offset < Source(source, 0).offset(applying.position.history):
-        applying.advance()
+__all__ = ["node", "source"]
 
 
 @pytest.mark.slow

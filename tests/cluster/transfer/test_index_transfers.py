@@ -13,9 +13,9 @@ from hiredis import ReplyError
 from redraft.cli.main import run
 from redraft.tools.client import Client
 from redraft.tools.transfer.indexes import copy_indexes, create_command
-from tests.cluster.transfer.test_import_append_only import commands
-from tests.cluster.transfer.test_import_export import at, node, send, source
-from tests.drills.move_in import import_line
+from tests.support.transfer.append_only import commands
+from tests.support.transfer.importer import import_line
+from tests.support.transfer.imports import at, node, send, source
 
 __all__ = ["node", "source"]
 

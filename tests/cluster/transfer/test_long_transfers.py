@@ -14,10 +14,10 @@ import pytest
 from redraft.cli.main import run
 from redraft.tools.backup.state import open_backup
 from redraft.tools.client import Client
-from tests.cluster.transfer.test_redis_replica import assert_same, follow, stop_following
-from tests.drills.move_in import add_keys, import_line, importer, timed, wait_for_offset
 from tests.support.cluster.harness import Cluster
+from tests.support.transfer.importer import add_keys, import_line, importer, timed, wait_for_offset
 from tests.support.transfer.real_redis import assert_equal, client_of, running
+from tests.support.transfer.redis_replica import assert_same, follow, stop_following
 
 KEYS = 100_000
 SMALL_LOGS = {

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from redraft.tools.client import Client, encode_command
-from tests.cluster.transfer import test_redis_replica as replicas
-from tests.cluster.transfer.test_import_export import Output, at, node, send
 from tests.support import redis_server
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer import redis_replica as replicas
+from tests.support.transfer.imports import Output, at, node, send
 from tests.support.transfer.real_redis import LATER_MS, running
 
 __all__ = ["node"]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import random
 import shutil
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
@@ -20,12 +19,16 @@ from redraft.tools.client import Client
 from redraft.tools.transfer import scan_import
 from redraft.tools.transfer.replicated_commands import translate
 from redraft.tools.transfer.target import POSITION_KEY
-from tests.cluster.transfer.test_import_export import at, catch_up, following, node, send
-from tests.drills.move_in import import_line
-from tests.support import campaign, redis_server
+from tests.support import campaign
 from tests.support.cluster.wait import wait_until
 from tests.support.commands.oracle import context, execute_one
 from tests.support.redis_server import REDIS_8, VALKEY_9
+from tests.support.transfer.importer import import_line
+from tests.support.transfer.imports import at, catch_up, following, node, send
+from tests.support.transfer.newer_sources import (
+    program,
+    source,
+)
 from tests.support.transfer.real_redis import (
     ALL_WRITES,
     assert_equal,
@@ -36,7 +39,8 @@ from tests.support.transfer.real_redis import (
     write_every_kind,
 )
 
-__all__ = ["node"]
+__all__ = ["node", "program", "source"]
+
 
 OF_OTHER_TYPES = {
     "ardel",
@@ -51,18 +55,6 @@ OF_OTHER_TYPES = {
     "vsetattr",
 }
 NOT_OF_APPLICATIONS = {"cluster|flushslot", "migrate", "pfdebug", "restore-asking", "trimslots"}
-
-
-@pytest.fixture(params=[REDIS_8, VALKEY_9])
-def program(request: pytest.FixtureRequest) -> str:
-    return redis_server.program(request.param)
-
-
-@pytest.fixture
-def source(program: str, tmp_path: Path) -> Iterator[Client]:
-    flags = ("--appendonly", "yes", "--appendfsync", "no", "--aof-timestamp-enabled", "yes")
-    with running(tmp_path, *flags, program=program) as client:
-        yield client
 
 
 def unused_writes(source: Client) -> set[str]:

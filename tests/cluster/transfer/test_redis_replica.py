@@ -11,20 +11,26 @@ import pytest
 
 from redraft.server.clients.rdb_sync import REPLICAS_MAX
 from redraft.tools.client import Client, Command, TransferError
-from tests.drills.move_in import writing
 from tests.support import campaign, redis_server
-from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer.importer import writing
 from tests.support.transfer.real_redis import (
     NEWER_WRITES,
     WRITES,
-    assert_equal,
     client_of,
     fill,
     library,
     random_command,
     running,
     write_randomly,
+)
+from tests.support.transfer.redis_replica import (
+    assert_same,
+    catch_up,
+    follow,
+    stop_following,
+    wait_for_no_files,
 )
 
 SCRIPT = "for _, line in ipairs(ARGV) do redis.pcall(unpack(cjson.decode(line))) end"
@@ -45,30 +51,6 @@ BLOCKING = [
 ]
 
 
-def follow(replica: Client, node: Client) -> None:
-    replica.call("REPLICAOF", node.endpoint.address.host, node.endpoint.address.port)
-    catch_up(replica, node)
-
-
-def catch_up(replica: Client, node: Client) -> None:
-    """All that was acknowledged before a write is in the stream before it."""
-    mark = node.call_in(0, [("INCR", "mark")])[0]
-    replica.select(0)
-    wait_until(
-        lambda: replica.call("GET", "mark") == b"%d" % mark,
-        timeout_s=60,
-        what="the replica",
-        expected=(TransferError,),
-    )
-
-
-def assert_same(replica: Client, node: Client) -> None:
-    """No command of the stream has failed."""
-    catch_up(replica, node)
-    assert_equal(node, replica, with_entries_read=False)
-    assert replica.info("stats")["unexpected_error_replies"] == "0"
-
-
 def write_everything(node: Client, rng: random.Random, rounds: int) -> None:
     """Plain commands, and scripts of a few."""
     write_randomly(node, rng, rounds)
@@ -78,16 +60,6 @@ def write_everything(node: Client, rng: random.Random, rounds: int) -> None:
         lines = [random_command(form, rng) for form in (*rng.choices(ON_LARGE_KEYS, k=6), rng.choice(forms))]
         script = ("EVAL", SCRIPT, 0, *(str(line).replace("'", '"') for line in lines[2:]))
         node.pipeline([*lines[:2], script, random_command(rng.choice(BLOCKING), rng)])
-
-
-def stop_following(replica: Client, node: Node) -> None:
-    replica.call("REPLICAOF", "NO", "ONE")
-    wait_for_no_files(node)
-
-
-def wait_for_no_files(node: Node) -> None:
-    files = node.directory / "export"
-    wait_until(lambda: not any(files.iterdir()), timeout_s=20, what="the end of the processes")
 
 
 @pytest.fixture

@@ -18,10 +18,10 @@ from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.target import POSITION_KEY
 from redraft.tools.transfer.values import have_same_value
 from tests.cluster.transfer.built_values import KEY, RECIPES
-from tests.cluster.transfer.test_import_export import at
 from tests.support import campaign
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.wait import wait_until
+from tests.support.transfer.imports import at
 from tests.support.transfer.real_redis import LATER_MS, client_of
 
 NAMES = (

@@ -9,7 +9,7 @@ from redraft.commands.context import Context
 from redraft.commands.reply import OK, ONE, REFUSED
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.value_record import LIST
-from tests.replica.state.test_group_transactions import Group
+from tests.support.commands.transaction_steps import Group
 
 
 def test_priority_ends_with_its_connection() -> None:

@@ -19,12 +19,11 @@ from redraft.commands.rdb.payload import add_footer
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.replicated_commands import translate
 from redraft.tools.transfer.values import commands_for, have_same_value
-from tests.commands.generic.test_data_types import ask
-from tests.conftest import Engines
 from tests.support.campaign import seeds
 from tests.support.commands.executors import check_counts, executed, new_context, sequenced
-from tests.support.commands.newer_servers import drawn_requests
+from tests.support.commands.newer_servers import Engines, drawn_requests
 from tests.support.commands.oracle import check_alike, requests_of
+from tests.support.commands.short_replies import ask
 
 REPLIES = """
     BF.INFO f > -ERR not found | BF.CARD f > :0 | BF.EXISTS f a > :0 | BF.SCANDUMP f 0 > -ERR not found

@@ -9,19 +9,14 @@ from pathlib import Path
 import pytest
 
 from redraft.base.long_reply import whole
-from redraft.base.resp import encode_request
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
-from redraft.commands.context import Context
-from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.slots import SLOTS
-from tests.commands.strings.test_long_strings import use_short_pieces
 from tests.rules import checks, raft_rules
-from tests.storage.engine.test_engines import ENGINES
 from tests.support.campaign import seeds
-from tests.support.commands.executors import NOTHING, set_native_limits, without_packing
+from tests.support.commands.executors import set_native_limits, without_packing
+from tests.support.commands.reading_group import Group
+from tests.support.commands.short_pieces import use_short_pieces
+from tests.support.storage.engines import ENGINES
 
 KEY = b"k"
 OTHER, SMALL, PACKED = b"other", b"small", b"packed"
@@ -43,42 +38,6 @@ def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.commands.strings.long_string_reads.LONG_READ_BYTES", LONG)
     monkeypatch.setattr("redraft.commands.strings.comparisons.LONG_READ_BYTES", LONG)
     use_short_pieces(monkeypatch)
-
-
-class Group:
-    """One group's keyspace: executes entries, and reads like a node does."""
-
-    def __init__(self, kind: str, directory: Path) -> None:
-        self.engine = ENGINES[kind](directory)
-        self.keyspace = Keyspace(self.engine, range(SLOTS), NOTHING)
-        self.ctx = Context(self.keyspace)
-
-    def write(self, *words: bytes) -> bytes:
-        self.keyspace.index += 1
-        self.ctx.begin(now_ms=1, write=True, seed=self.keyspace.index)
-        (reply,) = execute_batch(self.ctx, encode_request(words), [(1, 2)])
-        self.engine.commit(self.keyspace.index)
-        assert not self.ctx.bugs
-        return reply
-
-    def read(self, words: tuple[bytes, ...], proto: int = 2, *, long: bool = False) -> bytes:
-        """Return the reply; with `long` it may be a `LongRead`."""
-        self.ctx.begin(now_ms=1, write=False)
-        if long:
-            self.ctx.long_replies, self.ctx.allows_long_reads = 0, True
-        (reply,) = execute_batch(self.ctx, encode_request(words), [(1, proto)])
-        assert not self.ctx.bugs
-        return reply
-
-    def checkpoint(self, step: int) -> None:
-        """Take one step of a checkpoint, if the engine has some."""
-        if isinstance(self.engine, DiskEngine):
-            if step % 3 == 0:
-                self.engine.begin_checkpoint(b"state")
-            elif step % 3 == 1:
-                self.engine.write_checkpoint()
-            else:
-                self.engine.finish_checkpoint()
 
 
 @pytest.fixture(params=ENGINES)

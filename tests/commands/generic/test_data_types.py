@@ -7,7 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import hiredis
 import pytest
 
 from redraft.base.configuration.entry_settings import EntrySettings
@@ -22,26 +21,16 @@ from redraft.tools.backup.propagation import Propagation
 from redraft.tools.transfer.rdb_file import RdbFile, write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import commands_for, have_same_value
-from tests.support.commands.executors import check_counts, executed, new_context
+from tests.support.commands.executors import check_counts, new_context
+from tests.support.commands.short_replies import ask
 
 WITH_A_NEW_TYPE = """
 from redraft.commands.generic.data_types import register
 from tests.commands.generic.toy_type import TALLIES
 register(TALLIES)
-from tests.commands.generic.test_data_types import use_tallies
+from tests.support.commands.short_replies import use_tallies
 use_tallies()
 """
-
-
-def ask(ctx: Context, *words: bytes | str) -> object:
-    """Execute a command; an error is returned as its first words."""
-    request = [
-        part for word in words for part in (word.encode().split() if isinstance(word, str) else [word])
-    ]
-    reader = hiredis.Reader()
-    reader.feed(executed(ctx, [request], 2)[0])
-    reply = reader.gets()
-    return str(reply)[:12] if isinstance(reply, Exception) else reply
 
 
 def with_a_tally(*, fast: bool = True) -> Context:

@@ -25,8 +25,8 @@ from redraft.commands.strings.string_payload import TYPES
 from tests.support.campaign import runs
 from tests.support.commands.oracle import Oracle, context, execute_one, run
 from tests.support.commands.redis_changes import as_in_7_0
+from tests.support.commands.short_replies import BAD
 
-BAD = b"-ERR Bad data format\r\n"
 WRONG = b"-ERR DUMP payload version or checksum are wrong\r\n"
 VALUES = st.one_of(
     st.binary(max_size=100),

@@ -9,10 +9,10 @@ import pytest
 
 from redraft.accel.payload import encode_string
 from redraft.commands.rdb.payload import add_footer
-from tests.commands.generic.test_dump_restore import BAD
 from tests.support.campaign import runs, stride
 from tests.support.commands.executors import check_counts
 from tests.support.commands.oracle import Oracle, context, execute_one, items_of, run
+from tests.support.commands.short_replies import BAD
 from tests.support.redis_server import is_newer
 
 TEXTS = [b"a", b"-1", b"0", b"127", b"128", b"-4096", b"4095", b"4096", b"32767", b"-32769", b"8388607",

@@ -12,8 +12,8 @@ from redraft.commands.context import Context
 from redraft.commands.generic.dialects import Dialect, in_dialect
 from redraft.commands.rdb.compact_encodings import write_listpack
 from redraft.commands.rdb.payload import add_footer
-from tests.commands.generic.test_data_types import ask
 from tests.support.commands.executors import check_counts, new_context
+from tests.support.commands.short_replies import ask
 
 
 def time_of(unix_ms: int) -> bytes:

@@ -24,12 +24,9 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.storage.stores import registry
 from tests.rules import checks, raft_rules
 from tests.support.campaign import runs, seeds
-from tests.support.commands.replicated import ReplicatedGroup, check_consistent, contents
+from tests.support.commands.replicated import FIELDS, LONG, ReplicatedGroup, check_consistent, contents
 
 KEYS = ["{k}1", "{k}2", "other"]
-FIELDS = [f"f{number}" for number in range(12)]
-LONG = "x" * 70
-"""A hash with such a value is not packed."""
 
 
 class Group(ReplicatedGroup):

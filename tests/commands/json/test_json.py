@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-import shlex
 from fractions import Fraction
 from pathlib import Path
 
-import hiredis
 import pytest
 
 from redraft.base.limits import JSON_DEPTH_MAX
@@ -23,30 +21,15 @@ from redraft.commands.rdb.payload import add_footer
 from redraft.commands.reply import bulk
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import commands_for, have_same_value
-from tests.commands.collections.test_long_reads import Group
-from tests.storage.engine.test_engines import ENGINES
-from tests.support.commands.executors import check_counts, executed, new_context
+from tests.support.commands.executors import check_counts, executed
+from tests.support.commands.json_documents import DOCUMENT, ask, dump, with_document, words_of
 from tests.support.commands.json_model import check_pieces, text_of, use_small_pieces
+from tests.support.commands.reading_group import Group
+from tests.support.storage.engines import ENGINES
 
-DOCUMENT = '{"a":[1,2.5,"two",[3]],"o":{"a":[],"n":7,"s":"é"},"t":true,"z":null}'
 NO_KEY, NO_PATH = "-ERR could not perform this operation", "-ERR Path does not exist"
 WRONG_KIND = "-WRONGTYPE wrong type of path value - expected "
 TOO_MUCH = "-ERR The command would take too many steps"
-
-
-def words_of(line: str) -> list[bytes]:
-    """Single quotes keep a word together; double quotes are JSON's."""
-    lexer = shlex.shlex(line, posix=True)
-    lexer.quotes, lexer.escape, lexer.commenters, lexer.whitespace_split = "'", "", "", True
-    return [word.encode() for word in lexer]
-
-
-def ask(ctx: Context, line: str, *more: bytes, proto: int = 2) -> object:
-    """Execute a command; an error is returned with a `-` before it."""
-    reader = hiredis.Reader(encoding="utf-8", errors="surrogateescape")
-    reader.feed(executed(ctx, [[*words_of(line), *more]], proto)[0])
-    reply = reader.gets()
-    return f"-{reply}" if isinstance(reply, Exception) else reply
 
 
 def fails(ctx: Context, line: str, *more: bytes, error: str) -> bool:
@@ -55,20 +38,6 @@ def fails(ctx: Context, line: str, *more: bytes, error: str) -> bool:
     reply = ask(ctx, line, *more)
     check_pieces(ctx, b"k")
     return str(reply).startswith(error) and ask(ctx, "JSON.GET k") == before
-
-
-def with_document(text: str | bytes = DOCUMENT) -> Context:
-    """Return a context for writes, with the document `k` and the string `s`."""
-    ctx = new_context()
-    ctx.begin(now_ms=1000, write=True)
-    assert ask(ctx, "JSON.SET k $", text.encode() if isinstance(text, str) else text) == "OK"
-    assert ask(ctx, "SET s 1") == "OK"
-    return ctx
-
-
-def dump(ctx: Context, key: bytes = b"k") -> bytes:
-    """Return a key's payload."""
-    return executed(ctx, [[b"DUMP", key]], 2)[0].partition(b"\r\n")[2][:-2]
 
 
 @pytest.fixture(params=["in one record", "in pieces"])

@@ -16,11 +16,11 @@ from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence
 from redraft.commands.streams.stream import Stream
 from redraft.replica.request_batch import decode_header, encode_payload
-from tests.commands.streams.test_newer_streams import GROUP_FORMS, GROUP_POOLS, TWO_GROUPS
 from tests.support.campaign import seeds
 from tests.support.commands.executors import executed, new_context
 from tests.support.commands.newer_servers import drawn_requests
 from tests.support.commands.oracle import requests_of
+from tests.support.requests.newer_streams import GROUP_FORMS, GROUP_POOLS, TWO_GROUPS
 
 START_MS = 1_000_000
 

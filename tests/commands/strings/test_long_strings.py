@@ -13,29 +13,20 @@ from redraft.base.limits import MIB
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.commands.reply import ONE
-from redraft.commands.strings import long_string, string_value
+from redraft.commands.strings import string_value
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import BODY_AT, LONG_STRING
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
-from tests.commands import test_oracle_scripts
-from tests.commands.strings import test_oracle_bitmaps
-from tests.support.commands.executors import check_counts, set_native_limits
+from tests.support.commands.executors import check_counts
 from tests.support.commands.oracle import Oracle, compare, context, execute_one, generated, requests_of
+from tests.support.commands.short_pieces import use_short_pieces
 from tests.support.commands.strategies import sequences
+from tests.support.requests import bitmaps, strings
 
-SCRIPTS = {**test_oracle_scripts.SCRIPTS, **test_oracle_bitmaps.SCRIPTS}
-
-
-def use_short_pieces(patch: pytest.MonkeyPatch) -> None:
-    """Store edited strings of more than 3 bytes in pieces of 4 bytes."""
-    patch.setattr(long_string, "PIECE_BYTES", 4)
-    patch.setattr(long_string, "_ZEROS", bytes(4))
-    patch.setattr(string_value, "FLAT_BYTES_MAX", 3)
-    set_native_limits(patch, flat_string_bytes=3)
-    patch.setattr(string_value, "COPIED_BYTES_MAX", 60)
+SCRIPTS = {**strings.SCRIPTS, **bitmaps.SCRIPTS}
 
 
 @pytest.mark.parametrize("name", [name for name in SCRIPTS if name not in {"unknown", "scan_errors"}])
@@ -55,7 +46,7 @@ def _is_huge(words: list[bytes]) -> bool:
 
 
 @generated
-@given(requests=sequences(test_oracle_bitmaps.REQUESTS))
+@given(requests=sequences(bitmaps.REQUESTS))
 def test_generated_sequence_gets_redis_replies(oracle: Oracle, requests: list[list[bytes]]) -> None:
     """For generated sequences of edits; the stored strings are the same too."""
     with pytest.MonkeyPatch.context() as patch:

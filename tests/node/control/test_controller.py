@@ -22,8 +22,8 @@ from redraft.replica.topology_applier import reason_of
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain, Place, Remove
-from tests.node.hosting.test_engines import Mixed
 from tests.support.node.cluster_in_memory import Cluster, Link
+from tests.support.node.engines import Mixed
 
 DEAD_MS = 3000
 ON: dict[str, Any] = {"controller": True, "controller_dead_node_ms": DEAD_MS}

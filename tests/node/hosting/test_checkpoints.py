@@ -2,29 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 
-from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.snapshot.worker import Worker
-from redraft.storage.stores.btree import BTreeStore
 from tests.support.campaign import first_then_slow
-from tests.support.node.cluster_in_memory import Cluster
-
-
-@dataclass
-class OnDisk(Cluster):
-    """A cluster whose nodes keep their keys in B+ trees."""
-
-    path: Path = field(default_factory=Path)
-
-    def states(self, number: int, worker: Worker) -> ReplicaStorage:
-        """Return storage in a directory of the node's own."""
-        path = self.path / str(number)
-        return DiskStorage(path, BTreeStore, worker, memory_bytes=self.config.engine_memory_bytes)
+from tests.support.node.btree_clusters import OnDisk
 
 
 @pytest.mark.parametrize("memory", first_then_slow(["64kb", "32mb"]))

@@ -8,18 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores import btree
-from tests.node.hosting.test_engines import SETTINGS, Mixed, contents, in_step
-
-
-class Trees(Mixed):
-    def states(self, number: int, worker: Worker) -> ReplicaStorage:
-        self.kept[number] = DiskStorage(
-            self.path / f"{number}/btree", btree.BTreeStore, worker, memory_bytes=1 << 16
-        )
-        return self.kept[number]
+from tests.support.node.btree_clusters import Trees
+from tests.support.node.engines import SETTINGS, contents, in_step
 
 
 @pytest.mark.parametrize("trouble", ["write", "view", "crash", "space"])

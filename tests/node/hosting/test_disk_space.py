@@ -16,8 +16,8 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Shrinkage
 from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb_compaction import Compactions
-from tests.node.hosting.test_engines import Mixed
 from tests.rules import checks, storage_rules
+from tests.support.node.engines import Mixed
 
 KEYS = [b"{k}%d" % number for number in range(300)]
 VALUE_BYTES = 4000

@@ -5,8 +5,8 @@ from __future__ import annotations
 from redraft.node.runtime.health import Health
 from redraft.node.status import status_of
 from redraft.topology.state import Place
-from tests.node.control.test_membership import WITHIN_MS, grown, settles, write
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.membership import WITHIN_MS, grown, settles, write
 
 FULL_MS = 10_000
 

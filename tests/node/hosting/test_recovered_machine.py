@@ -11,9 +11,9 @@ from redraft.node.startup.data_directory import Identity
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.state import Drain
-from tests.server.monitoring.test_machine import with_a_machine
 from tests.support.node import cluster_in_memory
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.server.watched_cluster import with_a_machine
 
 KEYS = {1: b"b", 2: b"c", 3: b"a"}
 

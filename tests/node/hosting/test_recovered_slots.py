@@ -10,13 +10,14 @@ from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain
-from tests.node.control.test_groups import WITHIN_MS, comes_to, put, read_all, write_all
-from tests.node.control.test_splits import VALUE, filled
-from tests.node.hosting import test_engines
-from tests.node.hosting.test_recovered_splits import SURVIVOR, recover_survivor
-from tests.replica.state.test_group_transactions import ONE, Group
+from tests.support.commands.transaction_steps import ONE, Group
+from tests.support.node.engines import made
+from tests.support.node.groups import WITHIN_MS, comes_to, put, read_all, write_all
+from tests.support.node.recovery import SURVIVOR, recover_survivor
+from tests.support.node.splits import VALUE, filled
 
-made = test_engines.made
+__all__ = ["made"]
+
 KEY, SLOT = b"b", key_slot(b"b")
 SOURCE, TARGET = 1, 2
 

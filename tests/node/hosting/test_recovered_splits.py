@@ -4,57 +4,21 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
-import msgspec
 import pytest
 
 from redraft.base.errors import CorruptionError
-from redraft.node.hosting.engine_conversion import find_checkpoints
-from redraft.node.hosting.quorum_recovery import Survivor, examine, lost_slots, recover
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.state import TOPOLOGY_GROUP, Drain
-from tests.node.control.test_groups import WITHIN_MS, comes_to, put, read_all, write_all
-from tests.node.control.test_splits import VALUE, check, filled
-from tests.node.hosting import test_engines
-from tests.node.hosting.test_engines import Make, Mixed
 from tests.support.campaign import first_then_slow
+from tests.support.node.engines import Make, made
+from tests.support.node.groups import WITHIN_MS, comes_to, put, read_all, write_all
+from tests.support.node.recovery import SURVIVOR, recover_survivor
+from tests.support.node.splits import VALUE, check, filled
 
-made = test_engines.made
-SURVIVOR = 3
-
-
-class Identity(msgspec.Struct):
-    incarnation: int
-    cluster_id: str = ""
-    dropped: Any = None
-    is_older_copy: bool = False
-    incidents: tuple = ()
-
-
-def recover_survivor(cluster: Mixed) -> set[int]:
-    """All nodes lose their power, and one starts as the whole cluster.  Returns the slots that are lost."""
-    for number in list(cluster.nodes):
-        cluster.crash(number)
-    cluster.incarnations[SURVIVOR] += 1
-    known, log = cluster.standing(SURVIVOR), cluster.disks[SURVIVOR]
-    identity = Identity(cluster.incarnations[SURVIVOR])
-    directory = SimpleNamespace(path="DIR", dropped=set(), identity=identity, save=lambda _identity: None)
-    directory.engine_path = cluster.path / str(SURVIVOR)
-    initial = SimpleNamespace(node_id=SURVIVOR, cluster_id="", topology=known.initial_topology)
-    with closing(Worker(threaded=False)) as worker:
-        store = SnapshotStore(Path("/snapshots"), cluster.snapshot_files[SURVIVOR], worker)
-        checkpoints = find_checkpoints(directory.engine_path)
-        plan = examine(directory, initial, known.known_members.topology, log, store, checkpoints)
-    assert not plan.missing_groups
-    survivors = [Survivor(directory, plan, log)]
-    lost = lost_slots(survivors)
-    recover(survivors)
-    cluster.start(SURVIVOR)
-    return lost
+__all__ = ["made"]
 
 
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "rocksdb"]))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.base.limits import LONG_REQUEST_BYTES
-from tests.node.requests.test_prefetch import Site, fill
+from tests.support.node.slow_stores import Site, fill
 
 
 def test_the_request_is_freed_while_a_cache_miss_still_refers_to_the_frames_that_sent_it() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import pytest
 
 from redraft.base.long_reply import LongReply, whole
@@ -11,50 +9,14 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import POSTPONED
 from redraft.commands.transaction import encode_exec
 from redraft.node.flush_cycle import NextFlush
-from redraft.node.runtime.context import NoClients
 from redraft.node.transport.node_messages import ReadReply
 from tests.rules import checks, request_rules
-from tests.support.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.large_requests import Memory, Reader, kinds_of_node
 
 LIMIT = 2500
 VALUE = b"x" * 1000
 REPLY = b"$1000\r\n%b\r\n" % VALUE
-
-
-class Reader(RecordedRequest):
-    """A client that reads its replies at once and asks for the others; if it `waits`, not after the first."""
-
-    __slots__ = ("cluster", "node", "parts", "waits")
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        node: int,
-        commands: Sequence[Sequence[bytes]],
-        *,
-        write: bool = False,
-        waits: bool = False,
-    ) -> None:
-        super().__init__(1, commands, write=write)
-        self.cluster = cluster
-        self.node = node
-        self.parts: list[list[bytes]] = []
-        self.waits = waits
-
-    def complete_part(self, replies: list[bytes]) -> None:
-        self.parts.append(replies)
-        self.leave_out(len(replies))
-        if not self.waits:
-            self.submit()
-        self.waits = False
-
-    def submit(self) -> None:
-        self.cluster.nodes[self.node].api.submit(self)
-
-    def all_replies(self) -> list[bytes]:
-        assert self.cluster.run(5000, until=lambda: self.replies is not None)
-        assert self.replies is not None
-        return [reply for part in (*self.parts, self.replies) for reply in part]
 
 
 @pytest.fixture
@@ -70,14 +32,6 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     made.elect()
     made.call(made.leader(), [b"SET", b"a", VALUE], write=True)
     return made
-
-
-def kinds_of_node(cluster: Cluster) -> dict[str, int]:
-    """The leader, a follower, and a node without a replica, which forwards its reads."""
-    leader = cluster.leader()
-    voters = [number for number, node in cluster.nodes.items() if 1 in node.replicas and number != leader]
-    strangers = [number for number, node in cluster.nodes.items() if 1 not in node.replicas]
-    return {"leader": leader, "follower": voters[0], "stranger": strangers[0]}
 
 
 @pytest.mark.parametrize("kind", ["leader", "follower", "stranger"])
@@ -192,12 +146,6 @@ def test_replies_of_one_turn_have_a_limit(cluster: Cluster, monkeypatch: pytest.
         reader.submit()
     assert [reader.all_replies() for reader in readers] == [[REPLY]] * 50
     assert max(turns) <= (LIMIT + 3 * LIMIT) // len(REPLY) + 2, "each limit is passed by its last reply"
-
-
-class Memory(NoClients):
-    """Clients that hold too much at times."""
-
-    over_memory = False
 
 
 @pytest.mark.parametrize("kind", ["leader", "follower"])

@@ -10,7 +10,6 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
-from redraft.commands import semantics
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
 from redraft.node.control.migration_driver import SlotMigration
@@ -20,11 +19,11 @@ from redraft.replica.request import TRYAGAIN
 from redraft.server.execution.redirects import Redirects
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.transactions.coordinator import Coordinator
-from tests.node.requests.test_large_replies import Reader
 from tests.rules import checks, storage_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import check_counts, set_native_limits
 from tests.support.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.support.node.large_requests import Reader, started
 
 LONG = 100
 """Length from which arguments are uploaded here."""
@@ -44,15 +43,6 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_string, "_ZEROS", bytes(16))
     monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 16)
     set_native_limits(monkeypatch, flat_string_bytes=16)
-
-
-def started(seed: int = 1, groups: int = 1) -> Cluster:
-    """Return a cluster that uses the newest semantics version."""
-    cluster = Cluster(seed=seed, groups=groups)
-    cluster.elect()
-    nodes = cluster.nodes.values()
-    assert cluster.run(5000, until=lambda: {node.context.semantics for node in nodes} == {semantics.NEWEST})
-    return cluster
 
 
 def long_argument(rng: random.Random) -> bytes:

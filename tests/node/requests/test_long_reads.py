@@ -8,10 +8,10 @@ import pytest
 
 from redraft.commands.collections.member_reader import MemberReader, Rows
 from redraft.node.requests.read_executor import ReadExecutor
-from tests.node.requests.test_large_replies import Memory, Reader, kinds_of_node
 from tests.rules import checks, raft_rules
 from tests.support.commands.executors import set_native_limits
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.large_requests import Memory, Reader, kinds_of_node
 
 MEMBERS = 1000
 SLICE = 10

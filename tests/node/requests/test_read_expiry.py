@@ -16,10 +16,10 @@ from redraft.node.runtime.pacer import Pacer
 from redraft.replica import request_batch
 from redraft.replica.apply import Applier
 from redraft.replica.state.group_reads import encode_lookup
-from tests.node.hosting.test_engines import Mixed
-from tests.node.snapshots.test_snapshot_scheduler import keys, led_where_it_belongs
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.engines import Mixed
+from tests.support.node.snapshots import keys, led_where_it_belongs
 
 EARLIER = 500
 LATE = [b"late:%d" % number for number in range(30)]

@@ -33,12 +33,11 @@ from redraft.storage.stores.disk_store import StoreCorruptionError, damage_note
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.topology.state import Place
-from tests.node.hosting.test_engines import Mixed, check_equal
-from tests.node.snapshots.test_snapshot_transfers import tag_of
-from tests.node.test_long_operations import restarts, votes
 from tests.rules import checks, storage_rules
-from tests.storage.stores.test_rocksdb_compaction import is_paused
 from tests.support.node.cluster_in_memory import Link
+from tests.support.node.engines import Mixed, check_equal
+from tests.support.node.snapshots import restarts, tag_of, votes
+from tests.support.storage.stores import is_paused
 
 KEYS, VALUE_BYTES = 60, 4000
 DATA_BYTES = KEYS * VALUE_BYTES

@@ -15,45 +15,18 @@ from redraft.raft.messages import InstallSnapshot
 from tests.rules import checks, raft_rules, request_rules, storage_rules
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.snapshots import (
+    SETTINGS,
+    fill,
+    first_index,
+    keys,
+    led_where_it_belongs,
+    others,
+    run_until_in_step,
+)
 
-SETTINGS = {"snapshot_log_bytes": 64 * 1024, "log_tail_bytes": 8 * 1024}
 SEEDS = seeds(1, 5)
 DIRECTORY = Path("/snapshots")
-
-
-def fill(cluster: Cluster, number: int, count: int, size: int = 2000, first: int = 0) -> None:
-    """SET `count` keys through a node."""
-    for key in range(first, first + count):
-        assert cluster.call(number, [b"SET", b"key:%d" % key, b"x" * size], write=True) == [b"+OK\r\n"]
-
-
-def first_index(cluster: Cluster, number: int) -> int:
-    return cluster.disks[number].group(1).first_index
-
-
-def keys(cluster: Cluster, number: int) -> int:
-    return cluster.nodes[number].replicas[1].applier.keyspace.key_count
-
-
-def others(cluster: Cluster, number: int) -> list[int]:
-    return [each for each in cluster.nodes if each != number]
-
-
-def led_where_it_belongs(cluster: Cluster) -> int:
-    """Let time pass until the preferred leader leads, so that nobody hands the group over by itself."""
-    assert cluster.run(20_000, until=lambda: cluster.leader() == 1)
-    return 1
-
-
-def run_until_in_step(cluster: Cluster) -> None:
-    """Let time pass until every replica has applied all."""
-
-    def in_step() -> bool:
-        replicas = [node.replicas[1] for node in cluster.nodes.values()]
-        reached = {(each.applier.applied_index, each.raft.last_index) for each in replicas}
-        return len(reached) == 1 and not any(each.raft.is_uninitialized for each in replicas)
-
-    assert cluster.run(20_000, until=in_step), "the replicas never came together"
 
 
 @pytest.mark.parametrize("seed", SEEDS)

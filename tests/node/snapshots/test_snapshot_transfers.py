@@ -2,37 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from redraft.accel.scan import key_slot
-from redraft.raft.messages import InstallSnapshot
-from tests.node.snapshots.test_snapshot_scheduler import (
+from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.snapshots import (
     SETTINGS,
     fill,
     first_index,
     keys,
     led_where_it_belongs,
+    lose_chunks,
     others,
     run_until_in_step,
+    tag_of,
 )
-from tests.support.node.cluster_in_memory import Cluster
 
 _DIRECTORY = Path("/snapshots")
-
-
-def lose_chunks(cluster: Cluster, number: int, lost: Callable[[InstallSnapshot], bool]) -> None:
-    """Lose those of a node's snapshot chunks of group 1 for which `lost` is true."""
-    node = cluster.nodes[number]
-    send = node.links.send
-
-    def lossy(peer: int, group: int, message: object) -> None:
-        if not (group == 1 and isinstance(message, InstallSnapshot) and message.data and lost(message)):
-            send(peer, group, message)
-
-    node.links.send = lossy  # type: ignore[method-assign]
 
 
 def test_no_other_snapshot_is_made_while_one_is_sent() -> None:
@@ -121,8 +108,3 @@ def test_logs_of_many_groups_stay_within_the_limit() -> None:
         cluster.run(1000)
     cluster.run(10_000)
     assert sum(log.bytes for log in cluster.disks[1].groups.values()) <= limit
-
-
-def tag_of(slot: int) -> bytes:
-    """Return a hash tag of a slot."""
-    return next(tag for tag in (b"%d" % number for number in range(1 << 20)) if key_slot(tag) == slot)

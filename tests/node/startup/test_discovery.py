@@ -17,15 +17,7 @@ from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from tests.rules import checks, cluster_rules
-
-
-async def free_ports(count: int) -> list[int]:
-    """Ports that are free now."""
-    listeners = [(await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] for _ in range(count)]
-    ports = [int(listener.socket.getsockname()[1]) for listener in listeners]
-    for listener in listeners:
-        await listener.aclose()
-    return ports
+from tests.support.node.free_ports import free_ports
 
 
 async def run_node(

@@ -28,7 +28,7 @@ from redraft.node.transport.handshake import (
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from redraft.topology.state import Join, apply
-from tests.node.startup.test_discovery import free_ports
+from tests.support.node.free_ports import free_ports
 
 
 class Process:

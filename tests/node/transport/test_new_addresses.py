@@ -13,9 +13,8 @@ import trio.testing
 from redraft.node.transport import handshake_io, peers, resolver
 from redraft.node.transport.node_messages import ExpireRequest
 from redraft.node.transport.resolver import Resolver
-from tests.node.transport.test_peers import SECRET, Process, until
-from tests.node.transport.test_peers_tls import secure
 from tests.support.certificates import Authority
+from tests.support.node.peers import SECRET, Process, secure, until
 
 VIEWER = ContextVar("viewer")
 

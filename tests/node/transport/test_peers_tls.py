@@ -22,19 +22,13 @@ from redraft.node.transport.node_messages import NO_GROUP, Published
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.raft.messages import Busy
-from tests.node.transport.test_peers import Process, process, until
 from tests.support.certificates import Authority
-
-OLD, NEW = "o" * 16, "n" * 16
+from tests.support.node.peers import NEW, OLD, Process, process, secure, until
 
 
 @pytest.fixture
 def ca(tmp_path: Path) -> Authority:
     return Authority(tmp_path)
-
-
-def secure(node: Process, **settings: Any) -> None:
-    node.peers.secure(Security(Config(**{"cluster_secret": OLD, **settings})))
 
 
 @asynccontextmanager

@@ -24,10 +24,10 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, transaction_rules
-from tests.storage.engine.test_cached_disk_engine import continue_checkpoint
 from tests.support.campaign import seeds
 from tests.support.commands.executors import NOTHING, executed, new_context
 from tests.support.storage import twins
+from tests.support.storage.engines import continue_checkpoint
 
 ON_KEYS = [
     row

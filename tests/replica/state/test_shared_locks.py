@@ -9,9 +9,9 @@ import pytest
 from redraft.commands.reply import OK, REFUSED
 from redraft.replica.state.group_transactions import SOME, YES, encode_branches
 from redraft.storage.keyspace.group_votes import GroupVotes, TransactionId
-from tests.replica.state.test_group_transactions import ONE, TWO, Group, branch
 from tests.rules import checks, transaction_rules
 from tests.support.campaign import seeds
+from tests.support.commands.transaction_steps import ONE, TWO, Group, branch
 
 THREE = TransactionId(3, 1, 1)
 

@@ -27,10 +27,10 @@ from redraft.storage.keyspace.slot_ownership import (
 )
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
-from tests.replica.state.test_group_transactions import branch
 from tests.rules import checks, cluster_rules, transaction_rules
 from tests.support.commands.executors import check_counts
 from tests.support.commands.migrations import NOW_MS, Group, encode_slots
+from tests.support.commands.transaction_steps import branch
 
 A, B = key_slot(b"{a}"), key_slot(b"{b}")
 ACCEPTED, DECLINED = b"+ACCEPTED\r\n", b"+REFUSED\r\n"

@@ -8,8 +8,8 @@ import pytest
 
 from redraft.server.clients.blocked_clients import QUICK_TRIES_MAX, RETRY_MS_MAX
 from tests.rules import checks, request_rules
-from tests.server.execution.test_redirects import MigratingSite, slot_of
 from tests.support.server.harness import Client, request
+from tests.support.server.migrating import MigratingSite, slot_of
 
 
 @pytest.fixture

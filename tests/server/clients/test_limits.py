@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import random
 import socket
-import time
 import weakref
 from contextlib import suppress
 
@@ -16,9 +15,8 @@ from redraft.server.clients import connection
 from redraft.server.ports import open_files
 from tests.rules import checks, request_rules
 from tests.support.campaign import seeds
-from tests.support.server.harness import PATIENCE_S, Client, Site, request
-
-MIB = 1 << 20
+from tests.support.server.harness import Client, Site, request
+from tests.support.server.pipelines import MIB, receive
 
 
 def fill(site: Site, size: int) -> Client:
@@ -120,18 +118,6 @@ def test_soft_output_limit_disconnects_after_its_seconds() -> None:
 
 
 # ---- replies as they can be sent ----
-
-
-def receive(site: Site, client: Client, size: int) -> bytearray:
-    """Read so many bytes; faster than `Client.read` for many megabytes."""
-    received = bytearray()
-    give_up = time.monotonic() + PATIENCE_S
-    while len(received) < size:
-        with suppress(BlockingIOError):
-            received += client.sock.recv(MIB)
-        site.cycle()
-        assert time.monotonic() < give_up, f"{len(received)} of {size} bytes"
-    return received
 
 
 def test_client_that_does_not_read_holds_one_reply() -> None:

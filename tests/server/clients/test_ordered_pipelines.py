@@ -6,8 +6,8 @@ import pytest
 
 from redraft.replica.request import TRYAGAIN
 from tests.rules import checks, request_rules
-from tests.server.execution.test_redirects import MigratingSite, slot_of
 from tests.support.server.harness import Site, request
+from tests.support.server.migrating import MigratingSite, slot_of
 from tests.support.server.served_cluster import ServedCluster
 
 JOB, QUEUE = "b", "c"

@@ -11,28 +11,14 @@ import pytest
 
 from redraft.server.cluster import reply_cache
 from redraft.server.cluster.cluster_replies import CachedShards, CachedSlots
-from redraft.topology.cluster_map import ClusterMap, Group, Member, initial_map
-from tests.server.clients.test_limits import receive
 from tests.support.campaign import seeds
+from tests.support.server.cluster_maps import MEMBERS, node_of, put, show
 from tests.support.server.fake_node import FakeNode
 from tests.support.server.harness import Site, request
+from tests.support.server.pipelines import receive
 
 MANY = 3 * reply_cache.GROUPS_PER_TURN - 5
-MEMBERS = [Member(n, f"{n:040x}", "127.0.0.1", 6378 + n, 7378 + n, 8378 + n, 16378 + n) for n in range(1, 8)]
 ASKED = ("SLOTS", "SHARDS", "NODES", "INFO", "MYSHARDID")
-
-
-def node_of(groups: int) -> FakeNode:
-    """A node of seven, each of which leads its share."""
-    node = FakeNode(members=MEMBERS, contexts={})
-    show(node, initial_map("c", MEMBERS, groups=groups, replication_factor=3))
-    node.led_by = {group.group_id: group.voters[0] for group in node.map.groups}
-    return node
-
-
-def show(node: FakeNode, cluster: ClusterMap) -> None:
-    """Let a node have another map."""
-    node.map, node.group_of_slot = cluster, cluster.group_of_slot
 
 
 @pytest.fixture
@@ -74,10 +60,6 @@ def change(node: FakeNode, chance: random.Random) -> None:
         other = dataclasses.replace(chance.choice(MEMBERS), host=f"10.0.0.{chance.randrange(9)}")
         members = tuple(other if each.node_id == other.node_id else each for each in node.map.members)
         show(node, dataclasses.replace(node.map, epoch=node.map.epoch + 1, members=members))
-
-
-def put(node: FakeNode, at: int, group: Group) -> tuple[Group, ...]:
-    return (*node.map.groups[:at], group, *node.map.groups[at + 1 :])
 
 
 @pytest.mark.parametrize("seed", seeds(2, 6))

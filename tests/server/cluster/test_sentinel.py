@@ -13,6 +13,7 @@ from redraft.base.configuration.config_loader import load_config
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.server.harness import Site
+from tests.support.server.sentinel import instances
 from tests.support.server.served_cluster import ServedCluster
 
 ADDRESS = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
@@ -26,12 +27,6 @@ def served():
             front.reconfigure(replace(front.config, **ports))
         served.run(1200)
         yield served
-
-
-def instances(client, kind):
-    return [
-        dict(zip(each[::2], each[1::2], strict=True)) for each in client.call("SENTINEL", kind, "mymaster")
-    ]
 
 
 def test_replicas_are_named_with_a_port_that_says_slave(served):

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from redraft.server.diagnostics import audit_log
-from tests.server.ports.test_tls import TlsClient
 from tests.support.certificates import Authority
 from tests.support.server.harness import Site, request
 from tests.support.server.served_cluster import ServedCluster
+from tests.support.server.tls_client import TlsClient
 
 FLUSH = "redis.call('flushall')"
 

@@ -8,9 +8,10 @@ from collections import Counter
 
 import pytest
 
+from redraft.replica.state.group_transactions import YES
 from redraft.server.clients.connection import FAST_PATH
-from tests.server.execution.test_locked_keys import YES, lock, step
 from tests.support.server.harness import request
+from tests.support.server.locks import lock, step
 
 # Lines are pipelines.  The keys "b", "c" and "a" are in three groups.
 TRAFFIC = {

@@ -17,17 +17,9 @@ from redraft.server.execution import planner
 from redraft.server.sessions.session import Session
 from tests.rules import checks, request_rules
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.pipelines import NIL, QUEUED, attached
 
-NIL, QUEUED = b"$-1\r\n", b"+QUEUED\r\n"
 RESET_RULES = ("clearselectors", "resetkeys", "resetchannels", "+@all")
-
-
-def attached(site: Site, count: int) -> list[Client]:
-    clients = [site.client() for _ in range(count)]
-    for client in clients:
-        assert client.ask("GET", "missing") == NIL
-        assert client.connection.state is FAST_PATH
-    return clients
 
 
 def held_bundle(site: Site, clients: list[Client]) -> Request:

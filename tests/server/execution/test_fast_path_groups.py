@@ -19,9 +19,9 @@ from redraft.node.runtime.questions import send
 from redraft.replica.state.group_transactions import YES, branches_of_step
 from redraft.server.clients.connection import FAST_PATH
 from tests.rules import checks, request_rules
-from tests.server.execution.test_fast_path import NIL, QUEUED, attached
-from tests.server.execution.test_locked_keys import lock, step
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.locks import lock, step
+from tests.support.server.pipelines import NIL, QUEUED, attached
 
 
 def send_together(site: Site, *pipelines: str) -> list[Client]:

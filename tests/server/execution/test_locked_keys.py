@@ -4,29 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.accel.scan import key_slot
-from redraft.base.resp import encode_request
 from redraft.commands.reply import REFUSED
-from redraft.replica.state.execute import execute_batch
-from redraft.replica.state.group_transactions import ALL, YES, encode_branches, encode_step
+from redraft.replica.state.group_transactions import YES
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.server.execution.redirects import LOCKS_MS_MAX
-from tests.replica.state.test_group_transactions import branch
 from tests.rules import checks, request_rules, transaction_rules
-from tests.support.server.fake_node import NOW_UNIX_MS
 from tests.support.server.harness import Site, request
-
-
-def step(site: Site, name: bytes, number: int, *words: bytes) -> bytes:
-    """Let the group of the key `a` carry out a step of another node's transaction."""
-    context = site.node.contexts[site.node.group_of_slot[key_slot(b"a")]]
-    context.begin(now_ms=NOW_UNIX_MS, write=True)
-    return execute_batch(context, encode_request(encode_step(name, b"2.1.%d" % number, *words)), [(1, 2)])[0]
-
-
-def lock(site: Site, number: int, command: str = "GET a") -> bytes:
-    """Try to lock the key `a`."""
-    return step(site, b"PREPARE", number, ALL, b"1,2", encode_branches([branch(command)]))
+from tests.support.server.locks import lock, step
 
 
 def test_commands_go_on_as_soon_as_their_key_is_unlocked(site: Site) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 import pytest
 
 from redraft.accel.native import PURE_REASON
-from redraft.accel.scan import key_slot
 from redraft.base.resp import error
 from redraft.commands import context
 from redraft.commands.errors import (
@@ -32,15 +31,8 @@ from tests.support.campaign import seeds
 from tests.support.commands.executors import set_native_limits
 from tests.support.commands.oracle import Oracle
 from tests.support.server.harness import Site, request
+from tests.support.server.several_groups import WRITES, commands, groups_of, key_of
 
-WRITES = """
-    SET s:1 hello | SET s:2 12 | SET s:3 yellow | SETBIT s:4 7 1 | APPEND s:1 !
-    SADD set:1 a b c 1 2 | SADD set:2 b c d 2 | SADD set:3 c 2 3 | SADD set:4 1 2 3
-    ZADD z:1 1 a 2 b 3.5 c | ZADD z:2 -1 b 7 c 9 d | ZADD z:3 inf c
-    PFADD hll:1 a b c | PFADD hll:2 c d e | PFADD hll:3 f
-    XADD x:1 1-1 f v | XADD x:1 2-1 f w | XADD x:2 1-5 g v | XADD x:3 3-0 h v
-    HSET h:1 f v
-"""
 READS = """
     MGET s:1 s:2 none s:3 set:1 s:1 | EXISTS s:1 s:1 set:2 none x:1 | TOUCH s:1 s:2 s:3 none
     SUNION set:1 set:2 set:3 | SINTER set:1 set:2 set:3 | SDIFF set:1 set:2 none | SINTER set:1 none set:2
@@ -52,18 +44,6 @@ READS = """
     PFCOUNT hll:1 hll:2 hll:3 | PFCOUNT hll:1 s:1 hll:2 | LCS s:1 s:3 | LCS s:1 s:3 LEN | LCS s:1 set:1
     XREAD COUNT 1 STREAMS x:1 x:2 x:3 1-1 0 0 | XREAD STREAMS x:1 x:2 x:3 $ 9 9
 """
-
-
-def commands(text: str) -> list[list[str]]:
-    return [command.split() for line in text.strip().splitlines() for command in line.split("|")]
-
-
-def groups_of(site: Site, keys: Sequence[str]) -> set[int]:
-    return {site.node.group_of_slot[key_slot(key.encode())] for key in keys}
-
-
-def key_of(site: Site, group: int) -> str:
-    return next(f"k{number}" for number in range(99) if groups_of(site, [f"k{number}"]) == {group})
 
 
 @pytest.fixture

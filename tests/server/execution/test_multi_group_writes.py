@@ -12,9 +12,9 @@ from redraft.replica.request import Request
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.transactions import coordinator
 from tests.rules import checks, transaction_rules
-from tests.server.execution.test_multi_group_reads import WRITES, commands, groups_of, key_of
 from tests.support.commands.oracle import Oracle
 from tests.support.server.harness import Site, request
+from tests.support.server.several_groups import WRITES, commands, groups_of, key_of
 
 COMMANDS = """
     MSET a 1 b 2 c 3 d 4 | MGET a b c d | MSETNX a 9 new 1 | MSETNX new:1 1 new:2 2 new:3 3

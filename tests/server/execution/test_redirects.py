@@ -8,36 +8,16 @@ from itertools import cycle
 
 import pytest
 
-from redraft.accel.scan import key_slot
 from redraft.base.limits import REDIRECT_RETRY_MS
 from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.errors import CROSSSLOT, PARTLY_EXECUTED
 from redraft.replica.request import TRYAGAIN
 from tests.rules import checks, cluster_rules
-from tests.support.server.harness import Client, Site, request
-from tests.support.server.migrating import MigratingNode
+from tests.support.server.harness import Client, request
+from tests.support.server.migrating import MigratingSite, slot_of
 
 GONE = b"*-1\r\n"
-
-
-class MigratingSite(Site):
-    """A site whose node's slots move."""
-
-    node: MigratingNode
-
-    def __init__(self, **settings: object) -> None:
-        super().__init__(MigratingNode(**settings))
-
-    def key(self, group: int, nth: int = 0) -> str:
-        """The nth key of the form k<n> that a group serves."""
-        found = [f"k{n}" for n in range(300) if self.node.owners[slot_of(f"k{n}")] == group]
-        return found[nth]
-
-
-def slot_of(key: str) -> int:
-    """The slot of a key."""
-    return key_slot(key.encode())
 
 
 @pytest.fixture

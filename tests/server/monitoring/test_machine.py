@@ -21,20 +21,11 @@ from redraft.server.monitoring.http_port import HttpPort
 from redraft.server.monitoring.screen import screen_of
 from redraft.server.monitoring.vitals import Overview
 from redraft.server.node_commands import machine_command
-from redraft.topology.state import TOPOLOGY_GROUP, Place, initial_topology
-from tests.server.cluster.test_sentinel import instances
-from tests.server.monitoring.test_http_port import Web, serving
+from redraft.topology.state import TOPOLOGY_GROUP, Place
 from tests.support.node import cluster_in_memory
-from tests.support.server.watched_cluster import WatchedCluster, samples_of
-
-MACHINE = cluster_in_memory.member_of(1).hex_id
-
-
-def with_a_machine(cluster_map, replication_factor):
-    topology = initial_topology(cluster_map, replication_factor)
-    first, second, *plain = topology.nodes
-    second = msgspec.structs.replace(second, stored_machine=MACHINE, stored_process=1)
-    return msgspec.structs.replace(topology, nodes=(first, second, *plain))
+from tests.support.server.sentinel import instances
+from tests.support.server.watched_cluster import MACHINE, WatchedCluster, samples_of, with_a_machine
+from tests.support.server.web import Web, serving
 
 
 def as_process(site, node, **changes):

@@ -11,7 +11,7 @@ import pytest
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.commands.table.unsupported import UNSUPPORTED
 from redraft.topology.slots import SLOTS
-from tests.server.cluster.test_reply_cache import node_of, put, show
+from tests.support.server.cluster_maps import node_of, put, show
 from tests.support.server.harness import Site
 from tests.support.server.served_cluster import ServedCluster
 

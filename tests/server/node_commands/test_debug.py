@@ -11,8 +11,8 @@ from redraft.accel.scan import key_slot
 from redraft.commands import semantics
 from redraft.node.transport.keyspace_messages import Hold
 from redraft.storage.engine.value_record import PACKED_LIST
-from tests.node.hosting.test_engines import Mixed
 from tests.support.cluster.wait import wait_until
+from tests.support.node.engines import Mixed
 from tests.support.redis_server import REDIS_8, program
 from tests.support.server.served_cluster import ServedCluster
 from tests.support.transfer.real_redis import running

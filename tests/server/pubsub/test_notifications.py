@@ -12,6 +12,7 @@ import pytest
 from tests.support.commands.oracle import Oracle, read_reply
 from tests.support.redis_server import is_newer
 from tests.support.server.harness import Site
+from tests.support.server.key_events import EVENT
 from tests.support.server.served_cluster import ServedCluster
 
 COMMANDS = """
@@ -35,7 +36,6 @@ COMMANDS = """
     XGROUP SETID a g 0|XGROUP DELCONSUMER a g c|XGROUP DESTROY a g|XSETID a 5-1|XTRIM a MAXLEN 5|XDEL a 2-1
     XTRIM c MAXLEN 0|FLUSHALL
 """
-EVENT = re.compile(rb"__keyevent@(\d+)__:(\S+)\r\n\$\d+\r\n(\S+)")
 
 
 @pytest.mark.parametrize("form", ["alone", "transaction", "script"])

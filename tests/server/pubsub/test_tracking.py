@@ -8,19 +8,10 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import TICK_MS
 from redraft.server.pubsub.tracking import TrackingClient, TrackingTable
 from tests.support.server.harness import request
+from tests.support.server.key_events import invalidated, tracker
 from tests.support.server.served_cluster import ServedCluster
 
 EVERYTHING = ["invalidate", None]
-
-
-def tracker(served, node, *options):
-    client = served.client(node, proto=3)
-    assert client.call("CLIENT", "TRACKING", "ON", *options) == "OK"
-    return client
-
-
-def invalidated(client):
-    return [keys for _, keys in client.messages()]
 
 
 @pytest.mark.parametrize("write", [

@@ -17,6 +17,7 @@ from redraft.transactions.scripting.programs import sha1hex
 from tests.rules import checks, transaction_rules
 from tests.support.commands.oracle import Oracle
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.oracle_connections import Theirs
 
 SCRIPT = "return(redis.call('incr','a'))"
 SHA = sha1hex(SCRIPT.encode()).decode()
@@ -95,24 +96,6 @@ def steps_of(script: str) -> list[tuple[int, list[bytes]]]:
         if words:
             steps.append((int(connection), words))
     return steps
-
-
-class Theirs:
-    """Connections to the oracle, made when they are first used."""
-
-    def __init__(self, oracle: Oracle, proto: int) -> None:
-        oracle.reset(2)
-        self._oracle, self._proto = oracle, proto
-        self._greeted: set[int] = set()
-
-    def ask(self, number: int, words: list[bytes]) -> bytes:
-        if number not in self._greeted:
-            self._greeted.add(number)
-            self.ask(number, [b"HELLO", b"%d" % self._proto])
-        return self._oracle.ask(words, connection=1 + number)
-
-    def close(self) -> None:
-        self._oracle.disconnect()
 
 
 @pytest.fixture

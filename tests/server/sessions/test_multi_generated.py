@@ -6,12 +6,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from redraft.accel.scan import key_slot
-from tests.commands.test_oracle_generated import REQUESTS
 from tests.rules import checks, transaction_rules
-from tests.server.sessions.test_multi import Theirs
 from tests.support.campaign import runs
 from tests.support.commands.oracle import TOLERANCE, Oracle
+from tests.support.requests.strings import REQUESTS
 from tests.support.server.harness import Site
+from tests.support.server.oracle_connections import Theirs
 
 WATCHED = (b"a", b"b")
 NULL = b"*-1\r\n"

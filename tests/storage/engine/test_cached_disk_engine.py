@@ -26,21 +26,16 @@ from redraft.storage.stores import registry
 from redraft.storage.stores.btree import BTreeStore
 from redraft.storage.stores.disk_store import StoreCorruptionError
 from redraft.topology.slots import SLOTS
-from tests.storage.engine.test_engines import write_checkpoint
 from tests.support.campaign import seeds
-from tests.support.commands.executors import NOTHING, executed
+from tests.support.commands.executors import NOTHING
 from tests.support.commands.oracle import requests_of
 from tests.support.storage import twins
+from tests.support.storage.engines import ask, continue_checkpoint, write_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 MEMORY_BYTES = 100_000
-
-
-def continue_checkpoint(engine: DiskEngine, step: int) -> None:
-    steps = lambda: engine.begin_checkpoint(b""), engine.write_checkpoint, engine.finish_checkpoint
-    steps[step % 3]()
 
 
 def reopen(ctx: Context, kind: str, path: Path) -> None:
@@ -125,11 +120,6 @@ def ctx(tmp_path: Path) -> Iterator[Context]:
         made = Context(Keyspace(engine, range(SLOTS), NOTHING))
         made.begin(now_ms=1, write=True)
         yield made
-
-
-def ask(ctx: Context, script: str, times: int = 1) -> list[bytes]:
-    """Execute a script several times, with the number of the time for each #."""
-    return executed(ctx, requests_of("|".join(script.replace("#", str(time)) for time in range(times))), 2)
 
 
 def test_memtable_counts_a_key_once(ctx: Context) -> None:

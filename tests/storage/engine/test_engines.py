@@ -4,46 +4,19 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.storage.stores import registry
 from tests.support.campaign import seeds
-from tests.support.storage.python_engines import PythonDiskEngine, PythonHashEngine
+from tests.support.storage.engines import ENGINES, write_checkpoint
 
 MANY = 512
-
-
-def engine_factory(kind: str) -> Callable[[Path], Engine]:
-    """Return a function that creates an engine of a kind."""
-    if kind == "hash":
-        return lambda _path: HashEngine()
-    if kind == "hash in Python":
-        return lambda _path: PythonHashEngine()
-    if kind == "btree in Python":
-        return lambda path: PythonDiskEngine(registry.opener("btree")(path))
-    open_store = registry.opener(kind)
-    return lambda path: DiskEngine(open_store(path))
-
-
-ENGINES = {
-    kind: engine_factory(kind) for kind in ("hash", "hash in Python", "btree in Python", *registry.STORES)
-}
-
-
-def write_checkpoint(engine: Engine) -> None:
-    """Write a checkpoint on an engine on disk, since its read views show the newest one."""
-    if isinstance(engine, DiskEngine):
-        engine.begin_checkpoint(b"a checkpoint")
-        engine.write_checkpoint()
-        engine.finish_checkpoint()
 
 
 @pytest.fixture(params=ENGINES)

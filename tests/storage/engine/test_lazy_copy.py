@@ -17,10 +17,9 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.storage.stores.btree import BTreeStore
-from tests.storage.engine.test_cached_disk_engine import ask, continue_checkpoint
-from tests.storage.engine.test_engines import write_checkpoint
 from tests.support.campaign import seeds
 from tests.support.storage import twins
+from tests.support.storage.engines import ask, continue_checkpoint, write_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
 
 KEYS = "abcd"

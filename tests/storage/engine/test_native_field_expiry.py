@@ -7,12 +7,11 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.replica.state.execute_native import execute_native
-from tests.commands.hashes.test_expiring_fields import FIELDS, LONG
 from tests.support.campaign import seeds
 from tests.support.commands.executors import check_counts, executed, new_context
 from tests.support.commands.newer_servers import drawn_requests
 from tests.support.commands.oracle import requests_of
-from tests.support.commands.replicated import contents
+from tests.support.commands.replicated import FIELDS, LONG, contents
 
 
 @pytest.mark.parametrize("seed", seeds(4, 200))

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from redraft.storage.stores import registry
-from redraft.storage.stores.disk_store import damage_note
 from tests.rules import checks, storage_rules
+from tests.storage.engine.power_cut_checks import END, LOAD, Marks, check_store
 from tests.storage.engine.power_cut_workload import (
     BATCHES,
     DELETED,
@@ -30,8 +30,6 @@ from tests.support.storage.power_cuts import CUTS, SEED, check_recording, cut_ev
 from tests.support.storage.syscall_recorder import compiled, record
 
 ROUNDS = 3
-END = b"\xff" * 600
-LOAD = "tests.storage.engine.power_cut_workload"
 
 
 @pytest.fixture(params=registry.STORES)
@@ -52,37 +50,6 @@ def root(tmp_path: Path) -> Path:
     path = tmp_path / "store"
     path.mkdir()
     return path
-
-
-class Marks:
-    """The progress of the recorded process."""
-
-    def __init__(self, number: int) -> None:
-        self.begun = self.written = number
-        self.loaded = False
-
-    def take(self, text: str) -> None:
-        """Record a mark."""
-        what, _, number = text.partition(" ")
-        if what == "begun":
-            self.begun = int(number)
-        elif what == "written":
-            self.written = int(number)
-        else:
-            self.loaded = True
-
-
-def check_store(kind: str, path: Path, marks: Marks, history: list[Items]) -> int:
-    """Check that a store has a batch that it may have after a power cut; return its number."""
-    store = registry.opener(kind)(path)
-    try:
-        number = int(store.get(NUMBER) or 0)
-        assert marks.written <= number <= marks.begun
-        assert dict(store.range(b"", END)) == history[number]
-    finally:
-        store.close()
-    assert not damage_note(path)
-    return number
 
 
 def test_power_cut_keeps_every_written_batch(kind: str, library: Path, root: Path) -> None:
@@ -184,30 +151,8 @@ def test_power_cut_shows_missing_syncs(kind: str, library: Path, root: Path, ign
 WITHOUT_SYNCS = """
 import sys
 from pathlib import Path
-from tests.storage.engine.test_power_cuts import check_without_syncs
+from tests.storage.engine.power_cut_checks import check_without_syncs
 
 check_without_syncs(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4])
 print("no damage")
 """
-
-
-def check_without_syncs(kind: str, library: Path, root: Path, ignored: str) -> None:
-    """Check a store on a disk that ignores some syncs."""
-    print("seed", SEED, flush=True)
-    history: list[Items] = [{}]
-    for number in range(1, BATCHES + 1):
-        history.append(applied(history[-1], batch_of(SEED, number)))
-    disk, marks = Disk(root), Marks(0)
-    opened: dict[int, bytes] = {}
-    calls = []
-    for call in record(library, root, LOAD, "write", kind, str(root), str(SEED), "1"):
-        if call.op == "o":
-            opened[call.descriptor] = call.data
-        synced = "directories" if opened.get(call.descriptor) == bytes(root) else "files"
-        if call.op not in "sy" or synced != ignored:
-            calls.append(call)
-
-    def check(path: Path) -> None:
-        check_store(kind, path, marks, history)
-
-    cut_everywhere(disk, calls, CUTS, random.Random(SEED), marks.take, check)

@@ -25,9 +25,9 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, raft_rules
-from tests.storage.engine.test_cached_disk_engine import continue_checkpoint
 from tests.support.campaign import seeds
 from tests.support.storage import twins
+from tests.support.storage.engines import continue_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
 
 

@@ -25,8 +25,8 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores.disk_store import prefix_end
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, storage_rules
-from tests.storage.engine.test_engines import write_checkpoint
 from tests.support.campaign import seeds
+from tests.support.storage.engines import write_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the cache in C uses heads")

@@ -10,7 +10,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NoReturn
@@ -25,9 +24,7 @@ from redraft.storage.stores.btree import DATA, PLAIN_BYTES_MAX, BTreeStore
 from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, DiskStore, StoreCorruptionError, damage_note
 from redraft.storage.stores.rocksdb import RocksDBStore
 from tests.support.campaign import seeds
-
-STORES: dict[str, Callable[[Path], DiskStore]] = {kind: registry.opener(kind) for kind in registry.STORES}
-END = b"\xff" * 600
+from tests.support.storage.stores import END, STORES, value_of
 
 
 @pytest.fixture(params=STORES)
@@ -203,11 +200,6 @@ def flip(path: Path, pattern: bytes) -> None:
     assert flipped, "the pattern is in no file"
 
 
-def value_of(number: int) -> bytes:
-    """Return a value that can't be compressed."""
-    return random.Random(number).randbytes(200)
-
-
 @pytest.mark.parametrize("read", ["get", "range", "view"])
 def test_store_reports_a_value_that_was_changed_on_disk(kind: str, path: Path, read: str) -> None:
     """Damage raises an error, and a note of it keeps the store from being opened again."""
@@ -232,8 +224,9 @@ def test_store_reports_a_value_that_was_changed_on_disk(kind: str, path: Path, r
 READING = """
 import sys
 from pathlib import Path
-from tests.storage.stores.test_disk_store import END, STORES, value_of
-from tests.storage.stores.test_disk_store import StorageFailedError, StoreCorruptionError
+from tests.support.storage.stores import END, STORES, value_of
+from redraft.base.errors import StorageFailedError
+from redraft.storage.stores.disk_store import StoreCorruptionError
 
 try:
     store = STORES[sys.argv[1]](Path(sys.argv[2]))
@@ -348,7 +341,7 @@ def test_btree_grows_before_it_is_full(path: Path, monkeypatch: pytest.MonkeyPat
 MANY = """
 import resource, sys
 from pathlib import Path
-from tests.storage.stores.test_disk_store import STORES
+from tests.support.storage.stores import STORES
 
 _soft, hard = resource.getrlimit(resource.RLIMIT_AS)
 resource.setrlimit(resource.RLIMIT_AS, (8 << 30, hard))
@@ -375,7 +368,7 @@ def test_btree_leaves_addresses_to_other_groups(path: Path) -> None:
 FILLING = """
 import os, resource, signal, sys
 from pathlib import Path
-from tests.storage.stores.test_disk_store import END, STORES
+from tests.support.storage.stores import END, STORES
 
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)  # a file that would grow too large is an error
 store = STORES[sys.argv[1]](Path(sys.argv[2]))
@@ -471,7 +464,7 @@ def is_same_file(descriptor: int, other: os.stat_result) -> bool:
 WRITING = """
 import sys
 from pathlib import Path
-from tests.storage.stores.test_disk_store import STORES
+from tests.support.storage.stores import STORES
 
 store = STORES[sys.argv[1]](Path(sys.argv[2]))
 first = int(store.get(b"batch") or 0) + 1

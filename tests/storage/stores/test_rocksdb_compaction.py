@@ -19,6 +19,7 @@ from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
 from tests.support.cluster.wait import wait_until
+from tests.support.storage.stores import is_paused
 
 END = b"\xff"
 KEYS = 400
@@ -194,11 +195,6 @@ def test_writes_wait_longer_the_more_compaction_is_behind(store: RocksDBStore) -
     assert 0 < totals[-5] < totals[-1]
     store._db.compact_range(None, None)
     assert store._compactions.debt < 1
-
-
-def is_paused(path: Path) -> bool:
-    """Whether RocksDB has last noted that it makes no compactions by itself."""
-    return "disable_auto_compactions=true" in max(path.glob("OPTIONS-*")).read_text()
 
 
 def test_compactions_pause_until_the_last_copy_is_sent(store: RocksDBStore, tmp_path: Path) -> None:

@@ -19,6 +19,8 @@ SMALL = WalOptions(
     read_bytes=16 << 10,
     threads=False,
 )
+THREADED = WalOptions(segment_bytes=1 << 20, first_segment_bytes=256 << 10, reserve_bytes=64 << 10)
+"""The options of a log on a real disk."""
 
 
 def entry(index: int, term: int = 1, size: int = 100) -> Entry:

@@ -7,20 +7,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-from redraft.storage.wal import WalOptions, WriteAheadLog
+from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.segment_format import segment_name
 from tests.rules import checks, storage_rules
-from tests.storage.wal.small_log import contents, entry
-
-OPTIONS = WalOptions(segment_bytes=1 << 20, first_segment_bytes=256 << 10, reserve_bytes=64 << 10)
+from tests.storage.wal.small_log import THREADED, contents, entry
 
 CHILD = """
 import select, sys
 from pathlib import Path
 from redraft.storage.wal import WriteAheadLog
-from tests.storage.wal.small_log import append
-from tests.storage.wal.test_wal_kill import OPTIONS
-log = WriteAheadLog.open(Path(sys.argv[1]), OPTIONS)
+from tests.storage.wal.small_log import THREADED, append
+log = WriteAheadLog.open(Path(sys.argv[1]), THREADED)
 ready = select.epoll()
 ready.register(log.fileno(), select.EPOLLIN | select.EPOLLET)
 reached = {}
@@ -66,7 +63,7 @@ def test_killed_process_keeps_everything_reported_durable(tmp_path: Path) -> Non
         reported = [
             max(int(index) for index in column) for column in zip(*map(str.split, lines), strict=True)
         ]
-        log = WriteAheadLog.open(tmp_path, OPTIONS)
+        log = WriteAheadLog.open(tmp_path, THREADED)
         for group in (1, 2):
             last = log.group(group).last_index
             assert last >= reported[group - 1] > 0

@@ -132,3 +132,6 @@ def drawn_requests(seed: int, count: int, forms: str, **pools: str) -> list[list
 
     lines = [line for line in re.split(r"[|\n]", forms) if line.strip()]
     return requests_of("|".join(expanded(rng.choice(lines)) for _ in range(count)).replace(";", "|"))
+
+
+Engines = Callable[[], tuple[list[Executor], list[Ours]]]

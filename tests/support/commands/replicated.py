@@ -245,3 +245,8 @@ def check_consistent(replica: Replica) -> None:
     assert keyspace.expired_keys == removed
     assert keyspace.next_deadline_ms() is None
     check_counts(keyspace)
+
+
+FIELDS = [f"f{number}" for number in range(12)]
+LONG = "x" * 70
+"""A hash with such a value is not packed."""

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
@@ -24,6 +24,7 @@ from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.topology.cluster_map import Group
 from redraft.topology.slots import decode_ranges, owner_table, ranges_of
 from tests.support.server.fake_node import NOW_UNIX_MS, FakeNode
+from tests.support.server.harness import Site
 
 
 class MigratingNode(FakeNode):
@@ -125,3 +126,22 @@ class MigratingNode(FakeNode):
         reply = execute_batch(context, encode_request(args[3:]), [(1, request.proto)])[0]
         keyspace.slots, keyspace.key_count = owned, count - inside + keyspace.key_count
         return reply
+
+
+class MigratingSite(Site):
+    """A site whose node's slots move."""
+
+    node: MigratingNode
+
+    def __init__(self, **settings: object) -> None:
+        super().__init__(MigratingNode(**settings))
+
+    def key(self, group: int, nth: int = 0) -> str:
+        """The nth key of the form k<n> that a group serves."""
+        found = [f"k{n}" for n in range(300) if self.node.owners[slot_of(f"k{n}")] == group]
+        return found[nth]
+
+
+def slot_of(key: str) -> int:
+    """The slot of a key."""
+    return key_slot(key.encode())

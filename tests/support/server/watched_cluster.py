@@ -8,6 +8,8 @@ from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import all_metrics
 from redraft.server.monitoring.observer import Observer
 from redraft.server.monitoring.vitals import Overview
+from redraft.topology.state import initial_topology
+from tests.support.node import cluster_in_memory
 from tests.support.server.served_cluster import ServedCluster
 
 
@@ -52,3 +54,13 @@ class WatchedCluster(ServedCluster):
 
     def metrics(self, node=1):
         return samples_of(self.text(node))
+
+
+MACHINE = cluster_in_memory.member_of(1).hex_id
+
+
+def with_a_machine(cluster_map, replication_factor):
+    topology = initial_topology(cluster_map, replication_factor)
+    first, second, *plain = topology.nodes
+    second = msgspec.structs.replace(second, stored_machine=MACHINE, stored_process=1)
+    return msgspec.structs.replace(topology, nodes=(first, second, *plain))

@@ -23,9 +23,9 @@ from redraft.storage.archive.writer import ArchiveWriter
 from redraft.tools.backup import point_in_time
 from redraft.tools.backup.manifest import BackupError
 from tests.support.backup.http_mock import http_mock
+from tests.support.backup.splits import finish_splits, strings
 from tests.support.cluster.harness import HOST, Cluster, server_environment
 from tests.support.object_store import environment_for, list_files
-from tests.tools.backup.test_splits import finish_splits, strings
 
 
 @pytest.fixture

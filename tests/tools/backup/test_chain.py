@@ -28,9 +28,9 @@ from redraft.tools.backup.manifest import (
     write_json,
 )
 from redraft.tools.backup.state import open_backup
-from tests.node.hosting.test_checkpoints import OnDisk
 from tests.support import campaign
 from tests.support.backup.site import Site
+from tests.support.node.btree_clusters import OnDisk
 
 
 def size_of(directory):

@@ -20,10 +20,10 @@ from redraft.tools.backup import download
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
+from tests.support.backup.downloads import KEYS, filled, interrupt  # noqa: F401 - `filled` is a fixture
 from tests.support.backup.http_mock import http_mock
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.object_store import list_files
-from tests.tools.backup.test_download import KEYS, filled, interrupt  # noqa: F401 - `filled` is a fixture
 
 
 @pytest.mark.parametrize("name", ["plain", "a b+c%20d%", "ü日本?x=1#y&<z>", "[*]{~}'\":@"])

@@ -8,8 +8,8 @@ from redraft.commands.generic.dialects import Dialect
 from redraft.tools.backup.propagation import Propagation
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.client import TransferError
-from tests.commands.json.test_json import ask, with_document, words_of
 from tests.support.commands.executors import executed
+from tests.support.commands.json_documents import ask, with_document, words_of
 
 LARGE = '{"a":[1,[2]],"o":{"n":7,"é":1},"format":0,"s":"%s"}' % ("x" * 5000)
 

@@ -18,8 +18,8 @@ from redraft.tools.backup.recipient import Recipient
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.rdb_file import RdbFile
 from tests.support import campaign
+from tests.support.backup.bank import Bank
 from tests.support.backup.site import Site
-from tests.tools.backup.test_point_in_time import Bank
 
 
 def units_of(stream):

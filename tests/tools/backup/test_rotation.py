@@ -3,39 +3,21 @@
 from __future__ import annotations
 
 import errno
-import hashlib
-from pathlib import Path
 
 import click
 import pytest
 
 from redraft.cli.data.backup import backup
-from redraft.tools.backup.chain import parent_of
 from redraft.tools.backup.destinations import SCRATCH
 from redraft.tools.backup.download import InterruptedBackupError
 from redraft.tools.backup.manifest import (
-    FORMAT,
     MANIFEST,
     BackupError,
-    Manifest,
     Parent,
     read_manifest,
-    write_json,
 )
 from redraft.tools.backup.rotation import Rotation
-
-DAY_MS = 86_400_000
-
-
-def write_backup(place, day: int, cluster: str = "ours", since=None, **fields) -> None:
-    if isinstance(place, Path):
-        place.mkdir()
-    if since:
-        fields["parent"] = parent_of(place, since)
-    (place / "group-0.log").write_bytes(b"entries")
-    files = {"group-0.log": hashlib.sha256(b"entries").hexdigest()}
-    fields = {"indexes": {0: day}, "files": files, "salt": b"salt"} | fields
-    write_json(place / MANIFEST, Manifest(FORMAT, cluster, (day - 1) * DAY_MS, b"", **fields).sealed())
+from tests.support.backup.rotation import DAY_MS, write_backup
 
 
 def rotate(directory, day: int, keep: int = 2, cluster: str = "ours", take=None, **options):

@@ -23,7 +23,7 @@ from redraft.storage.archive.locations import ObjectPath
 from redraft.tools.backup.destinations import SCRATCH
 from redraft.tools.backup.manifest import KEEP, VERIFIED, read_manifest
 from redraft.tools.backup.rotation import Rotation
-from tests.tools.backup.test_rotation import DAY_MS, write_backup
+from tests.support.backup.rotation import DAY_MS, write_backup
 
 
 class Run(greenlet):

@@ -13,28 +13,17 @@ from redraft.server.node_commands import backup as backup_commands
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.tools.backup import state
 from redraft.tools.backup.state import open_backup
-from tests.node.hosting.test_checkpoints import OnDisk
 from tests.support import campaign
+from tests.support.backup.bank import Bank
 from tests.support.backup.site import Site
-from tests.tools.backup.test_point_in_time import Bank
+from tests.support.backup.splits import finish_splits, strings
+from tests.support.node.btree_clusters import OnDisk
 
 
 class OnRocksDB(OnDisk):
     def states(self, number, worker):
         memory_bytes = self.config.engine_memory_bytes
         return DiskStorage(self.path / str(number), RocksDBStore, worker, memory_bytes=memory_bytes)
-
-
-def strings(site):
-    client = site.client()
-    keys = client.call("KEYS", "*")
-    return dict(zip(keys, client.call("MGET", *keys), strict=True))
-
-
-def finish_splits(site, groups):
-    api = site.cluster.nodes[1].api
-    assert site.cluster.run(20_000, until=lambda: len(api.groups) == groups and not api.migrations)
-    assert all(record.birth for record in site.cluster.nodes[1].topology.current.groups[3:])
 
 
 @pytest.mark.parametrize("seed", campaign.seeds(1, 16))

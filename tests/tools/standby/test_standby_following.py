@@ -18,8 +18,8 @@ from redraft.tools.standby.role import DismissedError
 from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.target import PositionKey
 from tests.support import campaign
+from tests.support.backup.bank import ACCOUNTS, SKEW_MS, Bank
 from tests.support.backup.two_sites import Sites
-from tests.tools.backup.test_point_in_time import ACCOUNTS, SKEW_MS, Bank
 
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 

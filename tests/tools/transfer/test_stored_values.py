@@ -21,8 +21,8 @@ from redraft.tools.client import TransferError
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
 from redraft.tools.transfer.values import commands_for, have_same_value
-from tests.commands.json.test_json import ask, dump
 from tests.support.commands.executors import executed, new_context
+from tests.support.commands.json_documents import ask, dump
 from tests.support.commands.json_model import check_pieces
 
 

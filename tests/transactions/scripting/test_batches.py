@@ -25,6 +25,7 @@ from redraft.transactions.recovery import SLOW_MS
 from redraft.transactions.scripting.programs import sha1hex
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.script_clock import let_time_run
 
 INCREMENT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('set', 'a', n) return n"
 
@@ -42,16 +43,6 @@ def interfere(site: Site, *words: bytes, when: Callable[[Request], bool] = lambd
         execute(own)
 
     site.node.execute = after_another
-
-
-def let_time_run(site: Site) -> None:
-    """Each look at the clock takes a millisecond."""
-
-    def now_ms() -> float:
-        site.node.clock_ms += 1
-        return site.node.clock_ms
-
-    site.node.now_ms = now_ms
 
 
 def written_by(site: Site, client: Client, data: bytes) -> list[bytes]:

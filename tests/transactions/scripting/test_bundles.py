@@ -5,9 +5,9 @@ from __future__ import annotations
 from redraft.base.limits import FAST_PATH_REPLY_BYTES_MAX
 from redraft.commands.reply import bulk
 from redraft.server.clients.connection import FAST_PATH
-from tests.server.execution.test_fast_path import NIL, attached
 from tests.support.server.harness import Client, Site, request
-from tests.transactions.scripting.test_batches import let_time_run
+from tests.support.server.pipelines import NIL, attached
+from tests.support.server.script_clock import let_time_run
 
 INCREMENT = "return redis.call('incr', KEYS[1])"
 

@@ -16,22 +16,14 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import payload
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
-from tests.storage.engine.test_engines import write_checkpoint
 from tests.support.campaign import seeds
 from tests.support.commands.executors import NOTHING
 from tests.support.commands.oracle import Oracle
 from tests.support.commands.redis_changes import differs_in_digits
+from tests.support.requests.lua_values import CHOICES, value
 from tests.support.server.harness import Site
+from tests.support.storage.engines import write_checkpoint
 
-NUMBERS = "0 1 -1 3.99 -2.5 0.1 31 127 128 -33 -129 255 65536 2^31 -2^31-1 2^32+5 2^53 1e15 1e-7"
-SCALARS = (
-    *NUMBERS.split(), "1/0", "-2^63", "1e300", "nil", "true", "false", "cjson.null", "type", "ARGV[1]",
-    "KEYS[2]", "''", "'12'", "'two words'", r"'\r\n\"/\\\127\200'", "('x'):rep(40)", "('y'):rep(300)",
-)  # fmt: skip
-TABLES = (
-    "{}", "{V}", "{V, V, V}", "{ok=V}", "{err=V}", "{double=V}", "{big_number=V}", "{map={k=V}}", "{[3]=V}",
-    "{set={[7]=V}}", "{verbatim_string={format='txt', string=V}}", "{[20]=V}", "{[1.5]=V}",
-)  # fmt: skip
 FORMS = (
     "@V", "@V", "@V", "cjson.encode(@V)", "cjson.decode(cjson.encode(@V))", "cmsgpack.pack(@V, @V)",
     "cmsgpack.unpack(cmsgpack.pack(@V, @V))", "cmsgpack.unpack_one(cmsgpack.pack(@V, 1):sub(1, 6))",
@@ -47,14 +39,6 @@ FORMS = (
     "redis.@C('mget', @K, @K)", "redis.@C('rename', @K, @K)", "pcall(redis.call, 'lpop', @K, 1)",
     "redis.@C(@V)",
 )  # fmt: skip
-CHOICES = {
-    "N": NUMBERS.split(),
-    "C": ("call", "pcall"),
-    "K": ("KEYS[1]", "KEYS[2]", "'c'"),
-    "F": ("b", "B", ">h", "H", "<i3", "I", ">l", "f", ">d", "!4i", "!xd", "s", "c1", "q"),
-    "J": ("", " ", "[", "]", "{", "}", ",", ":", "1", "-2.5e1", "0x1f", "null", "true", "tru", '"', '"a\\n"',
-          r'"\u00e9\u20ac\ud83d\ude00"', r'"\ud83d"', r'"\x"', "-"),
-}  # fmt: skip
 SCRIPTS = (
     "return {struct.size('!4ii3i3'), redis.error_reply('\\nx'), {big_number=ARGV[1]}}",
     "return 1 +", "return undefined", "x = 1", "error('text')", "error({err='MINE text'})", "error(7)",
@@ -75,13 +59,6 @@ LIBRARY = b"""#!lua name=counters
 local step = 2
 redis.register_function{function_name='add', description='adds', flags={'allow-oom'},
   callback=function(keys, args) local n = redis.call('incrby', keys[1], args[1] * step) return n end}"""
-
-
-def value(rng: Random, depth: int = 0) -> str:
-    """Return a Lua expression."""
-    if depth == 3 or rng.random() < 0.55:
-        return rng.choice(SCALARS)
-    return re.sub("V", lambda _: value(rng, depth + 1), rng.choice(TABLES))
 
 
 def script(rng: Random) -> str:

@@ -1,0 +1,1 @@
+"""Inputs for the tests that compare the C code with its twins."""
