@@ -9,9 +9,12 @@ from typing import Any
 
 import redis
 
+from tests.support.cluster.wait import wait_until
+
 FAR_FUTURE_MS = 4_102_444_800_000
 """The year 2100."""
 
+WITHOUT_SEARCH = {"0.1", "0.2", "0.3"}
 Contents = dict[str, dict[str, Any]]
 """By key: its type, encoding, deadline and value; bytes are text in latin-1."""
 
@@ -23,6 +26,21 @@ def write(client: redis.Redis, release: str) -> None:
     _write_stream(client)
     if release not in {"0.1", "0.2"}:
         _write_types_of_0_3(client)
+    if release not in WITHOUT_SEARCH:
+        client.execute_command("FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", "title", "TEXT")
+        client.hset("book:1", "title", "The Time Machine")
+
+
+def check_index(client: redis.Redis, release: str) -> None:
+    """Assert that the search index that `write` created finds its document."""
+    if release not in WITHOUT_SEARCH:
+        found = wait_until(
+            lambda: client.execute_command("FT.SEARCH", "books", "machines", "NOCONTENT"),
+            timeout_s=30,
+            what="the index is built",
+            expected=(redis.ResponseError,),
+        )
+        assert found == [1, b"book:1"]
 
 
 def write_watched(client: redis.Redis) -> None:

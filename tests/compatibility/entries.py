@@ -15,6 +15,7 @@ from typing import Final
 import hiredis
 import msgspec
 
+from redraft.base.long_reply import whole
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
@@ -73,7 +74,10 @@ def apply_today(log: RecordedLog, engine: str, directory: Path) -> Iterator[Appl
         applier = Applier(Keyspace(kept, range(SLOTS), (0, 0, 0)), view)
     for index, recorded in enumerate(log.entries, start=1):
         view.append([Entry(1, index, recorded.kind, recorded.data)])
-        answers = list(map(msgspec.structs.astuple, applier.apply_slice(index, 1)))
+        answers = [
+            (*batch, list(map(whole, replies)))
+            for *batch, replies in map(msgspec.structs.astuple, applier.apply_slice(index, 1))
+        ]
         state = state_of(applier) if recorded.state else b""
         yield Applied(recorded.kind, recorded.data, answers, state)
     applier.keyspace.engine.close()
@@ -107,7 +111,7 @@ def check(log: RecordedLog, engine: str, directory: Path) -> None:
         if ours.answers != recorded.answers:
             requests = [log.name] if log.founding else requests_of(recorded)
             different = [
-                f"{request}: {our!r}, the release's {its!r}"
+                f"{request!s:.500}: {our!r:.500}, the release's {its!r:.500}"
                 for request, our, its in zip(requests, replies_of(ours), replies_of(recorded), strict=True)
                 if our != its and not (log.founding and our[:5] == its[:5] == b"-ERR ")
             ]

@@ -32,7 +32,9 @@ def release(module, *names):
     return [getattr(found, name) for name in names]
 
 Applier, = release("replica.apply", "Applier")
-Keyspace, = release("commands.keyspace" if sys.argv[1] in ("0.1", "0.2") else "keyspace.keyspace", "Keyspace")
+storage = "" if sys.argv[1] in ("0.1", "0.2", "0.3") else "storage."
+folder = "commands" if sys.argv[1] in ("0.1", "0.2") else storage + "keyspace"
+Keyspace, = release(folder + ".keyspace", "Keyspace")
 if sys.argv[1] == "0.1":
     Digesting, = release("replica.digest", "Digesting")
     Entry, = release("raft.types", "Entry")
@@ -46,13 +48,15 @@ if sys.argv[1] == "0.1":
 else:
     DigestBuilder, = release("replica.digest", "DigestBuilder")
     Entry, = release("raft.entry", "Entry")
-    HashEngine, = release("engine.hash_engine", "HashEngine")
+    HashEngine, = release(storage + "engine.hash_engine", "HashEngine")
     encode_ended, encode_part, encode_payload, mark = release(
         "replica.request_batch", "encode_ended_sessions", "encode_batch", "encode_payload", "mark"
     )
     version, = release("commands.semantics", "NEWEST")
     encode_ended = partial(encode_ended, version=version)
     encode_payload = partial(encode_payload, version=version)
+    if int(sys.argv[2]):
+        encode_payload = partial(encode_payload, memory_bytes_max=int(sys.argv[2]))
     digest_flag = "digest_requested"
 
     def Digesting(applier):
@@ -71,6 +75,9 @@ def encoded(kind, clock_ms, seed, deny_oom, parts):
         encode_part(*head, [mark(count, proto) for count, proto, _ in sent], [data for _, _, data in sent])
         for *head, sent in parts
     ])
+
+def whole(reply):
+    return reply.whole() if hasattr(reply, "whole") else reply
 
 def state(applier, founding):
     if founding:
@@ -93,6 +100,7 @@ while header := sys.stdin.buffer.read(4):
         log.append(Entry(1, index, proposal[0], data))
         answers = applier.apply_slice(index, 1)
         answers = [each if isinstance(each, tuple) else msgspec.structs.astuple(each) for each in answers]
+        answers = [(*batch, list(map(whole, replies))) for *batch, replies in answers]
         setattr(applier.keyspace, digest_flag, False)
         taken = index % every == 0 or index == len(proposals)
         made.append([proposal[0], data, answers, state(applier, founding) if taken else b""])
@@ -106,10 +114,16 @@ while header := sys.stdin.buffer.read(4):
 class EntryRecorder:
     """The process; a context manager."""
 
-    def __init__(self, installed: Path, number: str = "0.1") -> None:
+    def __init__(
+        self, installed: Path, number: str = "0.1", *, memory_bytes_max: int = 0, in_c: bool = False
+    ) -> None:
+        """Since release 0.4, entries can carry `memory_bytes_max`, the memory that a request may need."""
         environment = {**os.environ, **release.settings(installed), "REDRAFT_PURE": "1"}
+        if in_c:
+            release.build(installed)
+            del environment["REDRAFT_PURE"]
         self._process = subprocess.Popen(
-            [sys.executable, "-P", "-c", _RECORD_ENTRIES, number],
+            [sys.executable, "-P", "-c", _RECORD_ENTRIES, number, str(memory_bytes_max)],
             env=environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -88,10 +88,9 @@ class Proposer:
         proto = rng.choice((2, 3))
         whole = [_for_all_slots(request) for request in requests]
         if rng.random() < 0.15:
-            queued = b"".join(map(encode_request, whole))
-            whole = [[b"EXEC", b"1", b"%d" % len(whole), b"%d" % proto, queued]]
+            whole = [as_transaction(whole, proto)]
         elif self._votes_share and whole and rng.random() < self._votes_share:
-            whole = _as_branch(whole, b"%d.%d.%d" % (origin, self._incarnations[origin], sequence), proto)
+            whole = as_branch(whole, b"%d.%d.%d" % (origin, self._incarnations[origin], sequence), proto)
         below = max(1, sequence - rng.choice((0, 0, 3)))
         connection = len(whole), proto, b"".join(map(encode_request, whole))
         batch = (origin, self._incarnations[origin], sequence, below, sequence == 1, [connection])
@@ -104,7 +103,21 @@ class Proposer:
         self.proposals.append((int(kind), self._clock_ms, seed, deny_oom, batches))
 
 
-def _as_branch(requests: Sequence[Request], transaction: bytes, proto: int) -> list[Request]:
+def one_entry_each(pipelines: Sequence[Sequence[Request]]) -> list[Proposal]:
+    """Return a proposal for each pipeline of one client."""
+    proposals = []
+    for number, requests in enumerate(pipelines, start=1):
+        batch = (1, 1, number, number, True, [(len(requests), 2, b"".join(map(encode_request, requests)))])
+        proposals.append((int(EntryKind.BATCHES), BEGIN_MS + number, number, False, [batch]))
+    return proposals
+
+
+def as_transaction(requests: Sequence[Request], proto: int) -> Request:
+    """Return the request by which one group executes a whole transaction."""
+    return [b"EXEC", b"1", b"%d" % len(requests), b"%d" % proto, b"".join(map(encode_request, requests))]
+
+
+def as_branch(requests: Sequence[Request], transaction: bytes, proto: int) -> list[Request]:
     """Return the steps by which a group votes on some requests and executes them."""
     keys = sorted({words[at] for words in requests for at in command_of(words).key_positions(words)})
     in_resp3 = list(range(len(requests))) if proto == 3 else []

@@ -6,12 +6,14 @@ Today's code opens their data directories, applies their log entries and runs in
 from __future__ import annotations
 
 import functools
+import io
 import shutil
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
-COMMITS = {"0.1": "3bb590a", "0.2": "365c81c", "0.3": "96724b5"}
+COMMITS = {"0.1": "3bb590a", "0.2": "365c81c", "0.3": "96724b5", "0.4": "2ea58711"}
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")
@@ -26,13 +28,28 @@ def unpack(directory: Path, commit: str = COMMIT) -> Path:
 
     It uses the dependencies of the running interpreter.  Raises NoHistoryError.
     """
-    line = [shutil.which("git") or "", "archive", commit, *SOURCES]
+    archive = _archive(commit, *SOURCES)
+    directory.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
+    return directory
+
+
+def pages(commit: str) -> dict[str, str]:
+    """Return the README and the pages of the manual by their paths.  Raises NoHistoryError."""
+    with tarfile.open(fileobj=io.BytesIO(_archive(commit, "README.md", "docs"))) as archive:
+        return {
+            each.name: archive.extractfile(each).read().decode()
+            for each in archive
+            if each.name.endswith(".md")
+        }
+
+
+def _archive(commit: str, *paths: str) -> bytes:
+    line = [shutil.which("git") or "", "archive", commit, *paths]
     archive = subprocess.run(line, cwd=ROOT, capture_output=True, check=False) if line[0] else None
     if archive is None or archive.returncode:
         raise NoHistoryError("needs the Git history")
-    directory.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
-    return directory
+    return archive.stdout
 
 
 @functools.cache

@@ -50,6 +50,7 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
                 indexes = {group: index for group, (index, _digest) in expected["digests"].items()}
                 assert wait_for_digests(client, indexes) == expected["digests"]
             assert contents.read(contents.raw(client)) == expected["contents"]
+            contents.check_index(client, number)
             mode = b"cluster" if number in {"0.1", "0.2"} else b"detect"
             assert client.config_get("client-port-mode") == [b"client-port-mode", mode]
         with cluster.client(node, protocol=2) as client:
@@ -64,7 +65,9 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["0.3-rocksdb-stopped", "0.2-rocksdb-stopped", "rocksdb-stopped"])
+@pytest.mark.parametrize(
+    "name", ["0.4-rocksdb-stopped", "0.3-rocksdb-stopped", "0.2-rocksdb-stopped", "rocksdb-stopped"]
+)
 def test_store_of_the_release_is_split_in_place(name: str, tmp_path: Path) -> None:
     """Before release 0.3, a store does not know its bytes by slot until it has been read."""
     settings = {"REDRAFT_UPGRADE_DELAY_MS": "1"}
@@ -98,4 +101,5 @@ def test_backup_and_archive_of_the_release_are_restored(name: str, tmp_path: Pat
         done = cluster.admin(cluster.nodes[0], "restore", *folders)
         assert done.returncode == 0, done.stderr
         restored = contents.read(contents.raw(client))
+        contents.check_index(client, WAYS_TO_END[name][0])
     assert contents.as_dumped(restored) == contents.as_dumped(expected)

@@ -12,9 +12,9 @@ import pytest
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS
-from tests.compatibility.entries import check
+from tests.compatibility.entries import check, replies_of
 from tests.compatibility.entry_recorder import EntryRecorder
-from tests.compatibility.proposals import Proposer
+from tests.compatibility.proposals import Proposer, one_entry_each
 from tests.support.campaign import first_then_slow, seeds
 from tests.support.commands.newer_servers import drawn_requests
 from tests.support.commands.oracle import requests_of
@@ -63,9 +63,9 @@ SUBJECTS = {
 NOT_IN_ENTRIES = {b"MULTI", b"EXEC", b"EVAL", b"CLUSTERSCAN"}
 
 
-@pytest.fixture(scope="module")
-def recorder(code_of: Callable[[str], Path]) -> Iterator[EntryRecorder]:
-    with EntryRecorder(code_of("0.3"), "0.3") as started:
+@pytest.fixture(scope="module", params=["0.3", "0.4"])
+def recorder(request: pytest.FixtureRequest, code_of: Callable[[str], Path]) -> Iterator[EntryRecorder]:
+    with EntryRecorder(code_of(request.param), request.param) as started:
         yield started
 
 
@@ -77,7 +77,7 @@ def test_each_command_of_the_release_has_a_form() -> None:
 
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "btree", "rocksdb"]))
 @pytest.mark.parametrize("subject", SUBJECTS)
-def test_generated_log_has_the_results_of_release_0_3(
+def test_generated_log_has_the_results_of_the_release(
     recorder: EntryRecorder, subject: str, engine: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """The commands come alone, in a transaction of one group, and in a transaction of several."""
@@ -88,3 +88,10 @@ def test_generated_log_has_the_results_of_release_0_3(
         proposer.propose([words for words in requests if words[0] not in NOT_IN_ENTRIES])
         log = recorder.record(f"{subject}, seed {seed}", proposer.proposals, every=5)
         check(log, engine, tmp_path_factory.mktemp(engine))
+
+
+def test_long_reply_is_recorded_and_compared_whole(recorder: EntryRecorder) -> None:
+    value = b"x" * 3_000_000
+    log = recorder.record("long", one_entry_each([[[b"SET", b"k", value], [b"GETDEL", b"k"]]]), every=1)
+    assert replies_of(log.entries[0])[1] == b"$3000000\r\n%b\r\n" % value
+    check(log, "hash", Path())

@@ -105,7 +105,7 @@ def test_store_goes_back_and_forth_without_a_snapshot(
 
 
 @EACH_ENGINE
-@pytest.mark.parametrize("number", ["0.2", "0.3"])
+@pytest.mark.parametrize("number", ["0.2", "0.3", "0.4"])
 def test_all_nodes_up_and_back_and_up_for_good(
     code_of: Callable[[str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: str, engine: str
 ) -> None:
@@ -139,6 +139,7 @@ def test_all_nodes_up_and_back_and_up_for_good(
         cluster.check_digests()
         with cluster.client(last, protocol=2) as client:
             assert contents.read(contents.raw(client), written) == written
+            contents.check_index(client, number)
     monkeypatch.chdir(code)
     with MixedCluster(tmp_path / "restored", code, engine) as old:
         restored = old.admin(old.nodes[0], "restore", str(tmp_path / "backup-600000"))
