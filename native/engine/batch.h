@@ -20,7 +20,7 @@ typedef struct {
     uint64_t zset_members, zset_bytes, list_elements, list_bytes;
     uint64_t stream_node_entries, stream_node_bytes, stream_trim_entries, streams_of_redis_8;
     uint64_t flat_string_bytes, sparse_sketch_bytes;
-    uint64_t write_set_bytes, packs, shortest_doubles;
+    uint64_t write_set_bytes, packs, shortest_doubles, runs_lpos;
 } limits;
 
 typedef struct {
@@ -132,6 +132,8 @@ slice client_key(slice key);
 
 /* string_commands.c */
 slice string_of(const value *v);
+/* Return the expiry time given by an EX, PX, EXAT or PXAT option, or 0 if it is invalid or has passed. */
+uint64_t parse_deadline(const batch *b, slice option, slice time);
 /* Start the record of an edited string in `b->record`.  Return the `size` bytes for the caller to fill. */
 char *begin_edit(batch *b, const value *v, size_t size);
 

@@ -124,4 +124,11 @@ bool put_member(collection *c, slice name, slice bytes);
 /* Delete a member and return whether it existed. */
 bool delete_member(collection *c, slice name);
 
+/* ---- hash_commands.c ---- */
+
+/* Set a field, unpacking the hash if necessary.  Return whether the field is new. */
+bool set_field(collection *c, slice field, slice text);
+/* Return whether `set_field` would leave a packed hash packed. */
+bool stays_packed(const collection *c, slice field, slice text);
+
 #endif

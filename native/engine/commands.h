@@ -2,8 +2,8 @@
  *
  * A row gives the name, whether the command may write, where its keys are, the minimum and maximum number of
  * words after the first two, and the accepted types of the first key.  A missing key is always accepted.  C
- * does not check which semantics version introduced a command, so only commands that every release knows
- * belong here.
+ * does not check which semantics version introduced a command, so a newer command must decline every value
+ * that an older release can store.
  */
 #ifndef REDRAFT_COMMANDS_H
 #define REDRAFT_COMMANDS_H
@@ -46,6 +46,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(decr, WRITES, ONE, 0, 0, STRINGS)                       \
     ROW(incrby, WRITES, ONE, 1, 1, STRINGS)                     \
     ROW(decrby, WRITES, ONE, 1, 1, STRINGS)                     \
+    ROW(incrbyfloat, WRITES, ONE, 1, 1, STRINGS)                \
     ROW(append, WRITES, ONE, 1, 1, STRINGS)                     \
     ROW(setbit, HEAVY, ONE, 2, 2, STRINGS)                     \
     ROW(getbit, READS, ONE, 1, 1, STRINGS)                      \
@@ -65,6 +66,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(hmset, WRITES, ONE, 2, MANY, HASHES)                    \
     ROW(hsetnx, WRITES, ONE, 2, 2, HASHES)                      \
     ROW(hincrby, WRITES, ONE, 2, 2, HASHES)                     \
+    ROW(hincrbyfloat, WRITES, ONE, 2, 2, HASHES)                \
     ROW(hdel, WRITES, ONE, 1, MANY, HASHES)                     \
     ROW(hget, READS, ONE, 1, 1, ALL_HASHES)                     \
     ROW(hmget, READS, ONE, 1, MANY, ALL_HASHES)                 \
@@ -73,6 +75,12 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(hgetall, READS, ONE, 0, 0, ALL_HASHES)                  \
     ROW(hkeys, READS, ONE, 0, 0, ALL_HASHES)                    \
     ROW(hvals, READS, ONE, 0, 0, ALL_HASHES)                    \
+    ROW(hsetex, WRITES, ONE, 6, MANY, EXPIRING_HASHES)          \
+    ROW(hgetex, HEAVY, ONE, 5, MANY, EXPIRING_HASHES)          \
+    ROW(hexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)         \
+    ROW(hpexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)        \
+    ROW(hexpireat, WRITES, ONE, 4, MANY, EXPIRING_HASHES)       \
+    ROW(hpexpireat, WRITES, ONE, 4, MANY, EXPIRING_HASHES)      \
     ROW(lpush, WRITES, ONE, 1, MANY, LISTS)                     \
     ROW(rpush, WRITES, ONE, 1, MANY, LISTS)                     \
     ROW(lpushx, WRITES, ONE, 1, MANY, LISTS)                    \
@@ -87,13 +95,17 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(brpoplpush, WRITES, TWO, 2, 2, LISTS)                   \
     ROW(ltrim, WRITES, ONE, 2, 2, LISTS)                        \
     ROW(lrem, WRITES, ONE, 2, 2, LISTS)                         \
+    ROW(lset, WRITES, ONE, 2, 2, LISTS)                         \
     ROW(llen, READS, ONE, 0, 0, LISTS)                          \
     ROW(lindex, READS, ONE, 1, 1, LISTS)                        \
     ROW(lrange, READS, ONE, 2, 2, LISTS)                        \
+    ROW(lpos, READS, ONE, 1, 7, LISTS)                          \
     ROW(sadd, WRITES, ONE, 1, MANY, SETS)                       \
     ROW(srem, WRITES, ONE, 1, MANY, SETS)                       \
     ROW(spop, WRITES, ONE, 0, 0, SETS)                          \
+    ROW(srandmember, READS, ONE, 0, 0, SETS)                    \
     ROW(sismember, READS, ONE, 1, 1, SETS)                      \
+    ROW(smismember, READS, ONE, 1, MANY, SETS)                  \
     ROW(scard, READS, ONE, 0, 0, SETS)                          \
     ROW(smembers, READS, ONE, 0, 0, SETS)                       \
     ROW(zadd, WRITES, ONE, 2, MANY, SORTED_SETS)                \
@@ -107,6 +119,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(bzpopmax, WRITES, BEFORE_TIMEOUT, 1, MANY, SORTED_SETS) \
     ROW(zcard, READS, ONE, 0, 0, SORTED_SETS)                   \
     ROW(zscore, READS, ONE, 1, 1, SORTED_SETS)                  \
+    ROW(zmscore, READS, ONE, 1, MANY, SORTED_SETS)              \
     ROW(zrank, READS, ONE, 1, 1, SORTED_SETS)                   \
     ROW(zrevrank, READS, ONE, 1, 1, SORTED_SETS)                \
     ROW(zcount, READS, ONE, 2, 2, SORTED_SETS)                  \
@@ -116,7 +129,10 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(zrevrangebyscore, READS, ONE, 2, 6, SORTED_SETS)        \
     ROW(xadd, WRITES, ONE, 3, MANY, STREAMS)                    \
     ROW(xtrim, WRITES, ONE, 2, 5, STREAMS)                      \
+    ROW(xdel, WRITES, ONE, 1, MANY, STREAMS)                    \
     ROW(xlen, READS, ONE, 0, 0, STREAMS)                        \
+    ROW(xrange, READS, ONE, 2, 4, STREAMS)                      \
+    ROW(xrevrange, READS, ONE, 2, 4, STREAMS)                   \
     ROW(xread, READS, AFTER_STREAMS, 2, 6, STREAMS)             \
     ROW(xreadgroup, HEAVY, AFTER_STREAMS, 5, 10, STREAMS)      \
     ROW(xautoclaim, WRITES, ONE, 4, 7, STREAMS)                 \

@@ -1,13 +1,12 @@
 /* The frequent commands of consumer group workers: XREADGROUP for new entries of one stream, XACK, and an
  * XAUTOCLAIM that finds nothing to claim.  The formats are in redraft/commands/streams/consumer_group.py.
- * A group with a queue, which CLAIM and XNACK create, is left to the Python handlers.
  */
 #include "commands.h"
 #include "stream.h"
 
 enum { UNKNOWN = -1, NEVER = -1, GROUP_BYTES = 48 };
-/* The offset of the consumer's name in a pending entry, after the delivery time and count. */
-enum { HOLDER_AT = 16 };
+/* A pending entry in the claim queue begins with one of these marks, followed by its place in the queue. */
+enum { HELD = 0x80, RELEASED = 0x81, PLACE_BYTES = 9 };
 enum { CLAIM_COUNT = 100, CLAIM_ATTEMPTS = 10 }; /* XAUTOCLAIM's defaults, as in pending_entries.py. */
 
 typedef struct {
@@ -16,7 +15,15 @@ typedef struct {
     uint64_t number, pending, consumers;
     stream_id last_id;
     int64_t entries_read;
+    stream_id queued_to;
+    uint64_t places, released;
 } group;
+
+typedef struct {
+    slice consumer;
+    uint64_t delivered_ms, place;
+    bool is_released;
+} pending_entry;
 
 typedef struct {
     slice name;
@@ -61,19 +68,39 @@ static slice held_name(const group *g, slice holder, stream_id id) {
     return contents(out);
 }
 
+static slice queued_name(const group *g, const pending_entry *p) {
+    buffer *out = begin_name(g, 't');
+    append_u64(out, p->is_released ? 0 : p->delivered_ms + 1);
+    append_u64(out, p->place);
+    return contents(out);
+}
+
+static pending_entry read_pending(const item *it) {
+    slice rest = value_of(it);
+    uint8_t mark = (uint8_t)rest.data[0];
+    uint64_t place = mark >= HELD ? read_u64(rest.data + 1) : 0;
+    rest = skip(rest, mark >= HELD ? PLACE_BYTES : 0);
+    return (pending_entry){skip(rest, 16), read_u64(rest.data), place, mark == RELEASED};
+}
+
 /* ---- groups and consumers ---- */
 
-/* Load a consumer group.  Return false if it is missing, or has a queue and so needs the Python handler. */
+/* Load a consumer group.  Return false if it is missing. */
 static bool open_group(batch *b, const value *v, slice name, group *g) {
     *g = (group){.stream = open_stream(b, v), .name = name};
     const item *it = member_find(g->stream.c.members, group_name(g));
-    if (!it || value_of(it).size > GROUP_BYTES) return false;
+    if (!it) return false;
     const char *at = value_of(it).data;
     g->number = read_u64(at);
     g->last_id = read_id(at + 8);
     g->entries_read = (int64_t)read_u64(at + 24);
     g->pending = read_u64(at + 32);
     g->consumers = read_u64(at + 40);
+    if (value_of(it).size > GROUP_BYTES) {
+        g->queued_to = read_id(at + GROUP_BYTES);
+        g->places = read_u64(at + GROUP_BYTES + 16);
+        g->released = read_u64(at + GROUP_BYTES + 24);
+    }
     return true;
 }
 
@@ -84,6 +111,11 @@ static void save_group(group *g) {
     append_u64(out, (uint64_t)g->entries_read);
     append_u64(out, g->pending);
     append_u64(out, g->consumers);
+    if (g->places || !is_same(g->queued_to, MIN_ID)) {
+        append_id(out, g->queued_to);
+        append_u64(out, g->places);
+        append_u64(out, g->released);
+    }
     put_member(&g->stream.c, group_name(g), contents(out));
     save_stream(&g->stream);
 }
@@ -139,6 +171,13 @@ static void deliver(group *g, consumer *c, stream_id id) {
     g->pending++;
     put_member(&g->stream.c, held_name(g, c->name, id), LITERAL(""));
     emptied(&b->record);
+    if (!is_same(g->queued_to, MIN_ID)) {
+        pending_entry queued = {.delivered_ms = (uint64_t)b->now_ms, .place = ++g->places};
+        append_id(&b->record, id);
+        put_member(&g->stream.c, queued_name(g, &queued), contents(&b->record));
+        append_byte(emptied(&b->record), (char)HELD);
+        append_u64(&b->record, queued.place);
+    }
     append_u64(&b->record, (uint64_t)b->now_ms);
     append_u64(&b->record, 1);
     append(&b->record, c->name);
@@ -170,7 +209,7 @@ COMMAND(xreadgroup) {
     cursor again = pending_from(&g, next_id(g.last_id));
     if (is_same(g.last_id, MAX_ID) || next_pending(&g, &again)) return DECLINED;
     bool is_new = !open_consumer(&g, args[2], &c);
-    entries found = find_entries(&g.stream, next_id(g.last_id), options.limit);
+    entries found = find_entries(&g.stream, next_id(g.last_id), MAX_ID, options.limit, false);
     /* Creating a consumer emits a keyspace event, which is left to Python. */
     if ((is_new && b->writes) || !make_read_reply(&g.stream, found)) return DECLINED;
 
@@ -189,7 +228,7 @@ COMMAND(xreadgroup) {
 COMMAND(xack) {
     stream_id ids[WORDS_MAX];
     group g;
-    if (!open_group(b, v, args[0], &g)) return DECLINED;
+    if (!open_group(b, v, args[0], &g)) return integer_reply(b, 0);
     for (int i = 1; i < count; i++) {
         if (!parse_id(args[i], 0, &ids[i])) return DECLINED;
     }
@@ -197,11 +236,17 @@ COMMAND(xack) {
     for (int i = 1; i < count; i++) {
         const item *pending = member_find(g.stream.c.members, pending_name(&g, ids[i]));
         if (!pending) continue;
-        consumer holder;
-        open_consumer(&g, skip(value_of(pending), HOLDER_AT), &holder);
-        holder.pending--;
-        save_consumer(&g, &holder);
-        delete_member(&g.stream.c, held_name(&g, holder.name, ids[i]));
+        pending_entry p = read_pending(pending);
+        if (p.place) delete_member(&g.stream.c, queued_name(&g, &p));
+        if (p.is_released) {
+            g.released--;
+        } else {
+            consumer holder;
+            open_consumer(&g, p.consumer, &holder);
+            holder.pending--;
+            save_consumer(&g, &holder);
+            delete_member(&g.stream.c, held_name(&g, holder.name, ids[i]));
+        }
         delete_member(&g.stream.c, pending_name(&g, ids[i]));
         g.pending--;
         acknowledged++;
@@ -220,15 +265,15 @@ COMMAND(xautoclaim) {
         if (!IS_WORD(args[i], "count") || ++i == count || !parse_count(args[i], &wanted)) return DECLINED;
         if (!wanted || wanted > INT32_MAX) return DECLINED;
     }
-    if (!parse_count(args[2], &idle_ms) || !parse_id(args[3], 0, &start) || !open_group(b, v, args[0], &g)) {
+    if (!parse_count(args[2], &idle_ms) || !parse_start(args[3], &start) || !open_group(b, v, args[0], &g)) {
         return DECLINED;
     }
     if (!open_consumer(&g, args[1], &c)) return DECLINED;
     cursor at = pending_from(&g, start);
     const item *pending = next_pending(&g, &at);
     for (int64_t left = wanted * CLAIM_ATTEMPTS; pending && left; left--, pending = next_pending(&g, &at)) {
-        uint64_t delivered_ms = read_u64(value_of(pending).data);
-        if (!idle_ms || b->now_ms - (int64_t)delivered_ms >= idle_ms) return DECLINED;
+        pending_entry p = read_pending(pending);
+        if (!idle_ms || p.is_released || b->now_ms - (int64_t)p.delivered_ms >= idle_ms) return DECLINED;
         if (!member_find(at.tree, entry_name(&g.stream, id_of_pending(pending)))) return DECLINED;
     }
     append_id_text(begin_reply(b, '*', 3), pending ? id_of_pending(pending) : MIN_ID);

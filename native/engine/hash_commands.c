@@ -3,6 +3,7 @@
  */
 #include "collection.h"
 #include "commands.h"
+#include "long_double.h"
 
 enum { LARGE = 1 }; /* The flag of a hash that has outgrown the compact encoding for good. */
 
@@ -14,13 +15,20 @@ static bool put_field(collection *c, slice field, slice text) {
     return put_member(c, hashed_name(c->batch, LITERAL(""), field), text);
 }
 
-/* Set a field, unpacking the hash if necessary.  Return whether the field is new. */
-static bool set_field(collection *c, slice field, slice text) {
+static bool fits_packed(const collection *c, uint64_t size, size_t longest) {
+    return is_compact(c, size, longest) && may_pack(c, size, longest);
+}
+
+bool stays_packed(const collection *c, slice field, slice text) {
+    return fits_packed(c, c->header.size + !find_member(c, field, NULL), Py_MAX(field.size, text.size));
+}
+
+bool set_field(collection *c, slice field, slice text) {
     size_t longest = Py_MAX(field.size, text.size);
     if (is_packed(c)) {
         row r;
         bool is_new = !find_row(c, field, &r);
-        if (is_compact(c, c->header.size + is_new, longest) && may_pack(c, c->header.size + is_new, longest)) {
+        if (fits_packed(c, c->header.size + is_new, longest)) {
             put_row(c, (row){.member = field, .value = text, .begin = r.begin, .end = r.end});
             return is_new;
         }
@@ -65,6 +73,15 @@ COMMAND(hincrby) {
     char digits[DECIMAL_BYTES_MAX];
     set_fields(b, v, (slice[]){args[0], format_integer(digits, number)}, 2);
     return integer_reply(b, number);
+}
+
+COMMAND(hincrbyfloat) {
+    char room[SUM_BYTES_MAX];
+    slice text = LITERAL("0");
+    find_field(b, v, args[0], &text);
+    if (!add_decimals(text, args[1], room, &text)) return DECLINED;
+    set_fields(b, v, (slice[]){args[0], text}, 2);
+    return bulk_reply(b, text);
 }
 
 COMMAND(hdel) { return delete_members(b, v, args, count); }

@@ -51,15 +51,19 @@ static void add_element(list *l, slice element, enum end end) {
     put_member(c, name_at(l, end == LEFT ? 0 : c->header.size), element);
 }
 
-/* Push elements, first converting a packed list to a tree unless all of them fit. */
-static void add_elements(list *l, const slice *elements, int count, enum end end) {
+/* Convert a packed list to a tree unless it can store these elements and grow by `added`. */
+static void make_room(list *l, const slice *elements, int count, int added) {
     collection *c = &l->c;
-    bool fits = c->header.size + (uint64_t)count <= c->batch->limits.list_elements;
+    bool fits = c->header.size + (uint64_t)added <= c->batch->limits.list_elements;
     for (int i = 0; i < count; i++) fits &= elements[i].size <= c->batch->limits.list_bytes;
     if (is_packed(c) && !fits) {
         collection before = change_form(c, 'l');
         for (row r = {0}; next_row(&before, &r);) add_element(l, r.member, RIGHT);
     }
+}
+
+static void add_elements(list *l, const slice *elements, int count, enum end end) {
+    make_room(l, elements, count, count);
     for (int i = 0; i < count; i++) add_element(l, elements[i], end);
 }
 
@@ -188,6 +192,24 @@ COMMAND(lindex) {
     return add_bulk(b, element_at(&l, (uint64_t)index)) ? end_reply(b) : DECLINED;
 }
 
+COMMAND(lset) {
+    int64_t index;
+    if (!parse_integer(args[0], &index)) return DECLINED;
+    list l = open_list(b, v);
+    if (index < 0) index += (int64_t)l.c.header.size;
+    if ((uint64_t)index >= l.c.header.size) return DECLINED;
+    make_room(&l, &args[1], 1, 0);
+    if (is_packed(&l.c)) {
+        reader at = read_rows(&l.c, (uint64_t)index, 1);
+        row r = read_row(&at);
+        put_row(&l.c, (row){.member = args[1], .begin = r.begin, .end = r.end});
+    } else {
+        put_member(&l.c, name_at(&l, (uint64_t)index), args[1]);
+    }
+    save_list(&l);
+    return ok_reply();
+}
+
 COMMAND(lrange) {
     collection c = open_collection(b, v, 'L');
     uint64_t first, wanted;
@@ -204,6 +226,59 @@ COMMAND(ltrim) {
 }
 
 /* ---- by element ---- */
+
+/* A search for an element, which examines up to `end` elements from one side of a list. */
+typedef struct {
+    reader at;
+    slice element;
+    uint64_t passed, end;
+} search;
+
+static search begin_search(list *l, slice element, bool is_backwards, uint64_t end) {
+    return (search){read_rows(&l->c, index_of(l, is_backwards ? RIGHT : LEFT), is_backwards ? -1 : 1), element, 0, end};
+}
+
+static bool next_match(search *s, uint64_t *index) {
+    while (s->passed < s->end) {
+        s->passed++;
+        if (!equal(read_row(&s->at).member, s->element)) continue;
+        *index = s->at.at.step > 0 ? s->passed - 1 : s->at.collection->header.size - s->passed;
+        return true;
+    }
+    return false;
+}
+
+/* Charge the budget for whole batches of elements, because the Python handler reads them that way. */
+static bool end_search(batch *b, const search *s) {
+    uint64_t each = b->limits.search_members;
+    return visit(b, least(s->end, (s->passed + each - 1) / each * each));
+}
+
+COMMAND(lpos) {
+    int64_t rank = 1, wanted = -1, length = 0;
+    if (!b->limits.runs_lpos) return DECLINED;
+    for (int i = 1; i < count; i += 2) {
+        if (i + 1 == count) return DECLINED;
+        if (IS_WORD(args[i], "rank") && parse_integer(args[i + 1], &rank) && rank && rank != INT64_MIN) continue;
+        if (IS_WORD(args[i], "count") && parse_count(args[i + 1], &wanted)) continue;
+        if (!IS_WORD(args[i], "maxlen") || !parse_count(args[i + 1], &length)) return DECLINED;
+    }
+    list l = open_list(b, v);
+    uint64_t size = l.c.header.size, skipped = (uint64_t)llabs(rank) - 1, index, found = 0;
+    uint64_t matches_max = skipped + (wanted < 0 ? 1 : wanted ? (uint64_t)wanted : size);
+    search s = begin_search(&l, args[0], rank < 0, length ? least((uint64_t)length, size) : size);
+    buffer *indexes = emptied(&b->name);
+    for (uint64_t matches = 0; matches < matches_max && next_match(&s, &index); matches++) {
+        if (matches < skipped) continue;
+        if (++found > b->limits.read_members) return DECLINED;
+        append_line(indexes, ':', (int64_t)index);
+    }
+    if (!end_search(b, &s)) return DECLINED;
+    if (wanted < 0) return found ? new_bytes(contents(indexes)) : nil_reply(b);
+    begin_reply(b, '*', found);
+    if (found) append(&b->reply, contents(indexes));
+    return end_reply(b);
+}
 
 /* Overwrite the occurrences of `element` in [low, high] by shifting the other elements in from `side`.  Both
  * `low` and `high` must be occurrences.
@@ -231,18 +306,13 @@ COMMAND(lrem) {
     int64_t wanted;
     if (!parse_integer(args[0], &wanted) || wanted == INT64_MIN) return DECLINED;
     list l = open_list(b, v);
-    uint64_t size = l.c.header.size, found = 0, low = size, high = 0, passed = 0;
-    reader at = read_rows(&l.c, index_of(&l, wanted < 0 ? RIGHT : LEFT), wanted < 0 ? -1 : 1);
-    for (; passed < size && (!wanted || found < (uint64_t)llabs(wanted)); passed++) {
-        if (!equal(read_row(&at).member, args[1])) continue;
-        uint64_t index = wanted < 0 ? size - 1 - passed : passed;
-        found++;
+    uint64_t size = l.c.header.size, found = 0, low = size, high = 0, index;
+    search s = begin_search(&l, args[1], wanted < 0, size);
+    for (; (!wanted || found < (uint64_t)llabs(wanted)) && next_match(&s, &index); found++) {
         low = least(low, index);
         high = Py_MAX(high, index);
     }
-    /* Charge the budget for whole batches of elements, because the Python handler reads them that way. */
-    uint64_t each = b->limits.search_members;
-    if (!visit(b, least(size, (passed + each - 1) / each * each))) return DECLINED;
+    if (!end_search(b, &s)) return DECLINED;
     if (!found) return integer_reply(b, 0);
     enum end side = high + 1 < size - low ? LEFT : RIGHT; /* Shift the shorter side. */
     if (!visit(b, side == LEFT ? high + 1 : size - low)) return DECLINED;

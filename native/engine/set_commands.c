@@ -98,9 +98,24 @@ COMMAND(spop) {
     return reply;
 }
 
+COMMAND(srandmember) {
+    if (!v->type) return nil_reply(b);
+    if (!load_random(b)) return DECLINED;
+    collection c = open_collection(b, v, 'S');
+    reader at = read_rows(&c, random_index(&c), 1);
+    return bulk_reply(b, read_row(&at).member);
+}
+
 COMMAND(sismember) {
     collection c = open_collection(b, v, 'S');
     return integer_reply(b, find_member(&c, args[0], NULL));
+}
+
+COMMAND(smismember) {
+    collection c = open_collection(b, v, 'S');
+    buffer *out = begin_reply(b, '*', (uint64_t)count);
+    for (int i = 0; i < count; i++) append_line(out, ':', find_member(&c, args[i], NULL));
+    return end_reply(b);
 }
 
 COMMAND(scard) { return integer_reply(b, (int64_t)open_collection(b, v, 'S').header.size); }

@@ -210,6 +210,17 @@ COMMAND(zscore) {
     return find_score(&c, args[0], &s) ? score_reply(b, s) : nil_reply(b);
 }
 
+COMMAND(zmscore) {
+    collection c = open_collection(b, v, 'Z');
+    buffer *out = begin_reply(b, '*', (uint64_t)count);
+    score s;
+    for (int i = 0; i < count; i++) {
+        if (find_score(&c, args[i], &s)) append_score(b, s);
+        else append(out, nil_of(b));
+    }
+    return end_reply(b);
+}
+
 static PyObject *rank_reply(batch *b, const value *v, slice member, bool is_reverse) {
     collection c = open_collection(b, v, 'Z');
     score s;

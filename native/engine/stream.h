@@ -27,6 +27,8 @@ static inline void append_id(buffer *out, stream_id id) {
 /* Parse a stream ID made of plain numbers below 2^63.  `sequence` is the default sequence number. */
 bool parse_id(slice text, uint64_t sequence, stream_id *id);
 
+/* Parse the first ID of a range, which may be "-" or exclusive. */
+bool parse_start(slice text, stream_id *id);
 /* Append a stream ID as a RESP bulk string. */
 void append_id_text(buffer *out, stream_id id);
 
@@ -59,6 +61,7 @@ void append_nodes(buffer *out, const stream *s);
 bool first_node_from(const stream *s, stream_id id, stream_node *found);
 bool last_node_before(const stream *s, stream_id id, stream_node *found);
 void add_to_node(stream *s, stream_id id, const slice *words, int count);
+void drop_node(stream *s, const stream_node *n);
 /* Delete the stream nodes whose entries have all been trimmed. */
 void drop_trimmed_nodes(stream *s);
 
@@ -67,8 +70,10 @@ typedef struct {
     uint64_t first, count;
 } entries;
 
-/* Return up to `limit` entries whose IDs are at least `start`. */
-entries find_entries(const stream *s, stream_id start, uint64_t limit);
+/* Return the first `limit` entries in an inclusive range of IDs, or the last ones if `is_reverse`. */
+entries find_entries(const stream *s, stream_id start, stream_id end, uint64_t limit, bool is_reverse);
+/* Append an array of entries to the reply, charging the budget.  Return false to decline. */
+bool add_entries(const stream *s, entries found, bool is_reverse);
 
 /* The options that precede STREAMS in XREAD and XREADGROUP. */
 typedef struct {

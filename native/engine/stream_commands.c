@@ -69,19 +69,60 @@ static uint64_t rank_of(const stream *s, stream_id id) { return member_rank(s->c
 
 static stream_id id_at(const stream *s, uint64_t rank) { return read_id(tree_at(s->c.members, rank).item->data + 1); }
 
-entries find_entries(const stream *s, stream_id start, uint64_t limit) {
+entries find_entries(const stream *s, stream_id start, stream_id end, uint64_t limit, bool is_reverse) {
+    if (is_before(end, start)) return (entries){0};
     uint64_t first = rank_of(s, start);
-    return (entries){first, least(member_rank(s->c.members, LITERAL("f")) - first, limit)};
+    uint64_t after = is_same(end, MAX_ID) ? member_rank(s->c.members, LITERAL("f")) : rank_of(s, next_id(end));
+    uint64_t count = least(after - first, limit);
+    return (entries){is_reverse ? after - count : first, count};
 }
 
-/* ---- trimming costs one step of the budget, so commands first check that one is left ---- */
+bool add_entries(const stream *s, entries found, bool is_reverse) {
+    batch *b = s->c.batch;
+    if (found.count > b->limits.read_members || !visit(b, found.count)) return false;
+    append_line(&b->reply, '*', (int64_t)found.count);
+    reader at = read_rows(&s->c, found.first + is_reverse * (found.count - 1), is_reverse ? -1 : 1);
+    for (; found.count; found.count--) {
+        row r = read_row(&at);
+        if (b->reply.size + r.value.size > b->limits.read_bytes) return false;
+        append(&b->reply, LITERAL("*2\r\n"));
+        append_id_text(&b->reply, read_id(r.member.data));
+        append(&b->reply, r.value);
+    }
+    return true;
+}
+
+/* ---- deleting costs one step of the budget, so commands first check that one is left ---- */
 
 static bool may_visit_one(const batch *b) { return b->steps_left + b->changes.steps_left > 0; }
 
 static void update_first_id(stream *s) {
-    entries found = find_entries(s, MIN_ID, least(s->length, 1));
+    entries found = find_entries(s, MIN_ID, MAX_ID, least(s->length, 1), false);
     visit(s->c.batch, found.count);
     s->first_id = found.count ? id_at(s, found.first) : MIN_ID;
+}
+
+COMMAND(xdel) {
+    stream_id ids[WORDS_MAX];
+    for (int i = 0; i < count; i++) {
+        if (!parse_id(args[i], 0, &ids[i])) return DECLINED;
+    }
+    if (!may_visit_one(b)) return DECLINED;
+    stream s = open_stream(b, v);
+    uint64_t before = s.length;
+    bool has_first = true;
+    for (int i = 0; i < count; i++) {
+        if (!delete_member(&s.c, entry_name(&s, ids[i]))) continue;
+        s.length--;
+        has_first &= !is_same(ids[i], s.first_id);
+        if (is_before(s.max_deleted_id, ids[i])) s.max_deleted_id = ids[i];
+        stream_node n;
+        if (!first_node_from(&s, ids[i], &n)) continue;
+        if (!find_entries(&s, n.first_id, n.last_id, 1, false).count) drop_node(&s, &n);
+    }
+    if (!has_first) update_first_id(&s);
+    save_stream(&s);
+    return integer_reply(b, (int64_t)(before - s.length));
 }
 
 typedef struct {
@@ -151,7 +192,7 @@ static uint64_t excess_of(const stream *s, const trimming *t) {
 static uint64_t trim(stream *s, const trimming *t) {
     uint64_t excess = excess_of(s, t);
     if (!excess) return 0;
-    entries oldest = find_entries(s, MIN_ID, excess);
+    entries oldest = find_entries(s, MIN_ID, MAX_ID, excess, false);
     for (uint64_t i = 0; i < oldest.count; i++) delete_member(&s->c, entry_name(s, id_at(s, oldest.first)));
     s->length -= excess;
     update_first_id(s);
@@ -208,6 +249,41 @@ COMMAND(xadd) {
 
 COMMAND(xlen) { return integer_reply(b, (int64_t)open_stream(b, v).length); }
 
+bool parse_start(slice text, stream_id *id) {
+    *id = MIN_ID;
+    if (equal(text, LITERAL("-"))) return true;
+    bool is_open = text.size && text.data[0] == '(';
+    if (!parse_id(skip(text, is_open), 0, id)) return false;
+    if (is_open) *id = next_id(*id);
+    return true;
+}
+
+static bool parse_end(slice text, stream_id *id) {
+    *id = MAX_ID;
+    if (equal(text, LITERAL("+"))) return true;
+    bool is_open = text.size && text.data[0] == '(';
+    if (!parse_id(skip(text, is_open), UINT64_MAX, id) || (is_open && is_same(*id, MIN_ID))) return false;
+    if (is_open && !id->sequence--) id->ms--;
+    return true;
+}
+
+static PyObject *read_range(batch *b, const value *v, const slice *args, int count, bool is_reverse) {
+    stream_id start, end;
+    int64_t limit = INT64_MAX;
+    if (!parse_start(args[is_reverse], &start) || !parse_end(args[!is_reverse], &end)) return DECLINED;
+    if (count > 2 && (count != 4 || !IS_WORD(args[2], "count") || !parse_count(args[3], &limit) || !limit)) {
+        return DECLINED;
+    }
+    stream s = open_stream(b, v);
+    emptied(&b->reply);
+    entries found = find_entries(&s, start, end, (uint64_t)limit, is_reverse);
+    return add_entries(&s, found, is_reverse) ? end_reply(b) : DECLINED;
+}
+
+COMMAND(xrange) { return read_range(b, v, args, count, false); }
+
+COMMAND(xrevrange) { return read_range(b, v, args, count, true); }
+
 bool parse_read_options(const batch *b, const slice *words, int count, read_options *options) {
     *options = (read_options){UINT64_MAX, false};
     for (int i = 0; i < count; i++) {
@@ -224,16 +300,7 @@ bool make_read_reply(const stream *s, entries found) {
     batch *b = s->c.batch;
     append(emptied(&b->reply), b->proto == 2 ? LITERAL("*1\r\n*2\r\n") : LITERAL("%1\r\n"));
     append_bulk(&b->reply, client_key(s->c.value->key.name));
-    if (found.count > b->limits.read_members || !visit(b, found.count)) return false;
-    append_line(&b->reply, '*', (int64_t)found.count);
-    for (reader at = read_rows(&s->c, found.first, 1); found.count; found.count--) {
-        row r = read_row(&at);
-        if (b->reply.size + r.value.size > b->limits.read_bytes) return false;
-        append(&b->reply, LITERAL("*2\r\n"));
-        append_id_text(&b->reply, read_id(r.member.data));
-        append(&b->reply, r.value);
-    }
-    return true;
+    return add_entries(s, found, false);
 }
 
 COMMAND(xread) {
@@ -243,6 +310,6 @@ COMMAND(xread) {
     if (!parse_read_options(b, args, count - 3, &options) || options.no_ack) return DECLINED;
     if (!equal(args[count - 1], LITERAL("$")) && !parse_id(args[count - 1], 0, &after)) return DECLINED;
     if (is_same(after, MAX_ID)) return DECLINED;
-    entries found = find_entries(&s, next_id(after), options.limit);
+    entries found = find_entries(&s, next_id(after), MAX_ID, options.limit, false);
     return !found.count ? null_array_reply(b) : make_read_reply(&s, found) ? end_reply(b) : DECLINED;
 }

@@ -60,11 +60,19 @@ bool last_node_before(const stream *s, stream_id id, stream_node *found) {
     return node_at(s, member_rank(s->c.members, node_name(s, id)) - 1, found);
 }
 
+void drop_node(stream *s, const stream_node *n) {
+    stream_id last_id = n->last_id;
+    /* The newest stream node is stored in the key's record.  If it goes, its predecessor leaves the tree. */
+    if (is_same(last_id, s->newest.last_id) && node_at(s, member_rank(s->c.members, LITERAL("o")) - 1, &s->newest)) {
+        last_id = s->newest.last_id;
+    }
+    if (--s->nodes) delete_member(&s->c, node_name(s, last_id));
+}
+
 void drop_trimmed_nodes(stream *s) {
     stream_node oldest;
     while (first_node_from(s, MIN_ID, &oldest) && (!s->length || is_before(oldest.last_id, s->first_id))) {
-        /* The newest stream node is stored in the key's record, not in the tree. */
-        if (--s->nodes) delete_member(&s->c, node_name(s, oldest.last_id));
+        drop_node(s, &oldest);
     }
 }
 

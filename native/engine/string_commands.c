@@ -1,5 +1,6 @@
 /* Commands on strings short enough to be stored in the key's record (redraft/commands/strings/). */
 #include "commands.h"
+#include "long_double.h"
 
 slice string_of(const value *v) {
     const char *begin = v->type == ':' ? v->body.data : memchr(v->body.data, '\n', v->body.size);
@@ -21,8 +22,7 @@ COMMAND(get) {
 
 COMMAND(strlen) { return integer_reply(b, v->type ? (int64_t)string_of(v).size : 0); }
 
-/* Return the expiry time given by an EX, PX, EXAT or PXAT option, or 0 if it is invalid or has passed. */
-static uint64_t parse_deadline(const batch *b, slice option, slice time) {
+uint64_t parse_deadline(const batch *b, slice option, slice time) {
     if (IS_WORD(option, "ex") || IS_WORD(option, "exat")) return future_deadline(b, time, 1000, option.size == 2);
     return IS_WORD(option, "px") || IS_WORD(option, "pxat") ? future_deadline(b, time, 1, option.size == 2) : 0;
 }
@@ -116,6 +116,17 @@ COMMAND(incrby) {
 COMMAND(decrby) {
     int64_t decrement;
     return parse_integer(args[0], &decrement) && decrement != INT64_MIN ? add(b, v, -decrement) : DECLINED;
+}
+
+COMMAND(incrbyfloat) {
+    char room[SUM_BYTES_MAX];
+    slice sum;
+    if (!add_decimals(v->type ? string_of(v) : LITERAL("0"), args[0], room, &sum)) return DECLINED;
+    buffer *out = begin_record(b, v->deadline_ms);
+    if (!memchr(sum.data, '.', sum.size)) append_byte(out, 'e');
+    append_bulk(out, sum);
+    store_record(b, v->key, contents(out));
+    return bulk_reply(b, sum);
 }
 
 /* ---- edits, which give a string the "raw" encoding; long results are left to Python ---- */

@@ -25,6 +25,7 @@ enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
     EACH(int, gc, int, int)                                  \
     EACH(void, getfield, int, const char *)                  \
     EACH(int, gettop)                                        \
+    EACH(int, isnumber, int)                                 \
     EACH(void *, newuserdata, size_t)                        \
     EACH(int, next, int)                                     \
     EACH(void, pushboolean, int)                             \
@@ -131,6 +132,8 @@ static inline int push_output(const output *out) {
 
 /* The library functions.  Each has the signature of its Lua version in redraft/transactions/scripting/lua/. */
 lua_function json_encode, json_decode, msgpack_pack, msgpack_unpack, resp_encode;
+lua_function struct_pack, struct_unpack, struct_size;
+void push_bit_library(lua_State *L);
 
 /* resp.c: decode the RESP reply at the start of `rest`, push it as a Lua value, and advance `rest`. */
 void push_reply(lua_State *L, slice *rest, unsigned *steps);

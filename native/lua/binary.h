@@ -1,4 +1,6 @@
-/* Converts numbers to and from big-endian bytes, like redraft/transactions/scripting/lua/binary.lua. */
+/* Converts numbers to and from big-endian bytes and checks arguments, like binary.lua and sandbox.lua in
+ * redraft/transactions/scripting/lua/.
+ */
 #ifndef REDRAFT_LUA_BINARY_H
 #define REDRAFT_LUA_BINARY_H
 
@@ -36,6 +38,17 @@ static inline double integer_of(slice bytes, bool is_signed) {
     double high = is_signed && bytes.size && bytes.data[0] & 0x80 ? -1 : 0;
     for (size_t at = 0; at < bytes.size - low; at++) high = high * 256 + (uint8_t)bytes.data[at];
     return high * (double)(1ULL << 8 * low) + (double)bits_of(skip(bytes, bytes.size - low));
+}
+
+static inline double number_argument(lua_State *L, int position, const char *name) {
+    if (lua.isnumber(L, position)) return lua.tonumber(L, position);
+    lua.fail(L, "bad argument #%d to '%s' (number expected, got %s)", position, name, type_name(L, position));
+}
+
+static inline slice text_argument(lua_State *L, int position, const char *name) {
+    slice text = text_at(L, position);
+    if (text.data) return text;
+    lua.fail(L, "bad argument #%d to '%s' (string expected, got %s)", position, name, type_name(L, position));
 }
 
 #endif

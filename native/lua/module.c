@@ -199,7 +199,9 @@ __attribute__((visibility("default"))) int luaopen_redraft(lua_State *L) {
     lua.createtable(L, 0, 0);
 #define ADD(name) (lua.pushcclosure(L, name, 0), lua.setfield(L, -2, #name))
     ADD(set_hook), ADD(redis_call), ADD(redis_pcall), ADD(resp_encode), ADD(json_encode), ADD(json_decode);
-    ADD(msgpack_pack), ADD(msgpack_unpack);
+    ADD(msgpack_pack), ADD(msgpack_unpack), ADD(struct_pack), ADD(struct_unpack), ADD(struct_size);
+    push_bit_library(L);
+    lua.setfield(L, -2, "bit");
     lua.pushlightuserdata(L, NULL);
     lua.setfield(L, -2, "null");
     last_opened = b;

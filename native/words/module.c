@@ -54,7 +54,37 @@ static PyObject *double_text(PyObject *Py_UNUSED(module), PyObject *args) {
     return new_bytes(format_double(room, number, shortest));
 }
 
+static bool append_scored(buffer *out, PyObject *member, PyObject *score, size_t skipped, int proto, bool shortest) {
+    slice name;
+    if (!view_bytes(member, &name)) return false;
+    double number = PyFloat_AsDouble(score);
+    if (number == -1 && PyErr_Occurred()) return false;
+    if (proto == 3) append(out, LITERAL("*2\r\n"));
+    append_bulk(out, skip(name, least(skipped, name.size)));
+    append_double(out, number, proto, shortest);
+    return true;
+}
+
+static PyObject *encode_scored(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *members, *scores;
+    Py_ssize_t skipped;
+    int proto, shortest;
+    if (!PyArg_ParseTuple(args, "OOnip", &members, &scores, &skipped, &proto, &shortest)) return NULL;
+    members = PySequence_Tuple(members);
+    scores = members ? PySequence_Tuple(scores) : NULL;
+    bool ok = scores && (Py_SIZE(members) == Py_SIZE(scores) || PyErr_Format(PyExc_ValueError, "a score is missing"));
+    buffer out = {0};
+    for (Py_ssize_t i = 0; ok && i < Py_SIZE(members); i++) {
+        PyObject *member = PyTuple_GetItem(members, i), *score = PyTuple_GetItem(scores, i);
+        ok = append_scored(&out, member, score, (size_t)skipped, proto, shortest);
+    }
+    Py_XDECREF(members);
+    Py_XDECREF(scores);
+    return finish_bytes(&out);
+}
+
 static PyMethodDef functions[] = {
+    {"encode_scored", encode_scored, METH_VARARGS, NULL},
     {"encode_bulks", encode_bulks, METH_VARARGS, NULL},
     {"double_text", double_text, METH_VARARGS, NULL},
     {"split_single", split_single, METH_O, NULL},

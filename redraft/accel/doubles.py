@@ -1,8 +1,9 @@
-"""Formats doubles for replies; `double_text_python` specifies `native/engine/doubles.h`."""
+"""Formats doubles for replies; the `_python` functions specify their twins in `native/words/`."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
@@ -29,9 +30,26 @@ def double_text_python(number: float, shortest: bool = True, /) -> bytes:
     return format(decimal, "f" if is_plain else "e").encode()
 
 
-if TYPE_CHECKING or NATIVE is None:
-    double_text = double_text_python
-else:
-    from redraft.accel._words import double_text
+def encode_scored_python(
+    members: Sequence[bytes], scores: Sequence[float], skip: int, proto: int, shortest: bool, /
+) -> bytes:
+    """Return the members without their first `skip` bytes, each followed by its score.
 
-__all__ = ["double_text"]
+    These are bulk strings in RESP2, and arrays of a bulk string and a double in RESP3.
+    """
+    parts = []
+    for member, score in zip(members, scores, strict=True):
+        name, text = member[skip:], double_text_python(score, shortest)
+        if proto == 3:
+            parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
+        else:
+            parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(text), text))
+    return b"".join(parts)
+
+
+if TYPE_CHECKING or NATIVE is None:
+    double_text, encode_scored = double_text_python, encode_scored_python
+else:
+    from redraft.accel._words import double_text, encode_scored
+
+__all__ = ["double_text", "encode_scored"]

@@ -96,23 +96,6 @@ def encode_pieces(values: Sequence[bytes], skips: tuple[int, ...] = (0,)) -> lis
     return pieces
 
 
-def encode_scored(
-    members: Sequence[bytes], scores: Sequence[float], skip: int, proto: int, shortest: bool, /
-) -> bytes:
-    """Return the members without their first `skip` bytes, each followed by its score.
-
-    These are bulk strings in RESP2, and arrays of a bulk string and a double in RESP3.
-    """
-    parts = []
-    for member, score in zip(members, scores, strict=True):
-        name, text = member[skip:], double_text(score, shortest)
-        if proto == 3:
-            parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
-        else:
-            parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(text), text))
-    return b"".join(parts)
-
-
 def bulk_array(values: Sequence[bytes], skip: int = 0) -> bytes:
     """Encode an array of bulk strings in one pass, dropping the first `skip` bytes of each."""
     return b"*%d\r\n" % len(values) + encode_bulks(values, (skip,))

@@ -7,8 +7,10 @@ import random
 import struct
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from redraft.accel.doubles import double_text, double_text_python
+from redraft.accel.doubles import double_text, double_text_python, encode_scored, encode_scored_python
 
 OF_REDIS = """
     0 -0 inf -inf 0.1 19.99 -2.5 100000000 4611686018427387904 0.000001 1e-7 0.0012345678 1.2345678e-4
@@ -42,3 +44,14 @@ def test_c_and_python_write_the_same_text_which_identifies_the_number(shortest: 
         text = double_text(number, shortest)
         assert text == double_text_python(number, shortest)
         assert float(text) == number or math.isnan(number)
+
+
+@given(
+    scored=st.lists(st.tuples(st.binary(max_size=30), st.floats()), max_size=20),
+    skip=st.integers(0, 9),
+    proto=st.sampled_from([2, 3]),
+    shortest=st.booleans(),
+)
+def test_c_and_python_encode_the_same_members(scored, skip: int, proto: int, shortest: bool) -> None:
+    arguments = [member for member, _ in scored], [score for _, score in scored], skip, proto, shortest
+    assert encode_scored(*arguments) == encode_scored_python(*arguments)

@@ -30,6 +30,10 @@ FORMS = (
     "cjson.@S and 0, cjson.decode([==[ [@D@D,[[@J]]] ]==])",
     "cmsgpack.pack(@V, @V, @N)", "cmsgpack.unpack(cmsgpack.pack(@V, @N, {[@N] = @V}))",
     "cmsgpack.unpack(ARGV[1])", "cmsgpack.unpack_limit(ARGV[1], @I, @I)", "cmsgpack.unpack_one(ARGV[1], @I)",
+    "bit.band(@N, @N), bit.bor(@N, @N, @N), bit.bxor(@N, @N), bit.bnot(@N), bit.bswap(@N), bit.tobit(@V)",
+    "bit.lshift(@N, @N), bit.rshift(@N, @N), bit.arshift(@N, @N), bit.rol(@N, @N), bit.ror(@N, @N)",
+    "bit.tohex(@N, @N), bit.tohex(@V), bit.band()", "struct.pack('@F@F@F', @N, @V, @N)",
+    "struct.pack('@F@F', @N)", "struct.size('@F@F@F')", "struct.unpack('@F@F@F', ARGV[1], @I)",
     "redis.pcall(@V, @N, @V)", "redis.call('reply', '@R')", "redis.pcall('reply', '*3\\r\\n@R@R@R')",
     "redis.call('reply', '%1\\r\\n+k\\r\\n@R')", "pcall(redis.call)",
 )  # fmt: skip
@@ -41,6 +45,7 @@ PARTS = CHOICES | {
     "N": (*NUMBERS.split(), "tonumber('-0')", "1/0", "-1/0", "2^63", "-2^63", "1e14", "-1e300", "2^64+2^40"),
     "I": ("0", "1", "1", "2", "5", "-1", "1.5", "99"),
     "D": ("", "0", "1", "-", "+", ".", "e", "E-", "x", "12345678", "inf", "nan", "f", "\f", " "),
+    "F": (*CHOICES["F"], "c0", "Bc0", "i0", "I16", "i33", "!", "!3", " ", "x", "h2", "T", "c99999999999"),
     "R": [reply.replace("|", "\\r\\n") + "\\r\\n" for reply in REPLIES],
     "S": (
         "encode_sparse_array(true)", "encode_sparse_array(false, 1, 2)", "encode_max_depth(2)",
@@ -80,7 +85,7 @@ def twins() -> Iterator[tuple[Interpreter, Interpreter]]:
 
 def test_libraries_in_c_are_loaded(twins: tuple[Interpreter, Interpreter]) -> None:
     """Only a function in Lua can be the body of a coroutine."""
-    source = "return (pcall(coroutine.create, redis.call))"
+    source = "return (pcall(coroutine.create, bit.band))"
     assert [run(each, source) for each in twins] == [b"$-1\r\n", b":1\r\n"]
 
 

@@ -1,4 +1,4 @@
-"""The geospatial commands.  A geospatial index is a sorted set whose scores are geohashes (`geohash`)."""
+"""The geospatial commands.  A geospatial index is a sorted set whose scores are geohashes."""
 
 from __future__ import annotations
 
@@ -9,11 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
-from redraft.commands.context import Context
-from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
-from redraft.commands.geo.geohash import (
+from redraft.accel.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
     SIZE_MAX_M,
@@ -27,6 +23,10 @@ from redraft.commands.geo.geohash import (
     geohash_text,
     position_of,
 )
+from redraft.base.resp import CommandError
+from redraft.commands import arguments, semantics
+from redraft.commands.context import Context
+from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
 from redraft.commands.geo.polygon import VERTICES_MAX, Polygon
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
 from redraft.commands.sorted_sets.scores import score_argument as parsed_number

@@ -13,8 +13,8 @@ from itertools import compress, pairwise
 from math import atan2, cos, degrees, radians, sin, sqrt
 from typing import Final
 
+from redraft.accel.geohash import SIZE_MAX_M, Area, Cell, Shape, cells_covering, distances, positions
 from redraft.base.resp import CommandError
-from redraft.commands.geo.geohash import SIZE_MAX_M, Area, Cell, Shape, cells_covering, distances, positions
 
 VERTICES_MAX: Final = 50_000
 """The maximum number of a polygon's vertices, about ten times that of a detailed city outline."""

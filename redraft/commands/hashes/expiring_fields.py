@@ -18,7 +18,7 @@ When a log entry finds expired fields in a large hash, it advances the *horizon*
 with deadlines up to the horizon are then *hidden*, and are deleted gradually.  What a command sees therefore
 depends on the record, not on its clock.  A stored hash always has at least one field that is not hidden.
 
-Common reads are executed in C as long as no field has expired (`native/engine/collection.c`).
+Common commands run in C as long as no field has expired (`native/engine/field_expiry_commands.c`).
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from redraft.accel.doubles import encode_scored
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.long_read import (
@@ -28,7 +29,7 @@ from redraft.commands.collections.long_read import (
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
-from redraft.commands.reply import ZERO, array_head, bulk_array, encode_pieces, encode_scored, integer
+from redraft.commands.reply import ZERO, array_head, bulk_array, encode_pieces, integer
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import SCORE_BYTES, pack_bits, parse_bound, sortable_bits
 from redraft.commands.sorted_sets.sorted_set import (

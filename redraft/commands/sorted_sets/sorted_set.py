@@ -18,6 +18,7 @@ from itertools import chain
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
+from redraft.accel.sorted_sets import score_names
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     Collection,
@@ -151,7 +152,7 @@ class SortedSet(Collection):
         names = [name for name, score in scores.items() if name not in old or unpack(old[name]) != score]
         changed = self._remove_named([name for name in names if name in old])
         encoded = [pack(scores[name]) for name in names]
-        in_order = score_names(names, encoded)
+        in_order = score_names(names, encoded, SortedSet.name_at)
         self.put_new_many(names + in_order, encoded + _values_of(names, encoded, in_order))
         return len(names) - changed, changed
 
@@ -163,7 +164,7 @@ class SortedSet(Collection):
 
     def _remove_named(self, names: list[bytes]) -> int:
         names, encoded = self.find_many(names)
-        self.discard_many(score_names(names, encoded))
+        self.discard_many(score_names(names, encoded, SortedSet.name_at))
         self.delete_many(names, encoded)
         return len(names)
 
@@ -275,12 +276,6 @@ def member_names(members: Iterable[bytes]) -> list[bytes]:
     return [MEMBER_PREFIX + hashed_name(member) for member in members]
 
 
-def score_names(names: Sequence[bytes], encoded: Sequence[bytes]) -> list[bytes]:
-    """Convert keys and values of the member index to sorted keys of the score index."""
-    scored = zip(names, unpack_many(encoded), strict=True)
-    return sorted([SCORE_PREFIX + sortable(score) + name[SortedSet.name_at :] for name, score in scored])
-
-
 def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[float]) -> None:
     """Replace a key's value with a sorted set, given distinct member index keys and their scores."""
     zset = SortedSet.new(ctx, key, ZSET)
@@ -295,7 +290,7 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
     encoded = pack_many(scores)
     if _NEGATIVE_ZERO in encoded and not zset.flags & LARGE:
         encoded = pack_many([score + 0.0 for score in scores])  # The sum turns -0 into 0.
-    in_order = score_names(names, encoded)
+    in_order = score_names(names, encoded, SortedSet.name_at)
     if zset.packed:
         entries = [_entry(name[len(SCORE_PREFIX) : MEMBER_AT], name[MEMBER_AT:]) for name in in_order]
         zset.pack(PACKED_ZSET, len(entries), b"".join(entries))

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from redraft.accel.doubles import encode_scored
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -33,7 +34,6 @@ from redraft.commands.reply import (
     bulk,
     bulk_array,
     double,
-    encode_scored,
     integer,
 )
 from redraft.commands.sorted_sets import sorted_set

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from redraft.accel.sorted_sets import score_names
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.collection import Collection
@@ -22,9 +23,10 @@ from redraft.commands.sets import set_operations
 from redraft.commands.sets.members import find_set
 from redraft.commands.sets.set_operations import names_of
 from redraft.commands.sorted_sets import sorted_set
+from redraft.commands.sorted_sets.scores import pack_many
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
-from redraft.commands.sorted_sets.sorted_set import MEMBER_PREFIX, SortedSet
-from redraft.commands.sorted_sets.sorted_set_commands import elements_reply
+from redraft.commands.sorted_sets.sorted_set import MEMBER_AT, MEMBER_PREFIX, SortedSet
+from redraft.commands.sorted_sets.sorted_set_commands import elements_reply, rows_reply
 from redraft.storage.engine.value_record import SET, type_of
 
 Scores = tuple[Sequence[bytes], Sequence[float]]
@@ -211,11 +213,12 @@ _NO_OPTIONS: Final = frozenset[bytes]()
 
 
 def _reply(ctx: Context, request: CombineRequest, result: Scores) -> bytes:
-    in_order = sorted((score, name[SortedSet.name_at :]) for name, score in zip(*result, strict=True))
-    members = [member for _, member in in_order]
-    if not request.scores:
-        return bulk_array(members)
-    return elements_reply(ctx, members, [score for score, _ in in_order])
+    names, scores = result
+    if request.scores and 0.0 in scores:  # The keys of the score index do not tell -0 from 0.
+        in_order = sorted((score, name[SortedSet.name_at :]) for name, score in zip(*result, strict=True))
+        return elements_reply(ctx, [member for _, member in in_order], [score for score, _ in in_order])
+    rows = score_names(names, pack_many(scores), SortedSet.name_at)
+    return rows_reply(ctx, (rows, [])) if request.scores else bulk_array(rows, MEMBER_AT)
 
 
 def _store(ctx: Context, key: bytes, result: Scores) -> bytes:

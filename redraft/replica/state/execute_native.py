@@ -70,6 +70,8 @@ class Limits(NamedTuple):
     packs: bool = True
     """Whether new collections start in the compact encoding, packed into their key's record."""
     shortest_doubles: bool = True
+    runs_lpos: bool = True
+    """Whether C executes LPOS, which it can't for release 0.4, where each element takes several steps."""
 
     def adapted(self, version: int, settings: EntrySettings) -> Limits:
         """Return a copy of the limits, adjusted to a semantics version and an entry's settings."""
@@ -91,6 +93,7 @@ class Limits(NamedTuple):
             write_set_bytes=0 if is_release_0_1 else self.write_set_bytes,
             packs=self.packs and not is_release_0_1,
             shortest_doubles=version >= semantics.RELEASE_0_3,
+            runs_lpos=version != semantics.RELEASE_0_4,
         )
 
     def pack(self) -> bytes:

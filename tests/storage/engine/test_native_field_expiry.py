@@ -12,6 +12,7 @@ from tests.support.commands.executors import check_counts, executed, new_context
 from tests.support.commands.newer_servers import drawn_requests
 from tests.support.commands.oracle import requests_of
 from tests.support.commands.replicated import FIELDS, LONG, contents
+from tests.support.storage.twins import names_in_c
 
 
 @pytest.mark.parametrize("seed", seeds(4, 200))
@@ -60,7 +61,13 @@ def test_hsetex_with_a_time_in_the_past_stores_no_members() -> None:
 
 
 @pytest.mark.parametrize("value", ["v", LONG])
-def test_c_only_reads_a_hash_with_deadlines(value: str) -> None:
+def test_c_takes_the_newer_commands_only_for_a_hash_with_deadlines(value: str) -> None:
+    """No older release has such a hash, so its entries never reach them."""
+    writes = requests_of("""
+        HSETEX a EX 9 FIELDS 1 g 1 | HGETEX a PX 9 FIELDS 1 g | HEXPIRE a 9 FIELDS 1 g
+        HPEXPIRE a 9 FIELDS 1 g | HEXPIREAT a 9 FIELDS 1 g | HPEXPIREAT a 9 FIELDS 1 g
+    """)
+    assert {words[0].lower().decode() for words in writes} == names_in_c(of_expiring_hashes=True)
     ctx = new_context()
     ctx.begin(now_ms=1, write=True)
 
@@ -70,6 +77,9 @@ def test_c_only_reads_a_hash_with_deadlines(value: str) -> None:
         replies, _ = execute_native(ctx, ctx.keyspace.engine.table, data, runs, *handlers, checks_slots=False)
         return [reply == b"declined" for reply in replies]
 
-    executed(ctx, requests_of(f"HSET a f {value} | HEXPIRE a 9 FIELDS 1 f"), 2)
-    assert not any(declined(requests_of("HGET a f | HGETALL a | HLEN a")))
+    for request in requests_of(f"SET other 1 | HSET a f {value}"):
+        executed(ctx, [request], 2)
+        assert all(declined(writes))
+    executed(ctx, requests_of("HEXPIRE a 9 FIELDS 1 f"), 2)
+    assert not any(declined(writes + requests_of("HGET a f | HGETALL a | HLEN a")))
     assert all(declined(requests_of("HSET a f 1 | HDEL a f | DEL a | SET a 1 | TTL a | PERSIST a")))

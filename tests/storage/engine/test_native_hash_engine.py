@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import re
 import tracemalloc
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -29,8 +28,7 @@ from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from tests.support.campaign import seeds
 from tests.support.commands.executors import executed, new_context
 from tests.support.storage import twins
-
-COMMANDS_IN_C = Path(__file__).parents[3] / "native" / "engine" / "commands.h"
+from tests.support.storage.twins import COMMANDS_IN_C, names_in_c
 
 
 def in_c(ctx, data, count):
@@ -162,17 +160,14 @@ def test_members_in_c_are_those_of_the_twin():
         twins.compare_members(Random(seed), 30)
 
 
-def names_in_c():
-    return set(re.findall(r"ROW\((\w+),", COMMANDS_IN_C.read_text()))
-
-
 def test_commands_in_c_agree_with_the_command_table():
     """C does not read the table: it takes its commands in entries of every version, with their arities."""
     rows = re.findall(r"ROW\((\w+), (\w+), \w+, (\d+), (\w+),", COMMANDS_IN_C.read_text())
-    assert len(rows) == len(names_in_c()) == COMMANDS_IN_C.read_text().count("ROW(")
+    newer = names_in_c(of_expiring_hashes=True)
+    assert len(rows) == len(names_in_c() | newer) == COMMANDS_IN_C.read_text().count("ROW(")
     for name, kind, least, most in rows:
         command = COMMANDS_BY_NAME[name.encode()]
-        assert command.semantics == semantics.OLDEST, name
+        assert command.semantics == semantics.OLDEST or name in newer, name
         assert (command.kind is CommandKind.WRITE) == (kind != "READS"), name
         assert (command.cost.member_steps, command.cost.is_light) == (1, kind != "HEAVY"), name
         assert all(command.accepts(2 + int(count.replace("MANY", "999"))) for count in (least, most)), name
@@ -190,19 +185,20 @@ EVERYDAY = """
     GET k,GETEX k EX 9,STRLEN k,INCR k,DECR k,INCRBY k 2,DECRBY k 2,TTL k,PTTL k,PERSIST k,GETDEL k,
     MSET a 1 b 2,MGET a b h,EXISTS a h,TYPE z,EXPIRE h 9 NX,PEXPIRE l 9 GT,EXPIREAT s 9,PEXPIREAT z 99,
     HSET h f LONG,HMSET h f v,HSETNX h g v,HINCRBY h n 1,HGET h 1,HMGET h 1 x,HEXISTS h 1,HLEN h,HGETALL h,
-    HKEYS h,HVALS h,
+    HKEYS h,HVALS h,HINCRBYFLOAT h n 0.000126,INCRBYFLOAT k -1.5,
     APPEND k x,SETBIT k 99 1,GETBIT k 99,PFADD p a b,HDEL h 1,
-    LPUSH l a b,RPUSH l LONG c,LPUSHX l d,RPUSHX l e f g h,LLEN l,LRANGE l 0 99,LINDEX l -1,
+    LPUSH l a b,RPUSH l LONG c,LPUSHX l d,RPUSHX l e f g h,LLEN l,LRANGE l 0 99,LINDEX l -1,LPOS l 1,
+    LSET l 0 LONG,
     LREM l -1 1,LTRIM l 1 -1,LPOP l,RPOP l 2,BLPOP a2 l 1,BRPOP l 0.5,LMOVE l m LEFT RIGHT,RPOPLPUSH l m,
     BRPOPLPUSH l m 1,BLMOVE m l LEFT LEFT 1,
-    SADD s a LONG,SISMEMBER s 1,SCARD s,SMEMBERS s,SREM s 1,SPOP s,
-    ZADD z GT CH 2 LONG 1e3 b 3 c 4 d 5 e -inf f,ZINCRBY z 0.5 1,ZSCORE z 1,ZCARD z,ZRANK z 1,
+    SADD s a LONG,SISMEMBER s 1,SMISMEMBER s 1 b,SCARD s,SMEMBERS s,SREM s 1,SRANDMEMBER s,SPOP s,
+    ZADD z GT CH 2 LONG 1e3 b 3 c 4 d 5 e -inf f,ZINCRBY z 0.5 1,ZSCORE z 1,ZMSCORE z 1 x,ZCARD z,ZRANK z 1,
     ZREVRANK z 1,ZCOUNT z -inf (9,ZRANGE z 9 0 BYSCORE REV LIMIT 1 2,ZREVRANGE z 0 9 WITHSCORES,
     ZRANGEBYSCORE z 0 +inf LIMIT 0 9,ZREVRANGEBYSCORE z 9 0,ZREM z 1,ZPOPMIN z,ZPOPMAX z 2,BZPOPMIN z 1,
     BZPOPMAX z 1,ZREMRANGEBYRANK z 0 0,ZREMRANGEBYSCORE z 0 2,
-    XADD x MAXLEN ~ 200 * f v,XADD y 5-1 f v,XLEN x,XREAD STREAMS x 0,
+    XADD x MAXLEN ~ 200 * f v,XADD y 5-1 f v,XLEN x,XRANGE x - + COUNT 5,XREVRANGE x + -,XREAD STREAMS x 0,
     XREADGROUP GROUP g c COUNT 5 BLOCK 9 STREAMS x >,XAUTOCLAIM x g c 600 0-0 COUNT 9,XACK x g 1-0,
-    XTRIM x MINID 1-2,DEL h l,UNLINK s z x
+    XDEL x 1-1,XTRIM x MINID 1-2,DEL h l,UNLINK s z x
 """
 
 

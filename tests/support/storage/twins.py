@@ -5,6 +5,8 @@ The choices come from a `random.Random`: seeded in the tests, fed by the fuzzer 
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
 from random import Random
 
 from redraft.accel.scan import key_slot
@@ -25,6 +27,8 @@ from redraft.storage.engine.value_record import body_of, collection_id, string_b
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
 from tests.support.storage.python_engines import PythonHashEngine
+
+COMMANDS_IN_C = Path(__file__).parents[3] / "native" / "engine" / "commands.h"
 
 # In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, I the ID of an
 # entry and T a Unix time.  "/" separates choices, in which "_" is a space.  What follows "|" may be repeated.
@@ -410,3 +414,9 @@ def compare_members(rng: Random, steps: int) -> None:
         assert engines[0].members(0, number).columns() == engines[1].members(0, number).columns()
         engines[0].drop_members(0, number)
         engines[0].lazy_free()
+
+
+def names_in_c(*, of_expiring_hashes=False):
+    """Return the commands in C that accept only hashes with expiring fields, or all the others."""
+    rows = re.findall(r"ROW\((\w+),.* (\w+)\)", COMMANDS_IN_C.read_text())
+    return {name for name, types in rows if (types == "EXPIRING_HASHES") == of_expiring_hashes}

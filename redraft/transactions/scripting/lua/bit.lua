@@ -1,6 +1,7 @@
 -- The `bit` library: 32-bit operations with signed results, emulated with Lua 5.1's arithmetic.
 
 local shared = ...
+if shared.native.bit then return shared.native.bit end
 
 local number, floor = shared.import("sandbox").number, math.floor
 

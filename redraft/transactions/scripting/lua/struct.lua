@@ -1,6 +1,8 @@
 -- The `struct` library, which packs values like C structs, by default little-endian and unaligned.
 
 local shared = ...
+local native = shared.native
+if native.struct_pack then return { pack = native.struct_pack, unpack = native.struct_unpack, size = native.struct_size } end
 
 local sandbox, binary = shared.import("sandbox"), shared.import("binary")
 local bad_argument, rep, sub = sandbox.bad_argument, string.rep, string.sub

@@ -3,13 +3,18 @@
 A cell is (bits, step), with `step` bits of each coordinate.  A position's score is its cell at step 26.  The
 positions in a larger cell form one contiguous range of scores, so a search reads only a few ranges.  The
 earth is modeled as a sphere with Redis's radius, so that distances match Redis's to the last digit.
+
+The `_python` functions specify `native/geo.c`, which decodes and measures many scores at once.
 """
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Sequence
 from math import asin, cos, degrees, radians, sin, sqrt
 from typing import Final, NamedTuple
+
+from redraft.accel.native import NATIVE
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
@@ -158,16 +163,36 @@ class Shape(NamedTuple):
         return found if is_box or found <= self.radius else None
 
 
-def distances(shape: Shape, scores: Sequence[float]) -> list[float]:
+def distances_python(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
     """Return the distance of each score's position from the center, -1 if it is outside."""
     found = [shape.distance(*position_of(int(score))) for score in scores]
     return [meters if meters is not None else -1.0 for meters in found]
 
 
-def positions(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
+def positions_python(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
     """Decode geohash scores into a list of longitudes and a list of latitudes."""
     found = [position_of(int(score)) for score in scores]
     return [longitude for longitude, _ in found], [latitude for _, latitude in found]
+
+
+def _distances_native(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
+    assert NATIVE is not None
+    ffi, found = NATIVE.ffi, array("d", scores)
+    with ffi.from_buffer("double[]", found) as held:
+        NATIVE.lib.redraft_geo_distances(ffi.new("redraft_shape *", shape), held, len(found))
+    return found
+
+
+def _positions_native(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
+    assert NATIVE is not None
+    ffi, longitudes, latitudes = NATIVE.ffi, array("d", scores), array("d", scores)
+    with ffi.from_buffer("double[]", longitudes) as first, ffi.from_buffer("double[]", latitudes) as second:
+        NATIVE.lib.redraft_geo_positions(first, second, len(scores))
+    return longitudes.tolist(), latitudes.tolist()
+
+
+distances = distances_python if NATIVE is None else _distances_native
+positions = positions_python if NATIVE is None else _positions_native
 
 
 def cells_covering(area: Area) -> list[Cell]:
