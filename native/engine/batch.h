@@ -101,6 +101,10 @@ bool is_guarded(const batch *b, int slot);
 bool is_observed(const batch *b, int slot);
 uint64_t new_collection_id(batch *b);
 uint64_t random_below(batch *b, uint64_t bound);
+/* Return whether the budget has the memory for loading this many members, like `Collection.hold`. */
+bool may_hold(const batch *b, uint64_t members);
+/* Charge one step for each member.  Return false if that would exceed the budget. */
+bool spend(batch *b, uint64_t members);
 /* Charge visited members to the budget, like `Collection.visit`.  Return false if they might exceed it. */
 bool visit(batch *b, uint64_t members);
 /* Return true if the batch has exhausted its step budget, or on an exception. */

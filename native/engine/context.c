@@ -202,9 +202,14 @@ uint64_t random_below(batch *b, uint64_t bound) {
     return ((mixed >> 32) * bound + ((mixed & UINT32_MAX) * bound >> 32)) >> 32;
 }
 
-bool visit(batch *b, uint64_t members) {
+bool may_hold(const batch *b, uint64_t members) {
     uint64_t loaded_bytes = members * (b->limits.loaded_member_bytes + 2 * b->member_size);
-    if (members > 1 && (int64_t)loaded_bytes > b->bytes_left) return false;
+    return members <= 1 || (int64_t)loaded_bytes <= b->bytes_left;
+}
+
+bool visit(batch *b, uint64_t members) { return may_hold(b, members) && spend(b, members); }
+
+bool spend(batch *b, uint64_t members) {
     if ((int64_t)members > b->steps_left + b->changes.steps_left) return false;
     b->changes.steps_left -= (int64_t)members;
     return true;

@@ -251,7 +251,7 @@ static bool next_match(search *s, uint64_t *index) {
 /* Charge the budget for whole batches of elements, because the Python handler reads them that way. */
 static bool end_search(batch *b, const search *s) {
     uint64_t each = b->limits.search_members;
-    return visit(b, least(s->end, (s->passed + each - 1) / each * each));
+    return may_hold(b, least(s->end, each)) && spend(b, least(s->end, (s->passed + each - 1) / each * each));
 }
 
 COMMAND(lpos) {

@@ -338,7 +338,8 @@ static void remove_and_save(collection *c, range r) {
 }
 
 static PyObject *remove_range(collection *c, range r) {
-    if (!visit(c->batch, r.count)) return DECLINED;
+    /* Each member leaves a tombstone in both indexes. */
+    if (!may_hold(c->batch, 2 * r.count) || !visit(c->batch, r.count)) return DECLINED;
     remove_and_save(c, r);
     return integer_reply(c->batch, (int64_t)r.count);
 }

@@ -188,6 +188,14 @@ static uint64_t excess_of(const stream *s, const trimming *t) {
     return in_whole_nodes(s, t, limit ? least(excess, limit) : excess);
 }
 
+/* Return whether the budget has room for a trim's tombstones, even after one more entry has been added. */
+static bool may_trim(const stream *s, const trimming *t) {
+    if (may_hold(s->c.batch, s->length + 1)) return true;
+    trimming exact = *t;
+    exact.is_approximate = false;
+    return may_hold(s->c.batch, excess_of(s, &exact) + 1);
+}
+
 /* Trim the stream and return the number of entries deleted. */
 static uint64_t trim(stream *s, const trimming *t) {
     uint64_t excess = excess_of(s, t);
@@ -204,6 +212,7 @@ COMMAND(xtrim) {
     trimming t;
     if (parse_trimming(args, count, &t) != count || !may_visit_one(b)) return DECLINED;
     stream s = open_stream(b, v);
+    if (!may_trim(&s, &t)) return DECLINED;
     uint64_t deleted = trim(&s, &t);
     save_stream(&s);
     return integer_reply(b, (int64_t)deleted);
@@ -229,6 +238,7 @@ COMMAND(xadd) {
     stream_id id;
     if (count - at < 3 || (count - at) % 2 == 0 || !new_id(&s, args[at], &id)) return DECLINED;
     if (s.entries_added == UINT64_MAX) return DECLINED; /* RESTORE can set this counter to any value. */
+    if (t.strategy && !may_trim(&s, &t)) return DECLINED;
     if (!v->type && !creates) return nil_reply(b);
 
     buffer *fields = begin_reply(b, '*', (uint64_t)(count - at - 1));

@@ -3,7 +3,7 @@
  * C accepts a single-segment EXEC if it implements all the commands and the slots of the watched keys are
  * unchanged.  If a command declines or the reply grows large, Python executes the remainder.  Python executes
  * every command of a transaction that might exceed the budget, that is, one that is long or contains a heavy
- * command (redraft/replica/state/rehearsal.py).
+ * command (redraft/replica/state/admission.py).
  */
 #include "requests.h"
 

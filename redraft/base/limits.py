@@ -148,6 +148,8 @@ REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB
 """The memory that a request may use even on a node that is full."""
 FREE_GROWTH_BYTES: Final = 4 * KIB
 """A command may store this many bytes more than its arguments contain without charging its budget."""
+WRITE_SLICE_BYTES: Final = 4 * MIB
+"""The memory for the members that a command loads at a time while it removes or shifts a long range."""
 SHORT_TRANSACTION_COMMANDS: Final = 32
 """A transaction of up to this many commands, all of them light, is admitted without a cost estimate."""
 

@@ -271,6 +271,8 @@ class Command:
 
     def key_positions(self, words: Sequence[bytes]) -> list[int]:
         """Return the positions of a request's keys, skipping key specifications that do not match."""
+        if len(self.key_specs) == 1:
+            return list(self.key_specs[0].positions(words) or ())
         command = self.resolve(words) if self.subcommands else self
         return [position for spec in command.key_specs for position in spec.positions(words) or ()]
 

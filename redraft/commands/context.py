@@ -21,7 +21,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.reply import double
 from redraft.commands.splitmix import SplitMix64
-from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget
+from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget, UnslicedBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 REPLY_BYTES_UNLIMITED: Final = 1 << 62
@@ -101,6 +101,7 @@ class Context:
         clock_offset_ms: int = 0,
         reply_bytes_max: int = REPLY_BYTES_UNLIMITED,
         memory_bytes_max: int = UNLIMITED,
+        buffers_writes: bool = True,
     ) -> None:
         """Prepare the context for one log entry or one batch of reads.
 
@@ -113,6 +114,7 @@ class Context:
         - `reply_bytes_max` limits the total size of the replies, not counting small replies.  Commands beyond
           the limit are not executed.
         - `memory_bytes_max` is the memory budget of each request.
+        - `buffers_writes` means that deleting a member needs memory, as on an overlay or a disk engine.
         """
         self.now_ms = now_ms
         self.write = write
@@ -128,8 +130,10 @@ class Context:
         self.usage: Usage | None = None
         """The node's LRU and LFU statistics.  None in log entries, where all replicas must reply alike."""
         self._entry_random = None
-        if version >= semantics.RELEASE_0_4:
-            self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max)
+        if version >= semantics.RELEASE_0_5:
+            self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
+        elif version >= semantics.RELEASE_0_4:
+            self.keyspace.budget = UnslicedBudget(REQUEST_STEPS_MAX, memory_bytes_max)
         else:
             is_limited = version >= semantics.RELEASE_0_2
             self.keyspace.budget = OlderBudget(REQUEST_STEPS_MAX if is_limited else UNLIMITED)

@@ -2,7 +2,7 @@
 
 A cost says how many steps of the request's budget (`redraft.storage.keyspace.budget`) each visited member
 uses.  It also estimates the command's memory, so that most transactions can be admitted without a trial run
-(`redraft.replica.state.rehearsal`).  An overestimate only wastes time, so the default is UNKNOWN.
+(`redraft.replica.state.admission`).  An overestimate only wastes time, so the default is UNKNOWN.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from redraft.commands.arguments import parse_integer
+from redraft.commands.semantics import RELEASE_0_5
 
 Estimate = Callable[[Sequence[bytes], float, bytes | None], float]
 """A function that returns an upper bound on the memory that a request handles, in bytes.
@@ -30,6 +31,14 @@ class Cost(NamedTuple):
     """Whether the command can store much more than its request contains, or processes every member byte."""
     is_light: bool = False
     """Whether a short transaction of only such commands may skip the memory estimate."""
+    visits: int = 0
+    """How often the command may visit each member of its keys, or 0 if its work follows from `estimate`."""
+    before_0_5: Cost | None = None
+    """The cost in entries of earlier releases, if it had another `estimate` or other `member_steps`."""
+
+    def at(self, version: int) -> Cost:
+        """Return the cost that applies to entries of a semantics version."""
+        return self.before_0_5 if self.before_0_5 and version < RELEASE_0_5 else self
 
 
 def passes(count: int) -> Estimate:
@@ -49,12 +58,19 @@ The command may also copy a key's record.
 """
 SEARCHES: Final = Cost(passes(1), builds=False, is_light=True)
 """The cost of a command that may search a whole value for a small result."""
-SEARCHES_IN_PYTHON: Final = SEARCHES._replace(member_steps=8)
+SHIFTS_ELEMENTS: Final = PLAIN._replace(visits=2, before_0_5=SEARCHES)
+"""The cost of a command that searches a list in slices, and may then shift its elements."""
+FINDS_ELEMENTS: Final = PLAIN._replace(visits=1, before_0_5=SEARCHES._replace(member_steps=8))
 REPEATS: Final = Cost(lambda words, size, _record: len(words) * size, builds=False)
 """The cost of a command that may return a stored value once per argument."""
 COPIES: Final = Cost(passes(3))
-COMBINES: Final = Cost(passes(3), member_steps=4)
-SORTS: Final = Cost(passes(4), member_steps=16)
-MEASURES: Final = Cost(passes(16), member_steps=64)
+COMBINES: Final = Cost(passes(3), member_steps=4, visits=1)
+SORTS: Final = Cost(passes(4), member_steps=16, visits=1)
+MEASURES: Final = Cost(passes(4), member_steps=8, visits=6, before_0_5=Cost(passes(16), member_steps=64))
 """The cost of a geospatial command, which computes a distance for each member that it visits."""
 UNKNOWN: Final = Cost(lambda _words, _size, _record: inf, member_steps=16)
+
+
+def estimated_since_0_5(estimate: Estimate, visits: int = 0) -> Cost:
+    """Return the cost of a command that was UNKNOWN in release 0.4."""
+    return UNKNOWN._replace(estimate=estimate, visits=visits, before_0_5=UNKNOWN)

@@ -334,6 +334,7 @@ class Applier:
             write=True,
             deny_oom=header.deny_oom,
             memory_bytes_max=header.memory_bytes_max,
+            buffers_writes=header.on_disk,
             version=self.semantics,
             clock_offset_ms=self.clock_offset_ms,
         )

@@ -25,6 +25,7 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
 from redraft.replica.group_clock import STEP_MS, GroupClock
 from redraft.replica.request_batch import (
+    PAYLOAD_BATCHES_MAX,
     decode_batches,
     decode_evicted,
     decode_header,
@@ -430,7 +431,11 @@ class Replica:
         batches = self.batches
         taken: list[bytes] = []
         size = 0
-        while batches and (not taken or size + len(batches[0]) <= bytes_max):
+        while (
+            batches
+            and (not taken or size + len(batches[0]) <= bytes_max)
+            and len(taken) < PAYLOAD_BATCHES_MAX
+        ):
             batch = batches.popleft()
             taken.append(batch)
             size += len(batch)
@@ -440,8 +445,9 @@ class Replica:
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
         if version < semantics.RELEASE_0_2:
             reserved = ()
+        seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
         payload = encode_payload(
-            clock_ms, self._random_seed(), deny_oom, taken, version, settings, reserved, request_memory
+            clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk
         )
         self.raft.propose(_BATCHES, payload)
 

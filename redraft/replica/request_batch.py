@@ -1,6 +1,6 @@
 """The binary formats of request batches and of the log entries that carry them.
 
-    payload  = version u8, flags u8, batches u16, clock_ms u64, seed u64, { length u32, batch }
+    payload  = version u8, flags u8, batches | ON_DISK u16, clock_ms u64, seed u64, { length u32, batch }
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
     expire   = version u8, flags u8, 0 u16, clock_ms u64, keys u64: the most to remove, or 0 for 1000
@@ -63,6 +63,10 @@ Since release 0.4, the upper five bits of a payload's flags are a 1-based index 
 limit.
 """
 
+ON_DISK: Final = 1 << 15
+"""Since release 0.5, the bit beside a payload's count of batches that marks a leader with a disk engine."""
+PAYLOAD_BATCHES_MAX: Final = ON_DISK - 1
+
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")
 
@@ -92,6 +96,7 @@ class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     memory_bytes_max: int = UNLIMITED
     settings: EntrySettings = DEFAULT_SETTINGS
     reserved: Sequence[WaitCondition] = ()
+    on_disk: bool = False
 
 
 def encode_batch(
@@ -149,6 +154,7 @@ def encode_payload(
     settings: EntrySettings = DEFAULT_SETTINGS,
     reserved: Sequence[WaitCondition] = (),
     memory_bytes_max: int = 0,
+    on_disk: bool = False,
 ) -> bytes:
     """Encode an entry's payload.  `memory_bytes_max` is rounded down to a level, and 0 means no limit."""
     has_settings = (
@@ -157,7 +163,8 @@ def encode_payload(
     flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
     if version >= semantics.RELEASE_0_4:
         flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
-    pieces = [PAYLOAD_HEADER.pack(version, flags, len(batches), clock_ms, seed)]
+    count = len(batches) | ON_DISK * (on_disk and version >= semantics.RELEASE_0_5)
+    pieces = [PAYLOAD_HEADER.pack(version, flags, count, clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
@@ -194,8 +201,10 @@ def decode_header(payload: bytes) -> PayloadHeader:
     reserved: Sequence[WaitCondition] = ()
     if flags & FLAG_RESERVED:
         reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
+    on_disk = batch_count >= ON_DISK and version >= semantics.RELEASE_0_5
+    batch_count -= ON_DISK * on_disk
     return PayloadHeader(
-        version, flags & FLAG_DENY_OOM != 0, batch_count, clock_ms, seed, memory, settings, reserved
+        version, flags & FLAG_DENY_OOM != 0, batch_count, clock_ms, seed, memory, settings, reserved, on_disk
     )
 
 

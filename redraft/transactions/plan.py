@@ -57,13 +57,19 @@ _PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
 class ClientCommand:
     """A client's parsed command, with its command table row and the RESP version of its reply."""
 
-    __slots__ = ("proto", "request", "row", "words")
+    __slots__ = ("_words", "proto", "request", "row")
 
     def __init__(self, request: bytes, proto: int) -> None:
         self.request = request
         self.proto = proto
-        self.words = split_request(request)
-        self.row: Command = COMMANDS_BY_NAME[self.words[0].lower()]
+        self.row: Command = COMMANDS_BY_NAME[split_request(request)[0].lower()]
+        self._words: list[bytes] = []
+
+    @property
+    def words(self) -> list[bytes]:
+        """The command's arguments, which are kept only once needed, because they copy the request."""
+        self._words = self._words or split_request(self.request)
+        return self._words
 
     @property
     def keys(self) -> list[bytes]:

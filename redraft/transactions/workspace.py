@@ -238,7 +238,7 @@ class Workspace:
         ctx.proto, ctx.in_script, budget = proto, in_script, keyspace.budget
         # Other clients are served between a workspace's commands, so each command gets a full work budget.
         budget.steps_left, budget.member_steps = REQUEST_STEPS_MAX, command.cost.member_steps
-        budget.counts_bytes = True
+        budget.counts_bytes, budget.is_final = True, False
         assert command.handler is not None
         try:
             reply = (

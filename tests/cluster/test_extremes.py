@@ -48,6 +48,16 @@ def test_a_transaction_beyond_the_budget_leaves_nothing(client, other):
     assert (client.incr(other), client.execute_command("BF.CARD", "{a}f")) == (1, 0)
 
 
+@pytest.mark.parametrize("tag", ["{a}", ""], ids=["one group", "three groups"])
+def test_a_node_that_holds_much_accepts_a_large_transaction(client, tag):
+    for _ in range(130):
+        client.rpush("log", *[b"x" * 1000] * 1000)
+    pipeline = client.pipeline()
+    for number in range(2500):
+        pipeline.set(f"{tag}page:{number}", b"v" * 10_000)
+    assert pipeline.execute() == [True] * 2500
+
+
 def test_many_commands_on_all_keys_fit_into_one_transaction(client):
     pipeline = client.pipeline()
     for _ in range(1500):

@@ -2,83 +2,33 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from redraft.base.limits import MIB, REQUEST_MEMORY_BYTES_MIN
-from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction
 from redraft.commands.rdb.payload import SparseString, add_footer
 from redraft.commands.reply import POSTPONED
-from redraft.raft.entry import Entry, EntryKind
-from redraft.replica.apply import Applier
-from redraft.replica.request_batch import decode_header, encode_batch, encode_payload, mark
-from redraft.replica.state import rehearsal
-from redraft.storage.engine.hash_engine import HashEngine
+from redraft.replica.request_batch import decode_header, encode_payload
+from redraft.replica.state import admission, rehearsal
 from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.budget import EXCEEDED
-from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.slots import SLOTS
-from tests.support.storage.python_engines import PythonHashEngine
+from tests.support.campaign import seeds
+from tests.support.commands.budgeted import Replicas, multi, numbers
+from tests.support.storage.twins import Commands
 
 FILTER = "BF.RESERVE f 0.001 1000000000"
-
-
-class Replicas:
-    """Two replicas, one with the engine in C, whose replies and counts must agree."""
-
-    def __init__(self) -> None:
-        self.appliers = [
-            Applier(Keyspace(new(), range(SLOTS)), None) for new in (HashEngine, PythonHashEngine)
-        ]
-        self.version = semantics.NEWEST
-
-    def apply(self, *requests: str | bytes) -> list[bytes]:
-        index = self.appliers[0].applied_index + 1
-        data = b"".join(each if isinstance(each, bytes) else request(each) for each in requests)
-        batch = encode_batch(1, 1, index, index, True, [mark(len(requests), 2)], [data])
-        payload = encode_payload(
-            1000, 7, False, [batch], self.version, memory_bytes_max=REQUEST_MEMORY_BYTES_MIN
-        )
-        entry = Entry(index=index, term=1, kind=EntryKind.BATCHES, data=payload)
-        one, other = (
-            (
-                list(map(whole, each.apply_entries([entry])[0].replies)),
-                each.keyspace.counts,
-                each.keyspace.budget.steps_left,
-            )
-            for each in self.appliers
-        )
-        assert one == other
-        return one[0]
-
-    def assert_discards(self, *lines: str) -> None:
-        before = self.appliers[0].keyspace.counts
-        (reply,) = self.apply(multi("SET first 1", *lines, "SET last 1"))
-        assert reply.startswith(b"-EXECABORT"), reply[:100]
-        assert EXCEEDED in reply
-        assert self.appliers[0].keyspace.counts == before
-
-
-def request(line: str) -> bytes:
-    return encode_request(line.encode().split())
-
-
-def multi(*lines: str) -> bytes:
-    return encode_request(transaction.encode_exec([(len(lines), 2, b"".join(map(request, lines)))], ()))
-
-
-def numbers(count: int, first: int = 0) -> str:
-    return " ".join(map(str, range(first, first + count)))
 
 
 def adds(count: int) -> list[str]:
     return [f"BF.MADD f {numbers(200, 200 * nth)}" for nth in range(count)]
 
 
-@pytest.fixture
-def replicas() -> Replicas:
-    return Replicas()
+@pytest.fixture(params=[semantics.RELEASE_0_4, semantics.NEWEST])
+def replicas(request) -> Replicas:
+    return Replicas(version=request.param)
 
 
 @pytest.mark.parametrize(("before", "lines"), [
@@ -186,7 +136,7 @@ def test_a_rehearsal_leaves_no_trace(replicas):
     ["ZADD a 1 x", "ZUNIONSTORE c 2 a b", "EXPIRE c 5"],
 ], ids=["jobs", "json", "bloom", "union"])  # fmt: skip
 def test_everyday_transactions_are_not_rehearsed(replicas, monkeypatch, lines):
-    monkeypatch.delattr(rehearsal, "_rehearse")
+    monkeypatch.delattr(admission, "rehearse")
     assert replicas.apply(multi(*lines))[0].startswith(b"*%d\r\n" % len(lines))
 
 
@@ -200,10 +150,67 @@ def test_an_entry_carries_the_leaders_memory_limit(given, stored):
     (f"RPUSH k {numbers(1000)}", "LPOS k none"),
     ("GEOADD k" + "".join(f" 1 1 {n}" for n in range(100)), "GEORADIUS k 1 1 1 km COUNT 1"),
 ], ids=["lpos", "geo"])  # fmt: skip
-def test_searches_in_python_take_more_steps_for_each_member(replicas, monkeypatch, before, line):
+def test_searches_take_more_steps_only_in_entries_of_release_0_4(monkeypatch, before, line):
+    replicas = Replicas(version=semantics.RELEASE_0_4)
     monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 200_000)
     monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
-    monkeypatch.setattr(rehearsal, "ESTIMATED_BYTES_MAX", 4 * 200_000)
+    monkeypatch.setattr(admission, "REQUEST_STEPS_MAX", 200_000)
     replicas.apply(before)
     replicas.assert_discards(*[line] * 100)
     assert EXCEEDED not in replicas.apply(multi(line, line))[0]
+    replicas.version = semantics.NEWEST
+    assert EXCEEDED not in replicas.apply(multi(*[line] * 100))[0]
+
+
+@pytest.mark.parametrize("lines", [
+    ["LREM queue 0 #"], ["LPOS queue #"], ["LINSERT queue BEFORE 9 #"],
+    ["LMOVE queue busy LEFT LEFT", "LREM busy 1 #"], ["SUNIONSTORE both set other", "SCARD both"],
+    ["SORT set LIMIT 0 9"], ["BITFIELD bits INCRBY u8 ## 1"], ["FLUSHDB", "SET a #"],
+], ids=lambda lines: lines[0].split()[0])  # fmt: skip
+def test_a_long_transaction_on_large_values_is_executed_only_once(monkeypatch, lines):
+    replicas = Replicas()
+    replicas.apply(f"RPUSH queue {numbers(5000)}", f"SADD set {numbers(1000)}")
+    monkeypatch.delattr(admission, "rehearse")
+    all_lines = [str(nth).join(line.rsplit("#", 1)) for nth in range(50) for line in lines]
+    (reply,) = replicas.apply(multi(*all_lines))
+    assert reply.startswith(b"*%d\r\n" % len(all_lines))
+    assert b"-ERR" not in reply
+
+
+def test_a_rehearsal_runs_its_commands_in_c(monkeypatch):
+    replicas = Replicas()
+    del replicas.appliers[1:]
+    replicas.apply(f"RPUSH queue {numbers(5000)}")
+    opened = []
+    monkeypatch.setattr("redraft.commands.lists.list_commands.find_list", lambda *each: opened.append(each))
+    assert replicas.apply(multi("PFMERGE a b", "LREM queue 0 9")) == [b"*2\r\n+OK\r\n:1\r\n"]
+    assert not opened
+
+
+@pytest.mark.parametrize("seed", seeds(8, 400))
+def test_a_rehearsal_measures_the_same_with_and_without_c(monkeypatch, seed):
+    """Otherwise one replica could refuse a transaction that another executes."""
+    sizes, end_command = [], rehearsal._Footprint.end_command
+
+    def measure(footprint, row, keys):
+        records, keyspace = end_command(footprint, row, keys), footprint._keyspace
+        sizes[-1].append(
+            (row.name, footprint.size, keyspace.budget.steps_left, keyspace.engine.source.record_bytes)
+        )
+        return records
+
+    def rehearse(ctx, requests, execute):
+        sizes.append([])
+        with monkeypatch.context() as patch:
+            if not ctx.keyspace.engine.in_c:
+                patch.setattr(rehearsal, "NATIVE", None)
+            rehearsal.rehearse(ctx, requests, execute)
+
+    monkeypatch.setattr(rehearsal._Footprint, "end_command", measure)
+    monkeypatch.setattr(admission, "admit", rehearse)
+    replicas, commands = Replicas(), Commands(Random(seed))
+    for _ in range(10):
+        requests = b"".join(commands.request(write=True) for _ in range(40))
+        replicas.apply(encode_request(transaction.encode_exec([(40, 2, requests)], ())))
+    assert len(sizes) == 20
+    assert sizes[::2] == sizes[1::2]

@@ -17,6 +17,7 @@ import pytest
 from tests.support.commands.executors import set_native_limits
 
 SCALED_DOWN: dict[str, dict[str, object]] = {
+    "accel.sorted_sets": {"NATIVE_MIN": 2},
     "base.limits": {
         "APPLY_SLICE_BYTES": 100, "BATCH_REPLIES_BYTES_MAX": 60, "BUNDLE_BYTES": 100,
         "CLIENT_SEND_REPLIES": 2, "ENTRY_REPLIES_BYTES_MAX": 60, "EXPIRE_FIELDS_PER_COMMAND": 1,
@@ -26,6 +27,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
         "PIPELINE_COMMANDS_MAX": 7, "CLIENT_READ_BYTES": 250, "CLIENT_BULK_READ_BYTES": 300,
         "REPLIES_BYTES_MAX": 40, "REPLIES_BYTES_PER_TURN": 40, "SCRIPT_BATCH_BYTES": 20, "SLICES_PER_TURN": 1,
         "SLICE_BYTES": 30, "SLICE_KEYS": 1, "SLICE_MEMBERS": 2, "SMALL_REPLY_BYTES": 10, "UNCOPIED_BYTES": 20,
+        "WRITE_SLICE_BYTES": 300,
     },
     "base.long_reply": {"JOINED_BYTES": 20},
     "commands.collections.collection": {"TOGETHER_MIN": 2},

@@ -2,7 +2,7 @@
 
 A command opens a collection, reads and writes members, and saves it once.  After a change, the command must
 either save or fail.  Saving an empty collection deletes its key.  Every write is recorded in the keyspace's
-journal, so that it can be undone.
+journal, so that it can be undone.  Only a command that works in slices gives that up, to bound its memory.
 
 A small hash, list, set or sorted set is *packed*: all its members are in the body of the key's record, and
 the methods that access members by name do not apply.  The subclass edits the body with `splice` and `pack`,
@@ -17,21 +17,21 @@ from __future__ import annotations
 
 import struct
 from binascii import crc32
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import compress
 from operator import is_not
 from typing import ClassVar, Final, Self, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
-from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS
+from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS, WRITE_SLICE_BYTES
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.collections.packed import EMPTY_BODIES
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
-from redraft.storage.engine.interface import MemberMap
+from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     HEADER_BYTES,
@@ -58,6 +58,9 @@ TOGETHER_MIN: Final = 32
 DECODED_PER_SEARCH: Final = 4
 """One search of a packed collection costs about as much as decoding this many members."""
 
+Columns = tuple[list[bytes], list[bytes]]
+"""The names of some members, and their values."""
+
 _pack_hash: Final = struct.Struct(">I").pack
 
 
@@ -69,6 +72,12 @@ def hashed_name(name: bytes) -> bytes:
 def deleted_members(members: ChangedMembers, name_at: int = NAME_HASH_BYTES) -> list[bytes]:
     """Return the deleted members among the changed ones, without the hash prefix of their stored names."""
     return [name[name_at:] for name, value in members.items() if value is None]
+
+
+def slice_size_of(record: bytes) -> int:
+    """Return how many average members of a collection fit in WRITE_SLICE_BYTES once they are loaded."""
+    count, size = collection_size(record)
+    return max(1, WRITE_SLICE_BYTES // (LOADED_MEMBER_BYTES + 2 * (size // (count or 1))))
 
 
 class Collection:
@@ -96,6 +105,8 @@ class Collection:
     """The exclusive upper bound of the hashed member names, or None if no other entries follow them."""
     name_at: ClassVar[int] = NAME_HASH_BYTES
     """The offset of the member itself in its stored name, after the prefix and the hash."""
+    ordered_from: ClassVar[bytes] = b""
+    """The first name that can be part of a range.  Earlier names are derived from these by `indexed`."""
     variants: ClassVar[Mapping[int, type[Collection]]] = {}
     """Maps the type letters of a data type's alternative record formats to their subclasses."""
 
@@ -256,7 +267,7 @@ class Collection:
         self.packed = packed_header(letter, count) + entries
 
     def unpack(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Convert a packed collection so that the engine stores each member separately."""
+        """Replace all members with new ones that the engine stores separately, under a new collection id."""
         keyspace, record = self._keyspace, self._record
         self.packed = b""
         self.size = self._bytes = 0
@@ -378,6 +389,53 @@ class Collection:
         values = self.members.get_many(distinct)
         existing = list(map(partial(is_not, None), values))
         return list(compress(distinct, existing)), cast("list[bytes]", list(compress(values, existing)))
+
+    # ---- long ranges ----
+
+    @property
+    def slice_size(self) -> int:
+        """The number of members that a command loads at a time while it removes or shifts a range."""
+        if self.packed or self._record is None or not self.budget.allows_slices:
+            return self.size + 1
+        return slice_size_of(self._record)
+
+    def slices(self, low: bytes, high: bytes | None) -> Iterator[Columns]:
+        """Yield the members in [low, high) for the caller to delete, committing after each full slice."""
+        limit = self.slice_size
+        while True:
+            names, values = self.members.columns(low, high, limit=limit)
+            yield names, values
+            if len(names) < limit:
+                return
+            self._keyspace.commit_members()
+            low = names[-1] + b"\0"
+
+    def indexed(self, columns: Columns) -> Columns:
+        """Return members of a range together with their entries in the data type's other index, if any."""
+        return columns
+
+    def delete_ranges(self, ranges: Sequence[Bounds], count: int, name_bytes: int = 0) -> None:
+        """Delete ascending ranges, which have `count` members with their index entries, in slices.
+
+        If their tombstones would not fit the budget, the other members are copied instead.  `name_bytes` is
+        the average length of a name, which matters only if the names contain the data.
+        """
+        if count <= self.slice_size or self.budget.can_buffer(count * (LOADED_MEMBER_BYTES + name_bytes)):
+            for bounds in ranges:
+                for columns in self.slices(*bounds):
+                    self.delete_many(*self.indexed(columns))
+            return
+        self.budget.buffer((self.size - count) * self.loaded_bytes)
+        starts = [self.ordered_from, *(high for _, high in ranges)]
+        ends = [*(low for low, _ in ranges), None]
+        kept = [
+            self.indexed(self.members.columns(low, high))
+            for low, high in zip(starts, ends, strict=True)
+            if low is not None
+        ]
+        self.unpack(
+            [name for names, _ in kept for name in names], [each for _, values in kept for each in values]
+        )
 
     # ---- the key ----
 

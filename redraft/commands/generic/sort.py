@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import chain
+from math import inf
 from typing import Any, Final, cast
 
 from msgspec import Struct, field
@@ -20,6 +21,7 @@ from redraft.base.databases import database_of, has_prefix, prefix_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
+from redraft.commands.costs import estimated_since_0_5
 from redraft.commands.errors import SLOT_LOCKED, SYNTAX, WRONG_TYPE
 from redraft.commands.hashes.fields import field_of
 from redraft.commands.lists.elements import Elements, open_list
@@ -156,6 +158,14 @@ def _elements(ctx: Context, key: bytes, value_type: int) -> list[bytes]:
         return [name[member_at:] for name in names]
     zset = sorted_set.open_(ctx, key)
     return sorted_set.members_of(zset.rows(0, zset.member_count))
+
+
+def _estimate(words: Sequence[bytes], size: float, _record: bytes | None) -> float:
+    """Bound the memory of a SORT, which is impossible if it looks up other values."""
+    return inf if any(word.lower() in {b"by", b"get"} for word in words[2:]) else 4 * size
+
+
+COST: Final = estimated_since_0_5(_estimate, visits=1)
 
 
 def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]:

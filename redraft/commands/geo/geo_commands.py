@@ -42,6 +42,11 @@ from redraft.commands.sorted_sets.sorted_set import (
 )
 from redraft.commands.sorted_sets.sorted_set_commands import add, parse_add_options
 
+POLYGON_STEPS: Final = 64
+"""The budget steps for each position that is tested against a polygon, which is done in Python."""
+MATCH_STEPS: Final = 56
+"""The additional steps for each match in a circle or box that is stored, or described in the reply."""
+
 _UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _BAD_UNIT: Final = b"ERR unsupported unit provided. please use M, KM, FT, MI"
 _MISSING_MEMBER: Final = b"ERR could not decode requested zset member"
@@ -203,6 +208,7 @@ def _find_matches(ctx: Context, found: SortedSet | None, search: GeoSearch) -> M
         return Matches([], [], [])
     newer = ctx.semantics >= semantics.RELEASE_0_2
     if search.polygon is not None:
+        ctx.keyspace.budget.member_steps = POLYGON_STEPS
         matches = _search_cells(found, search, search.polygon.cells(), search.polygon.distances)
     else:
         assert search.longitude is not None
@@ -260,6 +266,12 @@ def _matches_reply(ctx: Context, search: GeoSearch, matches: Matches) -> bytes:
 def _execute_search(ctx: Context, key: bytes, search: GeoSearch) -> bytes:
     """Run a geospatial search, and either reply with the matches or store them."""
     matches = _find_matches(ctx, find(ctx, key), search)
+    if (
+        ctx.semantics >= semantics.RELEASE_0_5
+        and search.polygon is None
+        and (search.shows or search.store is not None)
+    ):
+        ctx.keyspace.budget.spend(len(matches.names) * MATCH_STEPS)
     if search.store is None:
         return _matches_reply(ctx, search, matches)
     scores = (

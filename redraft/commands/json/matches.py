@@ -22,7 +22,7 @@ from redraft.commands.json.document import Change, Document
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import ARRAYS, OBJECTS, Location, Value, Work
 from redraft.commands.reply import NIL, array
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_5
 
 ROOT: Final = b"."
 """The path that a JSON command uses if the client gives none."""
@@ -64,8 +64,11 @@ WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3))
 """The cost of JSON commands that have value arguments, which must not be mistaken for paths."""
 
 
-def metered(handler: MeteredHandler) -> Handler:
-    """Wrap a JSON handler to limit its work, and to charge that work to the request's budget."""
+def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:
+    """Wrap a JSON handler to limit its work, and to charge that work to the request's budget.
+
+    A command that only removes data must work on a full node, so only the limits of JSON bound its memory.
+    """
 
     def execute(ctx: Context, args: list[bytes]) -> bytes:
         budget = ctx.keyspace.budget
@@ -73,7 +76,7 @@ def metered(handler: MeteredHandler) -> Handler:
         if ctx.semantics < RELEASE_0_4:
             steps = min(steps, budget.steps_left)
         budget.spend(1)  # Fail before starting if the request has already used up its budget.
-        work = Work(steps, budget)
+        work = Work(steps, None if only_removes and ctx.semantics >= RELEASE_0_5 else budget)
         try:
             return handler(ctx, args, work)
         finally:

@@ -23,8 +23,9 @@ from redraft.commands.semantics import RELEASE_0_3
 _BY_PATH = "O(N) where N is the size of the values that the path visits"
 
 
-def _row(name: str, arity: int, *, run: MeteredHandler, **fields: Any) -> Command:
-    return make_command(name, arity, group="json", semantics=RELEASE_0_3, handler=metered(run), **fields)
+def _row(name: str, arity: int, *, run: MeteredHandler, only_removes: bool = False, **fields: Any) -> Command:
+    handler = metered(run, only_removes=only_removes)
+    return make_command(name, arity, group="json", semantics=RELEASE_0_3, handler=handler, **fields)
 
 
 _json = partial(_row, complexity=_BY_PATH, since="1.0.0", cost=COST, check_lengths=check_lengths)
@@ -69,16 +70,16 @@ _COMMANDS = (
     ),
     _write(
         "json.del", -2, key_flags="RW delete", summary="Deletes JSON values", usage="key [path]",
-        run=write_commands.delete,
+        run=write_commands.delete, only_removes=True,
     ),
     _write(
         "json.forget", -2, key_flags="RW delete", summary="Deletes JSON values, like JSON.DEL",
-        usage="key [path]", run=write_commands.delete, event=b"json.del",
+        usage="key [path]", run=write_commands.delete, event=b"json.del", only_removes=True,
     ),
     _write(
         "json.clear", -2, key_flags="RW delete", since="2.0.0",
         summary="Empties JSON objects and arrays, and sets numbers to 0", usage="key [path]",
-        run=write_commands.clear,
+        run=write_commands.clear, only_removes=True,
     ),
     _read(
         "json.type", -2, summary="Returns the types of JSON values", usage="key [path]",
@@ -130,7 +131,7 @@ _COMMANDS = (
     ),
     _write(
         "json.arrtrim", 5, key_flags="RW delete", summary="Trims JSON arrays to a range",
-        usage="key path start stop", run=array_commands.arrtrim,
+        usage="key path start stop", run=array_commands.arrtrim, only_removes=True,
     ),
     _read(
         "json.objkeys", -2, summary="Returns the keys of JSON objects", usage="key [path]",

@@ -11,8 +11,7 @@ moves the elements on the shorter side.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
-from itertools import compress
+from collections.abc import Callable, Iterator
 from typing import Final, cast
 
 from redraft.accel.packed_search import entry_offset
@@ -90,11 +89,21 @@ class Elements(Collection):
     def values(self, start: int, stop: int) -> list[bytes]:
         """Return the elements from `start` up to, but not including, `stop`; they must exist."""
         self.visit(stop - start)
+        return self._read(start, stop)
+
+    def _read(self, start: int, stop: int) -> list[bytes]:
         if self.packed:
             return unpack_strings(self.packed, start, stop - start)
         if stop - start > READ_BATCH_SIZE:
             return self.members.columns(*self.names_between(start, stop))[1]
         return cast("list[bytes]", self.members.get_many(self._names(start, stop)))
+
+    def _read_slices(self, start: int, stop: int, *, backwards: bool) -> Iterator[tuple[int, list[bytes]]]:
+        """Charge for the elements in [start, stop), and yield each slice's first index and elements."""
+        starts = range(start, stop, self.slice_size)
+        self.visit(stop - start, at_once=len(starts) == 1)
+        for first in reversed(starts) if backwards else starts:
+            yield first, self._read(first, min(first + starts.step, stop))
 
     def names_between(self, start: int, stop: int) -> tuple[bytes, bytes]:
         """Return the member names that bound the list indexes [start, stop)."""
@@ -110,10 +119,10 @@ class Elements(Collection):
         for done in range(0, end, READ_BATCH_SIZE):
             count = min(READ_BATCH_SIZE, end - done)
             start = size - done - count if backwards else done
-            values = self.values(start, start + count)
-            if value in values:
-                indexes = [start + at for at, each in enumerate(values) if each == value]
-                yield from reversed(indexes) if backwards else indexes
+            for first, values in self._read_slices(start, start + count, backwards=backwards):
+                if value in values:
+                    indexes = [first + at for at, each in enumerate(values) if each == value]
+                    yield from reversed(indexes) if backwards else indexes
 
     # ---- both ends ----
 
@@ -178,9 +187,13 @@ class Elements(Collection):
         """Remove all elements except those from `start` up to, but not including, `stop`."""
         if start == stop:
             self.clear()
-            return
-        self._remove(self.values(stop, self.size), left=False)
-        self._remove(self.values(0, start), left=True)
+        elif (count := self.size - (stop - start)) <= self.slice_size:
+            self._remove(self.values(stop, self.size), left=False)
+            self._remove(self.values(0, start), left=True)
+        else:
+            self.visit(count, at_once=False)
+            self.delete_ranges([self.names_between(0, start), self.names_between(stop, self.size)], count)
+            self.head += start
 
     # ---- the middle ----
 
@@ -194,30 +207,55 @@ class Elements(Collection):
         """Insert an element before the one at an index, or at the end."""
         if self.packed and self._stays_packed(1, len(value)):
             self._replace_packed(index, index, [value])
-        elif index < self.size - index:
-            before = self.values(0, index)
-            self._replace_end(before, [*before, value], left=True)
+            return
+        if index < self.size - index:
+            self._shift(0, index, to=-1, backwards=False)
+            self.head -= 1
         else:
-            after = self.values(index, self.size)
-            self._replace_end(after, [value, *after], left=False)
+            self._shift(index, self.size, to=self.size + 1, backwards=True)
+        self.put_new(_name(self.head + index), value)
 
-    def delete_at(self, indexes: list[int]) -> None:
-        """Remove the elements at some indexes, given in ascending order."""
-        left = indexes[-1] + 1 < self.size - indexes[0]
-        start, stop = (0, indexes[-1] + 1) if left else (indexes[0], self.size)
-        values = self.values(start, stop)
-        kept = bytearray(b"\1") * len(values)
-        for index in indexes:
-            kept[index - start] = 0
+    def delete_equal(self, value: bytes, low: int, high: int) -> None:
+        """Remove the elements that equal `value` from index `low` to index `high`, which both do."""
+
+        def kept(first: int, values: list[bytes]) -> list[bytes]:
+            begin, end = max(0, low - first), max(0, high + 1 - first)
+            return values[:begin] + [each for each in values[begin:end] if each != value] + values[end:]
+
+        size, left = self.size, high + 1 < self.size - low
+        start, stop = (0, high + 1) if left else (low, size)
         if self.packed:
-            self._replace_packed(start, stop, list(compress(values, kept)))
+            self._replace_packed(start, stop, kept(start, self.values(start, stop)))
+        elif left:
+            self._shift(start, stop, to=stop, backwards=True, kept=kept)
+            self.head += size - self.size
         else:
-            self._replace_end(values, list(compress(values, kept)), left=left)
+            self._shift(start, stop, to=start, backwards=False, kept=kept)
 
-    def _replace_end(self, old: list[bytes], new: list[bytes], *, left: bool) -> None:
-        """Replace the elements `old` at one end of the list with `new`.  Both are in list order."""
-        self._remove(old, left=left)
-        self.push(new[::-1] if left else new, left=left)
+    def _shift(
+        self,
+        start: int,
+        stop: int,
+        *,
+        to: int,
+        backwards: bool,
+        kept: Callable[[int, list[bytes]], list[bytes]] = lambda _first, values: values,
+    ) -> None:
+        """Move the elements in [start, stop) so that they begin at index `to`, or end there if `backwards`.
+
+        `kept` selects the elements of a slice that stay in the list.
+        """
+        is_sliced = stop - start > self.slice_size
+        if is_sliced:
+            self.budget.buffer((stop - start) * self.loaded_bytes)
+        for first, old in self._read_slices(start, stop, backwards=backwards):
+            new = kept(first, old)
+            begin = to - len(new) if backwards else to
+            self.delete_many(self._names(first, first + len(old)), old)
+            self.put_new_many(self._names(begin, begin + len(new)), new)
+            to = begin if backwards else begin + len(new)
+            if is_sliced:
+                self._keyspace.commit_members()
 
     # ---- packed ----
 

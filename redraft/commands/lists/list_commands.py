@@ -219,11 +219,13 @@ def lrem(ctx: Context, args: list[bytes]) -> bytes:
     if elements is None:
         return ZERO
     matches = elements.matches(args[3], backwards=count < 0)
-    indexes = sorted(islice(matches, min(abs(count) or elements.size, elements.size)))
-    if indexes:
-        elements.delete_at(indexes)
+    found, low, high = 0, elements.size, 0
+    for index in islice(matches, min(abs(count) or elements.size, elements.size)):
+        found, low, high = found + 1, min(low, index), max(high, index)
+    if found:
+        elements.delete_equal(args[3], low, high)
         elements.save()
-    return integer(len(indexes))
+    return integer(found)
 
 
 def ltrim(ctx: Context, args: list[bytes]) -> bytes:

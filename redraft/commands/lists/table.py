@@ -119,7 +119,7 @@ _COMMANDS = (
         "lpos", -3, "readonly", ONE_KEY, "RO access",
         since="6.0.6", summary="Returns the indexes of matching elements of a list",
         usage="key element [RANK rank] [COUNT num-matches] [MAXLEN len]", complexity=_BY_SIZE,
-        handler=list_commands.lpos, cost=costs.SEARCHES_IN_PYTHON,
+        handler=list_commands.lpos, cost=costs.FINDS_ELEMENTS,
     ),
     _list(
         "lset", 4, "write denyoom", ONE_KEY, "RW update",
@@ -130,12 +130,12 @@ _COMMANDS = (
         "linsert", 5, "write denyoom", ONE_KEY, "RW insert",
         since="2.2.0", summary="Inserts an element before or after another element of a list",
         usage="key <BEFORE|AFTER> pivot element", complexity=_BY_SIZE, handler=list_commands.linsert,
-        verbatim=True, cost=costs.SEARCHES,
+        verbatim=True, cost=costs.SHIFTS_ELEMENTS,
     ),
     _list(
         "lrem", 4, "write", ONE_KEY, "RW delete",
         since="1.0.0", summary="Removes elements that equal a value from a list", usage="key count element",
-        complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SEARCHES,
+        complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SHIFTS_ELEMENTS,
     ),
     _list(
         "ltrim", 4, "write", ONE_KEY, "RW delete",

@@ -122,9 +122,11 @@ def _locate(zset: SortedSet, request: RangeRequest) -> tuple[Bounds | None, int,
 
 def _rows(zset: SortedSet | None, request: RangeRequest) -> Rows:
     """Return the score index entries in the requested range."""
-    if zset is None:
-        return _NO_ROWS
-    bounds, offset, limit = _locate(zset, request)
+    return _NO_ROWS if zset is None else _rows_at(zset, request, *_locate(zset, request))
+
+
+def _rows_at(zset: SortedSet, request: RangeRequest, bounds: Bounds | None, offset: int, limit: int) -> Rows:
+    """Return the score index entries at the place that `_locate` has found."""
     if bounds is None:
         names, values = _scan(zset, request.bounds, reverse=request.reverse)
         return names[offset : offset + limit], values[offset : offset + limit]
@@ -294,6 +296,13 @@ def zremrange(ctx: Context, args: list[bytes], by: RangeType) -> bytes:
     zset = find(ctx, args[1])
     if zset is None:
         return ZERO
-    rows = _rows(zset, request)
+    bounds, offset, limit = _locate(zset, request)
+    if bounds is not None and limit > zset.slice_size:
+        count = limit if by is RangeType.RANK else zset.count_between(*bounds)
+        if count > zset.slice_size:
+            names = zset.bounds_of_ranks(offset, offset + count) if by is RangeType.RANK else bounds
+            zset.remove_long_range(names, count)
+            return integer(count)
+    rows = _rows_at(zset, request, bounds, offset, limit)
     zset.remove_rows(rows)
     return integer(len(rows[0]))

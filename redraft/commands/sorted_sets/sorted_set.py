@@ -39,6 +39,7 @@ from redraft.commands.sorted_sets.scores import (
     unpack,
     unpack_many,
 )
+from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.value_record import PACKED_ZSET, ZSET, collection_of
 
 MEMBER_PREFIX: Final = b"m"
@@ -83,6 +84,7 @@ class SortedSet(Collection):
     prefix = MEMBER_PREFIX
     end = SCORE_PREFIX
     name_at = len(MEMBER_PREFIX) + NAME_HASH_BYTES
+    ordered_from = SCORE_PREFIX
 
     @property
     def member_count(self) -> int:
@@ -170,7 +172,7 @@ class SortedSet(Collection):
 
     def remove_rows(self, rows: Rows) -> None:
         """Remove the members in a contiguous range of the score index, and save the set."""
-        names, values = rows
+        names = rows[0]
         if len(names) == self.member_count:
             self.delete_key()
         elif names and self.packed:
@@ -179,9 +181,27 @@ class SortedSet(Collection):
             self.splice(at, at + length, b"", -len(names))
             self.save()
         elif names:
-            self.delete_many(names, values)
-            self.delete_many(member_names(members_of(rows)), pack_many(scores_of(rows)))
+            self.delete_many(*self.indexed(rows))
             self.save()
+
+    def remove_long_range(self, bounds: Bounds, count: int) -> None:
+        """Remove a range of the score index that has `count` members without loading it, and save the set."""
+        self.visit(count, at_once=False)
+        if count == self.member_count:
+            self.delete_key()
+        else:
+            self.delete_ranges([bounds], 2 * count, self.member_bytes)
+            self.save()
+
+    def bounds_of_ranks(self, start: int, stop: int) -> Bounds:
+        """Return the range of an unpacked set's score index that has the ranks [start, stop)."""
+        (low,) = self.members.names(SCORE_PREFIX, offset=start, limit=1)
+        (last,) = self.members.names(SCORE_PREFIX, offset=self.member_count - stop, limit=1, reverse=True)
+        return low, last + b"\0"
+
+    def indexed(self, columns: Rows) -> Rows:
+        names, values = columns
+        return names + member_names(members_of(columns)), values + pack_many(scores_of(columns))
 
     def rows(self, first: int, count: int, *, reverse: bool = False) -> Rows:
         """Return up to `count` score index entries, starting at rank `first`."""

@@ -134,13 +134,14 @@ class ConsumerGroup:
         """Delete a consumer and its pending entries."""
         collection = self._stream.collection
         start = self._held_name(consumer.name, b"")
-        if self._places:
-            held = self.pending_of_consumer(consumer.name)
-            collection.discard_many([self._queued_name(each) for each in held if each.place])
+        for names, values in collection.slices(start, _prefix_end(start)):
+            ids = [name[-ID_BYTES:] for name in names]
+            if self._places:
+                held = filter(None, map(self.find_pending, ids))
+                collection.discard_many([self._queued_name(each) for each in held if each.place])
+            collection.delete_many(names, values)
+            collection.discard_many([self._pending_at + entry_id for entry_id in ids])
         self.pending -= consumer.pending
-        names, values = collection.members.columns(start, _prefix_end(start))
-        collection.delete_many(names, values)
-        collection.discard_many([self._pending_at + name[-ID_BYTES:] for name in names])
         self.consumers -= 1
         del self._changed[consumer.name]
         collection.delete(self._consumer_name(consumer.name))
@@ -355,7 +356,8 @@ class ConsumerGroup:
         collection = self._stream.collection
         for space in (_CONSUMER, _PENDING, _BY_CONSUMER, _QUEUED):
             start = space + _NUMBER.pack(self.number)
-            collection.delete_many(*collection.members.columns(start, _prefix_end(start)))
+            for columns in collection.slices(start, _prefix_end(start)):
+                collection.delete_many(*columns)
         collection.delete(_GROUP + self.name)
 
     def _consumer_name(self, consumer: bytes) -> bytes:

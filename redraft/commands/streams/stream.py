@@ -209,7 +209,11 @@ class Stream:
     def trim_oldest(self, count: int) -> None:
         """Delete the oldest entries, as trimming does; there must be at least `count`."""
         self.length -= count
-        self.collection.delete_many(*self.collection.members.columns(ENTRY, _ENTRIES_END, limit=count))
+        collection = self.collection
+        if count <= collection.slice_size:
+            collection.delete_many(*collection.members.columns(ENTRY, _ENTRIES_END, limit=count))
+        else:
+            collection.delete_ranges([entry_names(MIN_ID, *self.ids(limit=1, offset=count - 1))], count)
         self._update_first_id()
         self.nodes.drop_before(self.first_id if self.length else None)
 

@@ -136,9 +136,9 @@ class Nodes:
             self._newest, self.count = None, self.count - 1
         if self.count > (self._newest is not None):
             end = _NODES_END if entry_id is None else _NODE + entry_id
-            names, values = self._collection.members.columns(_NODE, end)
-            self._collection.delete_many(names, values)
-            self.count -= len(names)
+            for names, values in self._collection.slices(_NODE, end):
+                self._collection.delete_many(names, values)
+                self.count -= len(names)
 
 
 def _number_bytes(number: int) -> int:

@@ -108,6 +108,7 @@ class Trim(Struct, frozen=True):
         if not self._has_excess(stream, stream.first_id):
             return 0
         references, limit, deleted = References(stream, self.rule), self._limit(ctx), 0
+        slice_size = stream.collection.slice_size
         for ids, last_id in _by_node(ctx, stream):
             if deleted + len(ids) > limit or ids[0] > references.last_deletable_id:
                 break
@@ -119,6 +120,8 @@ class Trim(Struct, frozen=True):
                 doomed = references.deletable([entry_id for entry_id in ids if entry_id < self.lowest])
             references.remove(doomed)
             deleted += stream.delete(doomed, is_trim=True)
+            if deleted > slice_size:
+                ctx.keyspace.commit_members()
             if is_last or not self._has_excess(stream, last_id):
                 break
         references.save()

@@ -6,6 +6,7 @@ all of them, even if OVERFLOW FAIL then prevents some.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from redraft.base.limits import VALUE_BYTES_MAX
@@ -134,6 +135,17 @@ def _execute(data: bytearray, operation: _Operation, base: int) -> int | None:
     field = operation.field
     write_field(data, operation.offset - base * 8, field.width, field.encode(new))
     return old if operation.name == b"set" else new
+
+
+def estimate(words: Sequence[bytes], _size: float, _record: bytes | None) -> float:
+    """Bound the memory of a BITFIELD request by its largest offset, as if all fields had 64 bits."""
+    offsets = [
+        words[at + 2] for at in range(2, len(words) - 2) if words[at].lower() in {b"get", b"set", b"incrby"}
+    ]
+    bits = [
+        (arguments.parse_integer(each.lstrip(b"#")) or 0) * (64 if b"#" in each else 1) for each in offsets
+    ]
+    return 4 * (max([0, *bits]) // 8 + 9)
 
 
 def bitfield(ctx: Context, args: list[bytes]) -> bytes:

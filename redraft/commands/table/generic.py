@@ -227,14 +227,14 @@ GENERIC: tuple[Command, ...] = (
         since="1.0.0", summary="Returns or stores the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT} [STORE destination]", complexity="O(N*log(N)) where N is the number of elements",
         handler=sort.sort, has_patterns=True, categories="set sortedset list write slow dangerous",
-        event=b"sortstore", cost=costs.UNKNOWN,
+        event=b"sortstore", cost=sort.COST,
     ),
     _generic(
         "sort_ro", -2, "readonly movablekeys", ONE_KEY, key_specs=_SORTED,
         since="7.0.0", summary="Returns the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT}", complexity="O(N*log(N)) where N is the number of elements",
         handler=sort.sort_ro, has_patterns=True, categories="set sortedset list read slow dangerous",
-        cost=costs.UNKNOWN,
+        cost=sort.COST,
     ),
     _generic(
         "keys", 2, "readonly",

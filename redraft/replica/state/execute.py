@@ -44,7 +44,7 @@ from redraft.commands.table.all_commands import (
     COMMANDS_BY_NAME,
     scan_table,
 )
-from redraft.replica.state import group_reads, group_transactions, rehearsal
+from redraft.replica.state import admission, group_reads, group_transactions
 from redraft.replica.state.execute_native import execute_native, native_table
 from redraft.replica.state.internal_commands import INTERNAL
 from redraft.replica.state.slot_guard import ScannedRequest, execute_guarded, requests_of
@@ -173,8 +173,11 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         if ctx.deny_oom and command.denied_on_oom:
             return error(OVER_MEMORY)
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
-        budget.member_steps = command.cost.member_steps
-        budget.counts_bytes = command.cost.builds or isinstance(keyspace.engine, OverlayEngine)
+        budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
+        if ctx.semantics < semantics.RELEASE_0_5:
+            budget.member_steps = command.cost.at(ctx.semantics).member_steps
+            budget.counts_bytes |= isinstance(keyspace.engine, OverlayEngine)
+        budget.is_final = False
         budget.is_waived = ctx.is_admitted and command.kind is CommandKind.WRITE and not command.all_groups
         reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
     except CommandError as refused:
@@ -252,7 +255,7 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
 def _transaction(ctx: Context, words: list[bytes]) -> bytes:
     if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
         raise CommandError(exec_aborted(OVER_MEMORY))
-    requests = b"".join([segment[2] for segment in transaction.segments_of(words)])
+    requests = [segment[2] for segment in transaction.segments_of(words)]
     return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
 
 
@@ -262,11 +265,13 @@ def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: tr
     C only starts short blocks of cheap commands, so the remainder always passes the budget check.
     """
     return _as_transaction(
-        ctx, rest[2], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
+        ctx, [rest[2]], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
     )
 
 
-def _as_transaction(ctx: Context, requests: bytes, run: Callable[[transaction.Execute], bytes]) -> bytes:
+def _as_transaction(
+    ctx: Context, requests: Sequence[bytes], run: Callable[[transaction.Execute], bytes]
+) -> bytes:
     try:
         _admit(ctx, requests)
     except CommandError as refused:
@@ -279,9 +284,9 @@ def _as_transaction(ctx: Context, requests: bytes, run: Callable[[transaction.Ex
         ctx.allows_long_reads = allows_long_reads
 
 
-def _admit(ctx: Context, requests: bytes) -> None:
+def _admit(ctx: Context, requests: Sequence[bytes]) -> None:
     if ctx.write and ctx.semantics >= semantics.RELEASE_0_4:
-        rehearsal.admit(ctx, requests, _execute)
+        admission.admit(ctx, requests, execute_served)
 
 
 def _uploaded(ctx: Context, words: list[bytes]) -> bytes:

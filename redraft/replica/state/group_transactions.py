@@ -108,7 +108,7 @@ Runs = list[tuple[int, list[bytes]]]
 """Consecutive requests, grouped as (RESP version of the replies, requests)."""
 MayGrow = Callable[[bytes], bool]
 """A function that returns whether encoded requests may add data, and so must respect `maxmemory`."""
-Admit = Callable[[Context, bytes], None]
+Admit = Callable[[Context, Sequence[bytes]], None]
 """A function that raises CommandError if a transaction's requests would together exceed the budget."""
 
 _REQUESTS, _WHOLE_SLOTS = attrgetter("requests"), attrgetter("whole_slots")
@@ -271,7 +271,7 @@ def _prepare(
                 return refusal
         if objection := _check(ctx, taken):
             return objection
-        admit(ctx, b"".join(chain.from_iterable(map(_REQUESTS, taken))))
+        admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))))
     vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
     if ctx.semantics >= semantics.RELEASE_0_4:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings

@@ -18,6 +18,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.errors import RedraftError
 from redraft.base.limits import LONG_READ_MEMBERS, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.collections.key_reader import has_many_keys
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
@@ -175,8 +176,8 @@ class _Survey:
         engine = self._engine
         source = _Source(engine, self.missed)
         for write in self._written:
-            if self._lacks_members(write.key):
-                source.values(write.key, write.names)
+            if self._lacks_members(write.key) and (record := engine.get(key_slot(write.key), write.key)):
+                source.values(write.key, write.names[: slice_size_of(record)])
         is_cold = engine.reader.is_cold
         if not is_cold and (seed is None or len(self._commands) <= UNPROBED_COMMANDS_MAX):
             return

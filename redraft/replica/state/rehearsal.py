@@ -1,60 +1,56 @@
-"""Admits a transaction only if all of it fits into the budget of one request (`storage.keyspace.budget`).
+"""Rehearses a transaction: executes it under the budget on an overlay, whose writes are discarded.
 
-Executed commands can't be rolled back, because neither the commands in C nor FLUSHALL keep an undo log.  So
-the decision is made in advance, by the cheapest of three checks that applies:
-
-1. The command table shows that the commands are cheap, and too few to take long.
-2. Their estimated costs (`redraft.commands.costs`) add up to less than the budget.
-3. They are *rehearsed*: executed under the budget on an overlay, whose writes are discarded.
-
-The keyspace is never changed.  A rehearsal uses no C, so its result is the same on every replica.
+`redraft.replica.state.admission` asks for this if it can't tell otherwise whether the transaction fits.  The
+overlay shares the replica's collections and runs commands in C where it can.  The decision uses only what is
+the same in C and Python and on every engine: steps, replies and records.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
-from math import inf
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
-from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
+from redraft.accel.native import NATIVE
+from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.table import Table
+from redraft.accel.words import split_request
 from redraft.base.databases import DATABASES_MAX, database_of, name_of, prefix_of, split_database
-from redraft.base.limits import PIPELINE_COMMANDS_MAX, REQUEST_STEPS_MAX, SHORT_TRANSACTION_COMMANDS
-from redraft.base.resp import CommandError
-from redraft.commands import costs
+from redraft.base.limits import (
+    REQUEST_MEMORY_BYTES_MIN,
+)
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands import semantics
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.costs import Cost
 from redraft.commands.generic import database_commands
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.replica.state.slot_guard import requests_of
+from redraft.commands.transaction import Execute
+from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import Member, OverlayEngine
-from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, memory_bytes
-from redraft.storage.keyspace.budget import BYTES_PER_STEP, Budget
+from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.observers import Journal
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
 from redraft.storage.keyspace.slot_weights import SlotWeights
 
 if TYPE_CHECKING:
     from redraft.storage.engine.interface import Bounds, Engine
 
-ESTIMATED_BYTES_MAX: Final = 4 * REQUEST_STEPS_MAX
-"""The estimated data size above which a transaction is rehearsed, as it could exceed the work budget."""
+JOINED_MAX: Final = 64
+"""The number of a transaction's pieces that are scanned together, so that it is never copied whole."""
 SLOTS_STEPS: Final = 64 * 1024
 """The work charged for a whole-keyspace command, which visits every slot however few keys there are."""
-
-Execute = Callable[[Context, int, list[bytes]], bytes]
-"""A function that executes one request, given its command id and arguments."""
 
 _MODIFIED: Final = SlotNumbers()
 """A write-only dummy in which commands on overlays record the slots that they modify."""
 _WEIGHTS: Final = SlotWeights()
 """A write-only dummy in which commands on overlays record changes to slot sizes."""
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
-_COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
-_NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
-_NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost != costs.PLAIN)
 
 
 class StoredKeys:
@@ -99,99 +95,143 @@ def overlay_context(stored: Keyspace, overlay: OverlayEngine) -> Context:
     return Context(keyspace)
 
 
-def admit(ctx: Context, requests: bytes, execute: Execute) -> None:
-    """Raise CommandError if a transaction's requests exceed the budget."""
-    if not _is_light(requests) and not _fits_by_estimates(ctx.keyspace, requests):
-        _rehearse(ctx, requests, execute)
+def joined_runs(requests: Sequence[bytes]) -> Iterator[bytes]:
+    """Yield the pieces of a transaction, JOINED_MAX at a time."""
+    for at in range(0, len(requests), JOINED_MAX):
+        yield b"".join(requests[at : at + JOINED_MAX])
 
 
-def _is_light(requests: bytes) -> bool:
-    """Return whether the command table alone shows that a transaction fits the budget.
-
-    `native/engine/transactions.c` admits short transactions by the same rule.
-    """
-    numbers = scan_args(requests)[0][::3]
-    if numbers == [_REDRAFT]:  # This is a script's write set, or a single command restricted to some slots.
-        return True
-    if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
-        return _NOT_LIGHT.isdisjoint(numbers)
-    return len(numbers) <= PIPELINE_COMMANDS_MAX and _NOT_PLAIN.isdisjoint(numbers)
-
-
-def _commands(requests: bytes) -> Iterator[tuple[int, Command, list[bytes]]]:
-    """Yield the id, command table row and arguments of each valid client command in `requests`."""
-    for request in requests_of(requests):
-        words = request.words[3:] if request.words[:2] == [b"REDRAFT", b"SLOTS"] else request.words
-        if (number := COMMAND_IDS.get(words[0].lower(), _REDRAFT)) != _REDRAFT:
-            row = COMMANDS[number].resolve(words)
-            if row.all_groups or row.accepts(len(words)):
-                yield number, row, words
+def client_commands(requests: Sequence[bytes]) -> Iterator[tuple[Command, list[bytes], bytes]]:
+    """Yield the command table row, the arguments and the request of each valid client command."""
+    for data in joined_runs(requests):
+        commands, spans = scan_args(data)
+        ends = [spans[2 * count - 1] + len(b"\r\n") for count in accumulate(commands[2::3])]
+        for begin, end in pairwise([0, *ends]):
+            words = split_request(request := data[begin:end])
+            if words[:2] == [b"REDRAFT", b"SLOTS"]:
+                words = words[3:]
+                request = encode_request(words)
+            if (number := COMMAND_IDS.get(words[0].lower(), _REDRAFT)) != _REDRAFT:
+                row = COMMANDS[number].resolve(words)
+                if row.all_groups or row.accepts(len(words)):
+                    yield row, words, request
 
 
-def _fits_by_estimates(keyspace: Keyspace, requests: bytes) -> bool:
-    left: float = min(keyspace.budget.bytes_left, ESTIMATED_BYTES_MAX)
-    # This maps each key to an upper bound on the bytes that earlier commands add to it.
-    grown: defaultdict[bytes, float] = defaultdict(float)
-    for _number, row, words in _commands(requests):
-        keys = [words[at] for at in row.key_positions(words)]
-        request_bytes = sum(map(len, words)) + (0 if row.cost.builds else MEMBER_BYTES * len(words))
-        size, record = float(request_bytes), None
-        for key in reversed(keys):
-            record = keyspace.engine.get(key_slot(key), key)
-            size += grown[key] + (memory_bytes(record) if record is not None else 0)
-        left -= row.cost.estimate(words, size, record) + row.all_groups * SLOTS_STEPS
-        if left < 0 or (row.all_groups and row.kind is CommandKind.WRITE):
-            return False
-        if row.kind is CommandKind.WRITE:
-            moves_values = len(keys) > 1 and not row.divides_by_key
-            added = row.cost.estimate(words, 0, record) if row.cost.builds else 0
-            for key in keys:
-                grown[key] += inf if moves_values else request_bytes + added
-    return True
-
-
-def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
+def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
+    """Raise CommandError if a transaction's requests exceed the budget when they are executed."""
     real, source = ctx.keyspace.budget, StoredKeys(ctx.keyspace.engine)
-    overlay = OverlayEngine(source, MEMBER_BYTES)
-    stage = overlay_context(ctx.keyspace, overlay)
+    # Release 0.4 measured an overlay in Python, and its entries must keep their results.
+    is_release_0_4 = ctx.semantics < semantics.RELEASE_0_5
+    overlay = (
+        OverlayEngine(source, MEMBER_BYTES) if is_release_0_4 or NATIVE is None else NativeOverlay(source)
+    )
+    stage = _stage(ctx, overlay)
+    budget, footprint = stage.keyspace.budget, _Footprint(stage.keyspace)
+    databases, reply_bytes = _Databases(), 0
+    try:
+        for row, words, request in client_commands(requests):
+            if row.all_groups:
+                budget.spend(SLOTS_STEPS + database_commands.visits_of(ctx, words))
+                databases.follow(row, words, overlay)
+                continue
+            keys = databases.rename_keys(row, words)
+            footprint.begin_command(keys)
+            (reply,) = execute(stage, encode_request(words) if databases.in_place_of else request, [(1, 2)])
+            if budget.refusal:
+                raise CommandError(budget.refusal)
+            records = footprint.end_command(row, keys)
+            reply_bytes += len(reply)
+            copied = sum(map(len, filter(None, records)))
+            budget.is_final = False
+            budget.spend((len(reply) + copied // 8) // BYTES_PER_STEP)
+            written_bytes = overlay.written_bytes if is_release_0_4 else footprint.size
+            budget.bytes_left = real.bytes_left - written_bytes - source.record_bytes - reply_bytes
+            budget.need(0)
+            if not is_release_0_4:  # Commands in C assume that small replies always fit.
+                budget.bytes_left = max(budget.bytes_left, REQUEST_MEMORY_BYTES_MIN)
+    finally:
+        real.shorten_batch(real.steps_left - budget.steps_left)
+        # Break the reference cycles, so that the memory is freed without the garbage collector.
+        stage.keyspace.readers.clear()
+        overlay.clear()
+        overlay.close()
+
+
+def _stage(ctx: Context, overlay: OverlayEngine) -> Context:
+    """Return a context on the overlay that has the time and the remaining budget of `ctx`."""
+    stage, budget = overlay_context(ctx.keyspace, overlay), ctx.keyspace.budget
     stage.begin(
         now_ms=ctx.now_ms,
         write=True,
         seed=ctx.seed,
         version=ctx.semantics,
         clock_offset_ms=ctx.clock_offset_ms,
+        memory_bytes_max=budget.bytes_left,
     )
-    stage.keyspace.budget = budget = Budget(real.steps_left, real.bytes_left)
+    stage.keyspace.budget.steps_left = budget.steps_left
     # The interceptor lets the crash guard identify a command that crashes during the rehearsal.
     stage.keyspace.interceptor = ctx.keyspace.interceptor
-    databases, reply_bytes = _Databases(), 0
-    try:
-        for number, row, words in _commands(requests):
-            if row.all_groups:
-                budget.spend(SLOTS_STEPS + database_commands.visits_of(ctx, words))
-                databases.follow(row, words, overlay)
-                continue
-            keys = databases.rename_keys(row, words)
-            stage.slot = SEVERAL
-            reply = execute(stage, number, words)
-            if budget.refusal:
-                raise CommandError(budget.refusal)
-            reply_bytes += len(reply)
-            copied = sum(len(overlay.get(key_slot(key), key) or b"") for key in keys)
-            budget.spend((len(reply) + copied // 8) // BYTES_PER_STEP)
-            budget.bytes_left = real.bytes_left - overlay.written_bytes - source.record_bytes - reply_bytes
-            budget.need(0)
-    finally:
-        real.shorten_batch(real.steps_left - budget.steps_left)
-        # Break the overlay's reference cycles, so that its memory is freed without the garbage collector.
-        overlay.clear()
+    return stage
+
+
+class _Footprint:
+    """Estimates the memory that a rehearsal's writes occupy, alike for both kinds of overlay.
+
+    It reads the journal as a `MemberObserver`, but only of commands that build, whose members C never writes.
+    """
+
+    slots = ()
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self.size = 0
+        self._keyspace = keyspace
+        self._rewritten: defaultdict[bytes, int] = defaultdict(int)
+        """Maps each key to the size of its overwritten members, which never exceeds that of its value."""
+        self.begin_command(())
+        keyspace.readers.append(self)
+
+    def begin_command(self, keys: Sequence[bytes]) -> None:
+        self._old, self._journaled_bytes = self._records(keys), 0
+        self._data_bytes, self._steps_left = self._keyspace.data_bytes, self._keyspace.budget.steps_left
+
+    def on_write(self, journal: Journal) -> None:
+        for target, name, old in journal:
+            if old is not None and type(target) is not int:
+                values = old if type(name) is list else [old]
+                self._journaled_bytes += sum(map(len, values)) + MEMBER_BYTES * len(values)
+
+    def end_command(self, row: Command, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Add what a command has written, and return the new records of its keys."""
+        records = self._records(keys)
+        self.size += max(0, self._keyspace.data_bytes - self._data_bytes)
+        for key, old, new in zip(keys, self._old, records, strict=True):
+            if row.kind is CommandKind.WRITE and old and new and collection_id(old):
+                self.size += self._replaced_bytes(row.cost, key, old, new)
+        return records
+
+    def _replaced_bytes(self, cost: Cost, key: bytes, old: bytes, new: bytes) -> int:
+        """Return the memory for the members of a collection that the command has overwritten or deleted."""
+        size = memory_bytes(new)
+        if collection_id(old) != collection_id(new):
+            return min(memory_bytes(old), size)
+        count, rewritten = collection_size(new)[0], 0
+        if cost.builds:
+            rewritten = self._journaled_bytes
+        elif cost.visits and old != new:  # Each step may have shifted an element of a list.
+            rewritten = (self._steps_left - self._keyspace.budget.steps_left) * size // count
+        rewritten = max(0, min(rewritten, size - self._rewritten[key]))
+        self._rewritten[key] += rewritten
+        return rewritten + LOADED_MEMBER_BYTES * max(0, collection_size(old)[0] - count)
+
+    def _records(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        return [self._keyspace.engine.get(key_slot(key), key) for key in keys]
 
 
 class _Databases:
     """Simulates FLUSHDB and SWAPDB in a rehearsal cheaply, by renaming the keys of later commands."""
 
     def __init__(self) -> None:
-        self._in_place_of: dict[int, int] = {}
+        self.in_place_of: dict[int, int] = {}
         self._unused = DATABASES_MAX
 
     def follow(self, row: Command, words: list[bytes], overlay: OverlayEngine) -> None:
@@ -200,7 +240,7 @@ class _Databases:
         try:
             if row.handler is database_commands.swapdb and row.accepts(len(args)):
                 others = database_commands.swapped_databases(args).items()
-                self._in_place_of |= {one: self._in_place_of.get(other, other) for one, other in others}
+                self.in_place_of |= {one: self.in_place_of.get(other, other) for one, other in others}
                 return
             database_commands.check_flush_mode(args)
         except CommandError:
@@ -208,12 +248,12 @@ class _Databases:
         if row.handler is database_commands.flushall:
             overlay.clear()
         elif row.handler is database_commands.flushdb:
-            self._in_place_of[database] = self._unused = (self._unused - 1) % DATABASES_MAX
+            self.in_place_of[database] = self._unused = (self._unused - 1) % DATABASES_MAX
 
     def rename_keys(self, row: Command, words: list[bytes]) -> list[bytes]:
         """Rewrite a command's keys in place to reflect earlier flushes and swaps, and return the keys."""
         positions = row.key_positions(words)
-        for at in positions if self._in_place_of else ():
-            if (other := self._in_place_of.get(database_of(words[at]))) is not None:
+        for at in positions if self.in_place_of else ():
+            if (other := self.in_place_of.get(database_of(words[at]))) is not None:
                 words[at] = prefix_of(other) + name_of(words[at])
         return [words[at] for at in positions]

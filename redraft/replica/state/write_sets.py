@@ -22,6 +22,7 @@ import msgspec
 
 from redraft.base.changes import KeyEvent
 from redraft.base.resp import encode_request
+from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.context import Context
 from redraft.commands.reply import OK
 from redraft.replica.state.group_transactions import CHANGED
@@ -113,8 +114,13 @@ def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: by
         assert stored is not None, "the key is as the scripts have read it"
         assert collection_id(stored) == collection_id(record)
         members = keyspace.engine.members(slot, collection_id(record))
-        for name, value, old in zip(write.names, write.values, members.get_many(write.names), strict=True):
-            if value != old:
-                members.write(name, value)
-                keyspace.journal.append((members, name, old))
+        step = slice_size_of(stored)
+        for at in range(0, len(write.names), step):
+            if at:
+                keyspace.commit_members()
+            names, values = write.names[at : at + step], write.values[at : at + step]
+            for name, value, old in zip(names, values, members.get_many(names), strict=True):
+                if value != old:
+                    members.write(name, value)
+                    keyspace.journal.append((members, name, old))
     keyspace.put(slot, write.key, record)

@@ -86,6 +86,8 @@ class Calls:
     """The positions of the replies to requests that weren't executed, such as queued or rejected ones."""
     whole_bytes: int = 0
     """The original size of the request if `shorten` has truncated it, or else 0."""
+    pieces: Sequence[bytes] = ()
+    """The parts of `executed`, if it is joined only at the end, to save a copy of a transaction."""
 
     def shorten(self) -> None:
         """Truncate a long request to the part that the command logs can show."""
@@ -130,6 +132,8 @@ class CommandStats:
     def end(self, calls: Calls, replies: list[bytes], client_of: ClientOf) -> None:
         """Record a batch's calls, latency and errors, once its first replies or all of them have arrived."""
         config, usec = self._node.config, int((self._now_ms() - calls.began_ms) * 1000)
+        if calls.pieces:
+            calls.executed = b"".join(calls.pieces)
         if positions := notable_replies(replies, config.commandlog_reply_larger_than):
             positions = self._note_replies(calls, replies, positions, client_of)
         if 0 <= config.commandlog_request_larger_than <= (calls.whole_bytes or len(calls.executed)):

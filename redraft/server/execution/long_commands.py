@@ -13,8 +13,17 @@ from redraft.storage.keyspace.budget import too_much_memory
 COPIES: Final = 5
 """The approximate number of copies that a node makes of a request while logging and executing it."""
 UPLOADED_COPIES: Final = 3
+TRANSACTION_COPIES: Final = 7
+"""The measured number of copies of a transaction at the peak, including the values that it stores."""
+DIVIDED_TRANSACTION_COPIES: Final = 9
+"""The same for a transaction over several groups."""
 WORD_BYTES: Final = 200
 """The memory overhead of each argument of a command during execution."""
+
+
+def has_room_for_transaction(size: int, copies: int, bytes_max: int) -> bool:
+    """Return whether a node can copy a transaction.  That may take its free memory, which is two budgets."""
+    return size * copies <= 2 * bytes_max
 
 
 def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, is_uploaded: bool) -> None:

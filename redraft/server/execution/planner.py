@@ -488,6 +488,8 @@ class Planner:
         calls.transactions, calls.uncounted = self._transactions, self._uncounted
         if self._transactions or self._uncounted:
             calls.answered = b"".join(map(_SENT, self._answered))
+        if self._transactions:
+            calls.executed, calls.pieces = b"", list(map(_SENT, self._executed))
         if self._uses_keys and stored != sent:
             front.node.keys_used(count_commands(stored, KEY_RANGES)[1])
 

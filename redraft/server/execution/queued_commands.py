@@ -43,7 +43,12 @@ from redraft.replica.state.execute import find_command
 from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.execution import long_commands, script_calls
+from redraft.server.execution import script_calls
+from redraft.server.execution.long_commands import (
+    DIVIDED_TRANSACTION_COPIES,
+    TRANSACTION_COPIES,
+    has_room_for_transaction,
+)
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import login_name, parse_hello
@@ -109,7 +114,7 @@ def enqueue(connection: Session, queue: CommandQueue, command: ScannedCommand) -
         return QUEUED  # The transaction has already failed, so the command isn't stored.
     elif len(queue.commands) >= TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
         text = TRANSACTION_TOO_LARGE
-    elif size * long_commands.COPIES > node.request_memory:
+    elif not has_room_for_transaction(size, TRANSACTION_COPIES, node.request_memory):
         text = too_much_memory(node.request_memory)
     else:
         connection.memory.buffered_bytes += queue.add(command)
@@ -208,6 +213,9 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
     )
     write = not numbers.isdisjoint(_WRITES)
     if queue.runs_as_script or len(groups) > 1 or SEVERAL in groups:
+        bytes_max = connection.front.node.request_memory
+        if not has_room_for_transaction(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
+            return error(exec_aborted(too_much_memory(bytes_max)))
         locks = write or watched or not numbers.isdisjoint(_ON_ALL_GROUPS)
         if queue.runs_as_script or (connection.writes_several_groups if locks else port.splits_commands):
             return partial(_execute_in_several_groups, connection, queue, watched)

@@ -5,12 +5,13 @@ the data alone, and the leader writes the memory limit into each entry.  So all 
 requests, whatever their engines and machines.
 
 1. A command asks the budget before it does or builds anything large.  If it is refused, it is undone.
-2. A transaction that writes is admitted as a whole (`redraft.replica.state.rehearsal`).  After that its
-   writes are refused only if it overdraws its steps by a second full allowance, which no rehearsed
-   transaction does.
+2. A transaction that writes is admitted as a whole (`redraft.replica.state.admission`).  After that a
+   write is refused only if it overdraws the budget by a second full allowance.
 3. The requests of a batch share BATCH_STEPS.  Once these are spent the others are postponed, so that every
    request begins with all its steps, and other clients get their turn.
 4. Memory that a request adds to the data is no longer available to later requests of the same entry.
+5. A command that removes or shifts many members works in slices, and can't be undone or refused after the
+   first.  It needs memory only where writes are buffered, as in the memtable of a disk engine.
 
 Commands in C count members exactly as `visit` does, and leave to their handlers whatever might be refused.  A
 handler must therefore not call `spend` in a case that C executes too.
@@ -18,7 +19,7 @@ handler must therefore not call `spend` in a case that C executes too.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
 from redraft.base.limits import BATCH_STEPS, MIB, REQUEST_MEMORY_BYTES_MIN, REQUEST_STEPS_MAX
 from redraft.base.resp import CommandError
@@ -46,11 +47,17 @@ class Budget:
     """The work and memory that the current request may still use.  Exceeding either raises CommandError."""
 
     __slots__ = (
-        "_bytes_max", "batch_end", "bytes_left", "counts_bytes", "is_waived", "member_steps", "refusal",
-        "steps_left",
+        "_buffers_writes", "_bytes_max", "batch_end", "bytes_left", "counts_bytes", "is_final", "is_waived",
+        "member_steps", "refusal", "steps_left",
     )  # fmt: skip
 
-    def __init__(self, steps: int = UNLIMITED, bytes_max: int = UNLIMITED) -> None:
+    allows_slices: ClassVar[bool] = True
+    """Whether commands may work in slices, as rule 5 describes."""
+
+    def __init__(
+        self, steps: int = UNLIMITED, bytes_max: int = UNLIMITED, buffers_writes: bool = True
+    ) -> None:
+        self._buffers_writes = buffers_writes
         self.steps_left = steps
         self.bytes_left = self._bytes_max = bytes_max
         self.batch_end = -UNLIMITED
@@ -61,6 +68,8 @@ class Budget:
         """Whether long members cost extra steps, which is never so for commands that may run in C."""
         self.is_waived = False
         """Whether the limits are relaxed, because the command is a write in an admitted transaction."""
+        self.is_final = False
+        """Whether the current command can no longer be undone, and so must not be refused."""
         self.refusal = b""
         """The error of the last command that was refused."""
 
@@ -87,6 +96,15 @@ class Budget:
         if size > self.bytes_left and not self.is_waived:
             self._refuse(too_much_memory(self._bytes_max))
 
+    def can_buffer(self, size: float) -> bool:
+        """Return whether the current command may write `size` bytes of tombstones or moved members."""
+        return not self._buffers_writes or size <= self.bytes_left * (1 + self.is_waived)
+
+    def buffer(self, size: int) -> None:
+        """Raise CommandError unless `can_buffer` holds."""
+        if not self.can_buffer(size):
+            self._refuse(too_much_memory(self._bytes_max))
+
     def build(self, size: int) -> None:
         """Check the memory, and count the work, of building `size` bytes."""
         self.need(size)
@@ -98,11 +116,20 @@ class Budget:
         self.steps_left -= min(size // BYTES_PER_STEP, BATCH_STEPS + 1)
 
     def _refuse(self, error: bytes) -> None:
-        self.refusal = error
-        raise CommandError(error)
+        if not self.is_final:
+            self.refusal = error
+            raise CommandError(error)
 
 
-class OlderBudget(Budget):
+class UnslicedBudget(Budget):
+    """The budget of entries of release 0.4, whose commands load all the members that they remove."""
+
+    __slots__ = ()
+
+    allows_slices = False
+
+
+class OlderBudget(UnslicedBudget):
     """The budget of entries before release 0.4, which limits only the members that a whole entry visits."""
 
     __slots__ = ()

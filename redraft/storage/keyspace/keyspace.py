@@ -514,6 +514,19 @@ class Keyspace:
                     self.expired_keys += has_expired(old, self.now_ms)
         self.journal.clear()
 
+    def commit_members(self) -> None:
+        """Make the current command's writes of members final, which frees their old values.
+
+        The command must succeed from here on, and save the collection.
+        """
+        written = [item for item in self.journal if type(item[0]) is not int]
+        self.journal[:] = [item for item in self.journal if type(item[0]) is int]
+        self.budget.is_final = True
+        if self.tracker is not None:
+            self.tracker.on_write(written)
+        for reader in self.readers:
+            reader.on_write(written)
+
     def commit_unseen(self) -> None:
         """Commit writes that no other command can observe, without counting them as changes for WATCH."""
         if self.tracker is not None:

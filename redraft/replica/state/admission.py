@@ -1,0 +1,193 @@
+"""Admits a transaction only if all of it fits into the budget of one request (`storage.keyspace.budget`).
+
+Executed commands can't be rolled back, and a transaction over several groups is decided before it is
+executed.  So the decision is made in advance, by the cheapest of three checks that applies:
+
+1. The command table shows that the commands are cheap, and too few to take long.
+2. A *forecast* from the sizes of the keys shows that even the worst case fits.  It reads no members.
+3. The commands are *rehearsed* on an overlay (`redraft.replica.state.rehearsal`), which doubles their cost.
+
+Only a rehearsal refuses.  No check changes the keyspace, and each has the same result on every replica.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import accumulate
+from math import inf
+from typing import Final
+
+from msgspec import Struct
+
+from redraft.accel.scan import LOOSE, key_slot, scan_args
+from redraft.base.limits import PIPELINE_COMMANDS_MAX, REQUEST_STEPS_MAX, SHORT_TRANSACTION_COMMANDS
+from redraft.commands import costs, semantics
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.context import Context
+from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.commands.transaction import Execute
+from redraft.replica.state.rehearsal import SLOTS_STEPS, client_commands, joined_runs, rehearse
+from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
+from redraft.storage.keyspace.keyspace import Keyspace
+
+ESTIMATED_BYTES_PER_STEP: Final = 4
+"""A command that declares no `Cost.visits` takes at most one step for this many bytes of its estimate."""
+
+_REDRAFT: Final = COMMAND_IDS[b"redraft"]
+_COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
+_NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
+_NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost != costs.PLAIN)
+_ON_KEYS_AND_PLAIN: Final = frozenset(
+    number for number in _COSTS.keys() - _NOT_PLAIN if COMMANDS[number & (LOOSE - 1)].key_specs
+)
+
+
+def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
+    """Raise CommandError if a transaction exceeds the budget.  Each piece may hold several requests."""
+    numbers = [number for data in joined_runs(requests) for number in scan_args(data)[0][::3]]
+    if _is_light(numbers):
+        return
+    if ctx.semantics < semantics.RELEASE_0_5:
+        fits = _fits_in_release_0_4(ctx.keyspace, requests)
+    elif _ON_KEYS_AND_PLAIN.issuperset(numbers):
+        fits = (
+            sum(_plain_steps(ctx.keyspace, data) for data in joined_runs(requests))
+            <= ctx.keyspace.budget.steps_left
+        )
+    else:
+        forecast = _Forecast(ctx)
+        fits = all(forecast.add(row, words) for row, words, _request in client_commands(requests))
+    if not fits:
+        rehearse(ctx, requests, execute)
+
+
+def _is_light(numbers: list[int]) -> bool:
+    """Return whether the command table alone shows that a transaction fits the budget.
+
+    `native/engine/transactions.c` admits short transactions by the same rule.
+    """
+    if numbers == [_REDRAFT]:  # This is a script's write set, or a single command restricted to some slots.
+        return True
+    if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
+        return _NOT_LIGHT.isdisjoint(numbers)
+    return len(numbers) <= PIPELINE_COMMANDS_MAX and _NOT_PLAIN.isdisjoint(numbers)
+
+
+def _plain_steps(keyspace: Keyspace, data: bytes) -> float:
+    """Forecast the work of plain commands, such as those of a bulk load, without parsing their arguments."""
+    commands, spans = scan_args(data)
+    starts = accumulate(commands[2::3], initial=0)
+    keys = [
+        data[spans[2 * at + 2] : spans[2 * at + 3]]
+        for at, count in zip(starts, commands[2::3], strict=False)
+        if count > 1
+    ]
+    records = filter(None, map(keyspace.engine.get, map(key_slot, keys), keys))
+    return sum(costs.PLAIN.estimate((), 0, record) for record in records) / ESTIMATED_BYTES_PER_STEP
+
+
+class _Bound(Struct, gc=False):
+    """Upper bounds on a key's value after the commands so far.  Infinity means that nothing is known."""
+
+    size: float = 0
+    members: float = 0
+    built_bytes: float = 0
+    """The memory that commands have added to the key, beyond what their requests contain."""
+    shifted_bytes: float = 0
+    """The memory that a disk engine needs for the list elements that commands have moved."""
+
+
+class _Forecast:
+    """The worst case of a transaction.
+
+    Work adds up, and so does memory that stays in use.  Other memory is free again for the next command.
+    """
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx, self._budget, self._get = ctx, ctx.keyspace.budget, ctx.keyspace.engine.get
+        self._bounds: dict[bytes, _Bound] = {}
+        self._steps = self._built_bytes = self._shifted_bytes = 0.0
+
+    def add(self, row: Command, words: list[bytes]) -> bool:
+        """Add the next command, and return whether the transaction is still certain to fit."""
+        if row.all_groups:
+            self._steps += SLOTS_STEPS + visits_of(self._ctx, words)
+            keeps_bounds = row.kind is not CommandKind.WRITE or row.handler in (flushall, flushdb)
+            return keeps_bounds and self._steps <= self._budget.steps_left
+        cost, (read, written) = row.cost, _keys_of(row, words)
+        request_bytes = sum(map(len, words)) + (0 if cost.builds else MEMBER_BYTES * len(words))
+        size, members, record = float(request_bytes), 0.0, None
+        for key in reversed(read):
+            record = self._get(key_slot(key), key)
+            bound = self._bound_of(key, record)
+            size, members = size + bound.size, members + bound.members
+        estimate = cost.estimate(words, size, record)
+        if cost.visits:
+            self._steps += cost.visits * cost.member_steps * members
+            self._steps += size / BYTES_PER_STEP if cost.builds else 0
+        else:
+            self._steps += estimate / ESTIMATED_BYTES_PER_STEP
+        if self._steps > self._budget.steps_left or self._built_bytes + estimate > self._budget.bytes_left:
+            return False
+        moves_values = not row.divides_by_key and len({*read, *written}) > 1
+        for key in written:
+            bound = self._bounds.get(key) or self._bound_of(key, self._get(key_slot(key), key))
+            bound.size += inf if moves_values else request_bytes
+            bound.members += len(words) + (members if moves_values and cost is not costs.PLAIN else 0)
+            if cost.builds:
+                bound.size += cost.estimate(words, 0, record)
+                # A command that doesn't read the key either replaces its value or fails.
+                built = estimate if key in read else max(0.0, estimate - bound.built_bytes)
+                bound.built_bytes += built
+                self._built_bytes += built
+            elif cost.visits and bound.shifted_bytes < 2 * bound.size:
+                self._shifted_bytes += 2 * bound.size - bound.shifted_bytes
+                bound.shifted_bytes = 2 * bound.size
+        return self._budget.can_buffer(self._shifted_bytes)
+
+    def _bound_of(self, key: bytes, record: bytes | None) -> _Bound:
+        bound = self._bounds.get(key)
+        if bound is None:
+            bound = self._bounds[key] = _Bound()
+            if record is not None:
+                bound.size = memory_bytes(record)
+                bound.members = collection_size(record)[0] if collection_id(record) else len(record)
+        return bound
+
+
+def _keys_of(row: Command, words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    """Return the keys whose values a command may read, and those whose values it may write."""
+    is_write = row.kind is CommandKind.WRITE
+    if len(row.key_specs) <= 1:
+        keys = [words[at] for at in row.key_positions(words)]
+        return keys, keys if is_write else []
+    keyed = [(spec.flags, words[at]) for spec in row.key_specs for at in spec.possible_positions(words)]
+    read = [key for flags, key in keyed if "OW" not in flags]
+    return read, [key for flags, key in keyed if is_write and "RO" not in flags]
+
+
+def _fits_in_release_0_4(keyspace: Keyspace, requests: Sequence[bytes]) -> bool:
+    """Make the forecast for entries of release 0.4, which adds up work and memory as one number."""
+    left: float = min(keyspace.budget.bytes_left, ESTIMATED_BYTES_PER_STEP * REQUEST_STEPS_MAX)
+    # This maps each key to an upper bound on the bytes that earlier commands add to it.
+    grown: defaultdict[bytes, float] = defaultdict(float)
+    for row, words, _request in client_commands(requests):
+        cost = row.cost.at(semantics.RELEASE_0_4)
+        keys = [words[at] for at in row.key_positions(words)]
+        request_bytes = sum(map(len, words)) + (0 if cost.builds else MEMBER_BYTES * len(words))
+        size, record = float(request_bytes), None
+        for key in reversed(keys):
+            record = keyspace.engine.get(key_slot(key), key)
+            size += grown[key] + (memory_bytes(record) if record is not None else 0)
+        left -= cost.estimate(words, size, record) + row.all_groups * SLOTS_STEPS
+        if left < 0 or (row.all_groups and row.kind is CommandKind.WRITE):
+            return False
+        if row.kind is CommandKind.WRITE:
+            moves_values = len(keys) > 1 and not row.divides_by_key
+            added = cost.estimate(words, 0, record) if cost.builds else 0
+            for key in keys:
+                grown[key] += inf if moves_values else request_bytes + added
+    return True
