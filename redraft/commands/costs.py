@@ -66,7 +66,7 @@ REPEATS: Final = Cost(lambda words, size, _record: len(words) * size, builds=Fal
 COPIES: Final = Cost(passes(3))
 COMBINES: Final = Cost(passes(3), member_steps=4, visits=1)
 SORTS: Final = Cost(passes(4), member_steps=16, visits=1)
-MEASURES: Final = Cost(passes(4), member_steps=8, visits=6, before_0_5=Cost(passes(16), member_steps=64))
+MEASURES: Final = Cost(passes(4), member_steps=8, visits=8, before_0_5=Cost(passes(16), member_steps=64))
 """The cost of a geospatial command, which computes a distance for each member that it visits."""
 UNKNOWN: Final = Cost(lambda _words, _size, _record: inf, member_steps=16)
 

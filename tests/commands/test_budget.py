@@ -42,7 +42,8 @@ def replicas(request) -> Replicas:
     ("SET a 1", ["SETRANGE a 3000000 x", *(f"COPY a {n}" for n in range(8))]),
     (f"SADD s {numbers(20_000)}", [f"SUNIONSTORE {n} s" for n in range(8)]),
     (f"SADD s {numbers(20_000)}", ["RENAME s t", *(f"COPY t {n}" for n in range(8))]),
-], ids=range(10))  # fmt: skip
+    ("RPUSH a " + "x" * 500_000, ["SORT a ALPHA STORE d", "LMOVE d e LEFT LEFT"] * 40),
+], ids=range(11))  # fmt: skip
 def test_a_transaction_that_builds_too_much_writes_nothing(replicas, before, lines):
     replicas.apply(before)
     replicas.assert_discards(*lines)
@@ -175,6 +176,20 @@ def test_a_long_transaction_on_large_values_is_executed_only_once(monkeypatch, l
     (reply,) = replicas.apply(multi(*all_lines))
     assert reply.startswith(b"*%d\r\n" % len(all_lines))
     assert b"-ERR" not in reply
+
+
+def test_long_elements_count_as_work_in_a_transaction(monkeypatch):
+    monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 200_000)
+    monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
+    replicas = Replicas()
+    replicas.apply("RPUSH k" + f" {'x' * MIB}" * 4)
+    replicas.assert_discards(*["LREM k 0 none"] * 100)
+
+
+def test_a_rehearsal_counts_each_copy_of_a_renamed_list():
+    replicas, half = Replicas(), f" {'x' * 100_000}" * 10
+    replicas.apply(f"RPUSH a{half}{' gone' * 40}{half}")
+    replicas.assert_discards(*["LREM a 1 gone", "RENAME a b", "LREM b 1 gone", "RENAME b a"] * 20)
 
 
 def test_a_rehearsal_runs_its_commands_in_c(monkeypatch):

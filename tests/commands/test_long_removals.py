@@ -79,6 +79,7 @@ def test_a_disk_engine_loads_one_slice_at_a_time(disk, line):
     replicas = Replicas(disk, on_disk=True)
     del replicas.appliers[:2]
     filled(replicas, line)
+    disk.limit_caches(2 * MIB)
     tracemalloc.start()
     try:
         (reply,) = replicas.apply(multi(line))
@@ -92,8 +93,8 @@ def test_a_disk_engine_loads_one_slice_at_a_time(disk, line):
 @pytest.fixture
 def large_tombstones(monkeypatch):
     """Let 300 tombstones exceed the budget, in Python and in C."""
-    monkeypatch.setattr(collection, "LOADED_MEMBER_BYTES", 150_000)
-    set_native_limits(monkeypatch, loaded_member_bytes=150_000)
+    monkeypatch.setattr(collection, "LOADED_MEMBER_BYTES", 300_000)
+    set_native_limits(monkeypatch, loaded_member_bytes=300_000)
 
 
 @pytest.mark.parametrize("line", TRIMS)
@@ -117,6 +118,7 @@ def test_a_disk_engine_refuses_what_it_can_neither_delete_nor_copy(disk, line):
     before = replicas.contents()
     assert EXCEEDED in replicas.apply(line)[0]
     assert replicas.contents() == before
+    assert b"-OOM" not in replicas.apply(multi(line, "SET a 1"))[0], "half a transaction"
 
 
 @pytest.mark.parametrize("line", ["LTRIM l -10 -1", "LREM l 0 2", "ZREMRANGEBYRANK z 3 -4", "JSON.DEL j $.a"])

@@ -410,6 +410,13 @@ class Collection:
             self._keyspace.commit_members()
             low = names[-1] + b"\0"
 
+    def name_after(self, low: bytes, offset: int) -> bytes:
+        """Return the name that follows `offset` others from `low` on, skipping one slice at a time."""
+        step = self.slice_size
+        for skipped in [step] * (offset // step) + [offset % step]:
+            (low,) = self.members.names(low, offset=skipped, limit=1)
+        return low
+
     def indexed(self, columns: Columns) -> Columns:
         """Return members of a range together with their entries in the data type's other index, if any."""
         return columns
@@ -420,12 +427,14 @@ class Collection:
         If their tombstones would not fit the budget, the other members are copied instead.  `name_bytes` is
         the average length of a name, which matters only if the names contain the data.
         """
-        if count <= self.slice_size or self.budget.can_buffer(count * (LOADED_MEMBER_BYTES + name_bytes)):
+        tombstone_bytes = count * (LOADED_MEMBER_BYTES + 2 * name_bytes)
+        copy_bytes = 2 * (self.size - count) * self.loaded_bytes
+        self.budget.buffer(min(tombstone_bytes, copy_bytes))
+        if tombstone_bytes <= copy_bytes or self.budget.can_buffer(tombstone_bytes):
             for bounds in ranges:
                 for columns in self.slices(*bounds):
                     self.delete_many(*self.indexed(columns))
             return
-        self.budget.buffer((self.size - count) * self.loaded_bytes)
         starts = [self.ordered_from, *(high for _, high in ranges)]
         ends = [*(low for low, _ in ranges), None]
         kept = [

@@ -165,7 +165,7 @@ def _estimate(words: Sequence[bytes], size: float, _record: bytes | None) -> flo
     return inf if any(word.lower() in {b"by", b"get"} for word in words[2:]) else 4 * size
 
 
-COST: Final = estimated_since_0_5(_estimate, visits=1)
+COST: Final = estimated_since_0_5(_estimate, visits=2)
 
 
 def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]:

@@ -67,7 +67,7 @@ WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3))
 def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:
     """Wrap a JSON handler to limit its work, and to charge that work to the request's budget.
 
-    A command that only removes data must work on a full node, so only the limits of JSON bound its memory.
+    Removing one value must work on a full node, so only the limits on a document bound its memory.
     """
 
     def execute(ctx: Context, args: list[bytes]) -> bytes:
@@ -76,7 +76,8 @@ def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:
         if ctx.semantics < RELEASE_0_4:
             steps = min(steps, budget.steps_left)
         budget.spend(1)  # Fail before starting if the request has already used up its budget.
-        work = Work(steps, None if only_removes and ctx.semantics >= RELEASE_0_5 else budget)
+        is_exempt = only_removes and not any(map(_MAY_MATCH_SEVERAL.search, args[2:3]))
+        work = Work(steps, None if is_exempt and ctx.semantics >= RELEASE_0_5 else budget)
         try:
             return handler(ctx, args, work)
         finally:

@@ -195,9 +195,8 @@ class SortedSet(Collection):
 
     def bounds_of_ranks(self, start: int, stop: int) -> Bounds:
         """Return the range of an unpacked set's score index that has the ranks [start, stop)."""
-        (low,) = self.members.names(SCORE_PREFIX, offset=start, limit=1)
-        (last,) = self.members.names(SCORE_PREFIX, offset=self.member_count - stop, limit=1, reverse=True)
-        return low, last + b"\0"
+        low = self.name_after(SCORE_PREFIX, start)
+        return low, self.name_after(low, stop - start - 1) + b"\0"
 
     def indexed(self, columns: Rows) -> Rows:
         names, values = columns

@@ -213,7 +213,7 @@ class Stream:
         if count <= collection.slice_size:
             collection.delete_many(*collection.members.columns(ENTRY, _ENTRIES_END, limit=count))
         else:
-            collection.delete_ranges([entry_names(MIN_ID, *self.ids(limit=1, offset=count - 1))], count)
+            collection.delete_ranges([(ENTRY, collection.name_after(ENTRY, count - 1) + b"\0")], count)
         self._update_first_id()
         self.nodes.drop_before(self.first_id if self.length else None)
 

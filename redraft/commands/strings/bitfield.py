@@ -139,9 +139,7 @@ def _execute(data: bytearray, operation: _Operation, base: int) -> int | None:
 
 def estimate(words: Sequence[bytes], _size: float, _record: bytes | None) -> float:
     """Bound the memory of a BITFIELD request by its largest offset, as if all fields had 64 bits."""
-    offsets = [
-        words[at + 2] for at in range(2, len(words) - 2) if words[at].lower() in {b"get", b"set", b"incrby"}
-    ]
+    offsets = [words[at + 2] for at in range(2, len(words) - 2) if _WORDS.get(words[at].lower(), 0) > 2]
     bits = [
         (arguments.parse_integer(each.lstrip(b"#")) or 0) * (64 if b"#" in each else 1) for each in offsets
     ]

@@ -5,7 +5,7 @@ executed.  So the decision is made in advance, by the cheapest of three checks t
 
 1. The command table shows that the commands are cheap, and too few to take long.
 2. A *forecast* from the sizes of the keys shows that even the worst case fits.  It reads no members.
-3. The commands are *rehearsed* on an overlay (`redraft.replica.state.rehearsal`), which doubles their cost.
+3. The commands are *rehearsed* on an overlay (`redraft.replica.state.rehearsal`), and so run twice.
 
 Only a rehearsal refuses.  No check changes the keyspace, and each has the same result on every replica.
 """
@@ -28,7 +28,13 @@ from redraft.commands.context import Context
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
-from redraft.replica.state.rehearsal import SLOTS_STEPS, client_commands, joined_runs, rehearse
+from redraft.replica.state.rehearsal import (
+    ELEMENT_BYTES_PER_STEP,
+    SLOTS_STEPS,
+    client_commands,
+    joined_runs,
+    rehearse,
+)
 from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.budget import BYTES_PER_STEP
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -110,6 +116,8 @@ class _Forecast:
         self._ctx, self._budget, self._get = ctx, ctx.keyspace.budget, ctx.keyspace.engine.get
         self._bounds: dict[bytes, _Bound] = {}
         self._steps = self._built_bytes = self._shifted_bytes = 0.0
+        self._known_bytes = 0
+        """The size of all requests and stored values so far, beyond which moving members can't grow a key."""
 
     def add(self, row: Command, words: list[bytes]) -> bool:
         """Add the next command, and return whether the transaction is still certain to fit."""
@@ -119,6 +127,7 @@ class _Forecast:
             return keeps_bounds and self._steps <= self._budget.steps_left
         cost, (read, written) = row.cost, _keys_of(row, words)
         request_bytes = sum(map(len, words)) + (0 if cost.builds else MEMBER_BYTES * len(words))
+        self._known_bytes += request_bytes
         size, members, record = float(request_bytes), 0.0, None
         for key in reversed(read):
             record = self._get(key_slot(key), key)
@@ -127,7 +136,7 @@ class _Forecast:
         estimate = cost.estimate(words, size, record)
         if cost.visits:
             self._steps += cost.visits * cost.member_steps * members
-            self._steps += size / BYTES_PER_STEP if cost.builds else 0
+            self._steps += size / (BYTES_PER_STEP if cost.builds else ELEMENT_BYTES_PER_STEP)
         else:
             self._steps += estimate / ESTIMATED_BYTES_PER_STEP
         if self._steps > self._budget.steps_left or self._built_bytes + estimate > self._budget.bytes_left:
@@ -135,8 +144,14 @@ class _Forecast:
         moves_values = not row.divides_by_key and len({*read, *written}) > 1
         for key in written:
             bound = self._bounds.get(key) or self._bound_of(key, self._get(key_slot(key), key))
-            bound.size += inf if moves_values else request_bytes
-            bound.members += len(words) + (members if moves_values and cost is not costs.PLAIN else 0)
+            if moves_values and cost is costs.PLAIN and size < inf:  # It moves one member, as LMOVE does.
+                bound.size, bound.members = min(bound.size + size, self._known_bytes), bound.members + 1
+            elif moves_values:
+                bound.size, bound.members = inf, bound.members + members
+            elif row.denied_on_oom:
+                bound.size, bound.members = bound.size + request_bytes, bound.members + len(words)
+            if moves_values and key in read:  # What was built may now be elsewhere, so it stays in use.
+                bound.built_bytes = 0
             if cost.builds:
                 bound.size += cost.estimate(words, 0, record)
                 # A command that doesn't read the key either replaces its value or fails.
@@ -154,6 +169,7 @@ class _Forecast:
             bound = self._bounds[key] = _Bound()
             if record is not None:
                 bound.size = memory_bytes(record)
+                self._known_bytes += memory_bytes(record)
                 bound.members = collection_size(record)[0] if collection_id(record) else len(record)
         return bound
 

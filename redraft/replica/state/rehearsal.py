@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 
 JOINED_MAX: Final = 64
 """The number of a transaction's pieces that are scanned together, so that it is never copied whole."""
+ELEMENT_BYTES_PER_STEP: Final = 1024
+"""A transaction is charged a further step for this many bytes of list elements that it searches or shifts."""
 SLOTS_STEPS: Final = 64 * 1024
 """The work charged for a whole-keyspace command, which visits every slot however few keys there are."""
 
@@ -147,7 +149,9 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
             written_bytes = overlay.written_bytes if is_release_0_4 else footprint.size
             budget.bytes_left = real.bytes_left - written_bytes - source.record_bytes - reply_bytes
             budget.need(0)
-            if not is_release_0_4:  # Commands in C assume that small replies always fit.
+            if not is_release_0_4:
+                budget.spend(footprint.visited_bytes // ELEMENT_BYTES_PER_STEP)
+                # Commands in C assume that small replies always fit.
                 budget.bytes_left = max(budget.bytes_left, REQUEST_MEMORY_BYTES_MIN)
     finally:
         real.shorten_batch(real.steps_left - budget.steps_left)
@@ -184,9 +188,11 @@ class _Footprint:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.size = 0
+        self.visited_bytes = 0
+        """The size of the list elements that the last command has searched or shifted."""
         self._keyspace = keyspace
-        self._rewritten: defaultdict[bytes, int] = defaultdict(int)
-        """Maps each key to the size of its overwritten members, which never exceeds that of its value."""
+        self._rewritten: defaultdict[tuple[int, int], int] = defaultdict(int)
+        """Maps (slot, collection id) to the size of the overwritten members, at most that of all members."""
         self.begin_command(())
         keyspace.readers.append(self)
 
@@ -202,7 +208,10 @@ class _Footprint:
 
     def end_command(self, row: Command, keys: Sequence[bytes]) -> list[bytes | None]:
         """Add what a command has written, and return the new records of its keys."""
-        records = self._records(keys)
+        records, self.visited_bytes = self._records(keys), 0
+        if row.cost.visits and not row.cost.builds and (old := self._old[0]) and collection_id(old):
+            steps = self._steps_left - self._keyspace.budget.steps_left
+            self.visited_bytes = steps * memory_bytes(old) // max(1, collection_size(old)[0])
         self.size += max(0, self._keyspace.data_bytes - self._data_bytes)
         for key, old, new in zip(keys, self._old, records, strict=True):
             if row.kind is CommandKind.WRITE and old and new and collection_id(old):
@@ -217,10 +226,11 @@ class _Footprint:
         count, rewritten = collection_size(new)[0], 0
         if cost.builds:
             rewritten = self._journaled_bytes
-        elif cost.visits and old != new:  # Each step may have shifted an element of a list.
-            rewritten = (self._steps_left - self._keyspace.budget.steps_left) * size // count
-        rewritten = max(0, min(rewritten, size - self._rewritten[key]))
-        self._rewritten[key] += rewritten
+        elif old != new:  # Each visited element of a list may have been shifted.
+            rewritten = self.visited_bytes
+        place = key_slot(key), collection_id(new)
+        rewritten = max(0, min(rewritten, size - self._rewritten[place]))
+        self._rewritten[place] += rewritten
         return rewritten + LOADED_MEMBER_BYTES * max(0, collection_size(old)[0] - count)
 
     def _records(self, keys: Sequence[bytes]) -> list[bytes | None]:

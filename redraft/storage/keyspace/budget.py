@@ -6,7 +6,7 @@ requests, whatever their engines and machines.
 
 1. A command asks the budget before it does or builds anything large.  If it is refused, it is undone.
 2. A transaction that writes is admitted as a whole (`redraft.replica.state.admission`).  After that a
-   write is refused only if it overdraws the budget by a second full allowance.
+   write is refused only if it overdraws the steps by a second full allowance.
 3. The requests of a batch share BATCH_STEPS.  Once these are spent the others are postponed, so that every
    request begins with all its steps, and other clients get their turn.
 4. Memory that a request adds to the data is no longer available to later requests of the same entry.
@@ -97,12 +97,15 @@ class Budget:
             self._refuse(too_much_memory(self._bytes_max))
 
     def can_buffer(self, size: float) -> bool:
-        """Return whether the current command may write `size` bytes of tombstones or moved members."""
-        return not self._buffers_writes or size <= self.bytes_left * (1 + self.is_waived)
+        """Return whether the current command may write tombstones or moved members of a loaded `size`.
+
+        A buffer holds them in about half the memory that they take when loaded.
+        """
+        return not self._buffers_writes or size <= 2 * self.bytes_left
 
     def buffer(self, size: int) -> None:
-        """Raise CommandError unless `can_buffer` holds."""
-        if not self.can_buffer(size):
+        """Raise CommandError unless `can_buffer` holds, or the transaction has been admitted."""
+        if not self.can_buffer(size) and not self.is_waived:
             self._refuse(too_much_memory(self._bytes_max))
 
     def build(self, size: int) -> None:

@@ -174,7 +174,7 @@ class Keyspace:
         self.readers: list[MemberObserver] = []
         """The long reads in progress, which observe writes (`commands.collections.member_reader`)."""
         self.emptied = 0
-        """Counts deletions of whole slots, which are not reported to the long reads in `readers`."""
+        """Counts deletions of slots or long ranges, which are not reported to the long reads in `readers`."""
         self.changes: ChangeObserver | None = None
         self.settings = DEFAULT_SETTINGS
         """The settings that the last log entry with commands carried."""
@@ -524,8 +524,9 @@ class Keyspace:
         self.budget.is_final = True
         if self.tracker is not None:
             self.tracker.on_write(written)
-        for reader in self.readers:
-            reader.on_write(written)
+        # Long reads start again, because they would otherwise keep all the old values.
+        slots = {members.slot for members, _names, _old in written}
+        self.emptied += any(slot in reader.slots for reader in self.readers for slot in slots)
 
     def commit_unseen(self) -> None:
         """Commit writes that no other command can observe, without counting them as changes for WATCH."""

@@ -217,6 +217,8 @@ def test_everyday_commands_need_no_handler(size, version, form):
         ctx.begin(now_ms=2, write=True, version=version)
     lines = [line.replace("LONG", "v" * 300).encode().split() for line in EVERYDAY.split(",")]
     assert {words[0].lower().decode() for words in lines} == names_in_c()
+    if version == semantics.RELEASE_0_4:  # Its entries charge for LPOS as only the handler does.
+        lines.remove([b"LPOS", b"l", b"1"])
     data = b"".join(map(encode_request, lines))
     if form == "in a transaction":
         for words in lines:
