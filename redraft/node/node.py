@@ -24,12 +24,12 @@ from redraft.node.requests.prefetcher import Threads
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.transport.node_messages import NO_GROUP, LoadReport
+from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest
 from redraft.raft.messages import Ping, Pong
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 
-_ROUTINE = frozenset((Ping, Pong, LoadReport))
+_ROUTINE = frozenset((Ping, Pong, LoadReport, ProbeRequest))
 """The message types that don't wake a dozing node."""
 
 
@@ -145,6 +145,7 @@ class Node(NodeParts):
                 if gateway.route is not None:
                     self.heartbeat.watch(gateway.route[0])
             self.heartbeat.beat(now_ms)
+            self.reachability.beat(self.topology.cluster.members)
         if awake.replicas or not self.context.scheduler.idle:
             self.doze.rouse(now_ms)
         if not self.doze.skips_chores(now_ms):

@@ -47,6 +47,7 @@ class NodeApi:
         self.take_groups_with_other_leaders = node.leaders.take_changed
         self.save_topology = node.topology.cache.save
         self.heartbeat = node.heartbeat
+        self.reachability = node.reachability
         self.users = node.users
         self.role_fence = node.role_fence
         self.publisher = node.publisher

@@ -35,6 +35,7 @@ from redraft.node.peers.peer_progress import PeerProgress
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.peer_vitals import PeerVitals
 from redraft.node.peers.publisher import Publisher
+from redraft.node.peers.reachability import Reachability
 from redraft.node.raft_timers import RaftTimers
 from redraft.node.requests.batch_delay import READ_CLIENTS_MAX, WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
@@ -90,6 +91,7 @@ class NodeParts:
         self.work = work = PendingWork(gateways, leaders)
         self.health = health = Health(context, node_log, replicas)
         self.heartbeat = heartbeat = Heartbeat(context, links, leaders, health, work.stepped)
+        self.reachability = Reachability(context, links, leaders, heartbeat)
         self.raft_timers = RaftTimers(
             context, gateways, liveness=self.liveness, heartbeat=heartbeat, work=work
         )
@@ -100,6 +102,7 @@ class NodeParts:
             links=links,
             liveness=self.liveness,
             heartbeat=heartbeat,
+            reachability=self.reachability,
             health=health,
             work=work,
         )

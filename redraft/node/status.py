@@ -98,13 +98,16 @@ def _migrations_status(node: NodeParts) -> list[dict[str, Any]]:
 
 def _members_status(node: NodeParts) -> dict[str, Any]:
     cluster, topology = node.topology.cluster, node.topology.current
-    leads = Counter(node.leaders.leader_of(group.group_id) for group in cluster.groups)
+    leads = Counter(node.reachability.leader_of(group.group_id) for group in cluster.groups)
     records = {record.node_id: record for record in topology.nodes}
     rows = {
         each.node_id: _node_status(node, each, records.get(each.node_id), leads[each.node_id])
         for each in cluster.members
     }
-    status: dict[str, Any] = {"nodes": list(rows.values())}
+    status: dict[str, Any] = {
+        "nodes": list(rows.values()),
+        "broken_links": [list(pair) for pair in node.reachability.broken_links()],
+    }
     if node.context.config.processes or any(record.stored_machine for record in topology.nodes):
         status["machines"] = []
         for machine, processes in by_machine(each for each in topology.nodes if each.node_id in rows).items():
@@ -132,7 +135,7 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
         "primary_port": member.primary_port,
         "replica_port": member.replica_port,
         "peer_port": member.peer_port,
-        "alive": linked,
+        "alive": linked or node.reachability.is_up(node_id),
         "disk_full": bool(flags & DISK_FULL),
         "over_memory": bool(flags & OVER_MEMORY),
         "rtt_ms": round(rtt, 3),
@@ -151,7 +154,7 @@ def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, 
         "voters": list(group.voters),
         "moving": group.group_id in moving,
         "dropping": record is not None and record.dropping,
-        "leader": node.leaders.leader_of(group.group_id),
+        "leader": node.reachability.leader_of(group.group_id),
     }
     if replica is None:
         _leader, term = node.liveness.claimed_leader(group.group_id)

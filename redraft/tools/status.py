@@ -137,11 +137,17 @@ class Report(msgspec.Struct):
     operations: list[Operation] = []
     semantics: int = 0
     set_aside: list[SetAsideRow] = []
+    broken_links: list[tuple[int, int]] = []
+    """The pairs of running nodes that can't reach each other, with the lower ID first."""
     replication: dict[str, str | int | float] = {}
     """The INFO fields that describe the cluster's role as a primary or a standby."""
 
     def group(self, group_id: int) -> GroupRow | None:
         return next((group for group in self.groups if group.id == group_id), None)
+
+    def is_broken(self, one: int, other: int | None) -> bool:
+        """Return whether the link between two nodes is broken."""
+        return (one, other) in self.broken_links or (other, one) in self.broken_links
 
     def machines(self) -> list[list[NodeRow]]:
         """Return the nodes grouped by machine, and ordered by process number within each machine."""

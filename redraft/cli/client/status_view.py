@@ -17,6 +17,7 @@ from redraft.base.address import Address
 from redraft.base.plurals import counted, plural
 from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
+from redraft.server.monitoring.vitals import describe_broken_links
 from redraft.tools.status import GroupRow, NodeRow, Report
 
 PIPE_COLUMNS = 10_000  # In a pipe, rich would truncate tables to 80 columns.
@@ -54,6 +55,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
     if (role := report.replication).get("cluster_role") == "standby":
         state = "loading" if role["standby_loading"] else f"{role['standby_lag_seconds']:.1f} s behind"
         head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
+    if report.broken_links:
+        head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
     console.print(head, Text(), sep="\n")
     _print_members(report, console, len(report.nodes) if in_full else NODES_SHOWN_MAX)
     if in_full or len(report.groups) <= GROUPS_SHOWN_MAX:
@@ -103,7 +106,9 @@ def _is_notable(row: NodeRow) -> bool:
 
 def _print_many_groups(report: Report, console: Console) -> None:
     groups = report.groups
-    notable = sorted(filter(_needs_attention, groups), key=lambda group: bool(group.leader))
+    notable = sorted(
+        (each for each in groups if _needs_attention(each, report)), key=lambda group: bool(group.leader)
+    )
     sizes, in_sync = [group.stored_bytes for group in groups], len(groups) - len(notable)
     console.print(
         Text(
@@ -119,7 +124,9 @@ def _print_many_groups(report: Report, console: Console) -> None:
         console.print(Text(f"and {len(more)} more not in sync", style="yellow"))
 
 
-def _needs_attention(group: GroupRow) -> bool:
+def _needs_attention(group: GroupRow, report: Report) -> bool:
+    if any(report.is_broken(voter, group.leader) for voter in group.voters):
+        return True
     is_changing = group.reconfiguring or group.dropping or bool(group.snapshot_sending)
     return not group.leader or is_changing or group.lags is None or any(group.lags.values())
 
@@ -187,7 +194,12 @@ def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
             _short(leads[row.id], "groups"),
             f"{row.primary_port} {row.replica_port} {row.peer_port}"
             + (f", TLS {row.tls_port}" if row.tls_port else ""),
-            f"{row.rtt_ms:.1f} ms" if row.rtt_ms is not None and row.alive and row.id != report.node else "-",
+            f"{row.rtt_ms:.1f} ms"
+            if row.rtt_ms is not None
+            and row.alive
+            and row.id != report.node
+            and not report.is_broken(row.id, report.node)
+            else "-",
             Text(row.hex_id[:8], style="dim"),
         )
     return table
@@ -308,6 +320,9 @@ def _followers(group: GroupRow, report: Report) -> Text:
         style = "green" if lag == 0 else "yellow" if lag < LARGE_LAG else "red"
         text.append(", " if text else "")
         text.append(f"{node} ")
+        if report.is_broken(node, group.leader):
+            text.append("cut off", style="bold red")
+            continue
         text.append("in sync" if lag == 0 else f"-{lag}", style=style)
         received, size = group.snapshot_sending.get(node, (0, 0))
         if size:

@@ -3,6 +3,9 @@
 `redraft.node.balancer.leader_choice` picks the targets.  This module starts the transfers, a few at a time,
 to voters that are responsive, caught up and have disk space.  A stopping node hands over all its groups.
 
+Only the voters with the fewest broken links are fit to lead.  Both ends of a broken link thus hand their groups
+to a third node, through which they keep serving all keys.
+
 A group is unavailable until its transfer completes or is abandoned.  Offers to a voter that fails to take
 over, or soon loses the leadership again, therefore back off exponentially.
 """
@@ -16,6 +19,7 @@ from typing import Final
 from redraft.node.balancer.leader_choice import choose_successor, choose_transfer
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
+from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
@@ -28,6 +32,8 @@ from redraft.topology.cluster_map import Group
 
 SETTLED_MS: Final = 1500.0
 """How long this node, and its link to a voter, must have been up before leadership is rebalanced."""
+URGENT_TRANSFERS: Final = 64
+"""The number of groups that a node with a broken link hands over at a time, since requests wait for them."""
 RETRY_MS: Final = 5000.0
 """The initial backoff between offers of a group's leadership to the same voter."""
 RETRY_MAX_MS: Final = 40_000.0
@@ -48,6 +54,7 @@ class LeaderBalance:
         "_links",
         "_liveness",
         "_offers",
+        "_reachability",
         "_replicas",
         "_was_usable",
         "_work",
@@ -61,6 +68,7 @@ class LeaderBalance:
         links: Links,
         liveness: Liveness,
         heartbeat: Heartbeat,
+        reachability: Reachability,
         health: Health,
         work: PendingWork,
     ) -> None:
@@ -69,6 +77,7 @@ class LeaderBalance:
         self._links = links
         self._liveness = liveness
         self._heartbeat = heartbeat
+        self._reachability = reachability
         self._health = health
         self._work = work
         self._offers: dict[tuple[int, int], tuple[float, float]] = {}
@@ -76,10 +85,17 @@ class LeaderBalance:
         self._was_usable = True
         """Whether this node was fit to lead at the last call of `balance`."""
         context.awake.ask(self._due_ms)
+        reachability.on_change = self._links_changed
+
+    def _links_changed(self) -> None:
+        if self._context.node_id in self._reachability.broken:
+            self._context.awake.wake_all()
+            self._context.scheduler.call_later(self.balance)
 
     def _due_ms(self, replica: Replica) -> float:
         """Keep a replica awake while it leads a group that another node should lead."""
         is_preferred = self._was_usable and replica.group.voters[0] == self._context.node_id
+        is_preferred = is_preferred and self._is_best_connected(self._context.node_id, replica.group)
         return ALWAYS if replica.leads and not is_preferred else NEVER
 
     def transfer(self, group: Group, target: int) -> None:
@@ -97,7 +113,10 @@ class LeaderBalance:
         if was_usable and not self._was_usable:
             context.awake.wake_all()
         led = [each.group for each in context.awake.replicas.values() if each.leads and each.can_propose]
-        for _ in range(1 + self._liveness.led_count // GROUPS_PER_TRANSFER):
+        count = 1 + self._liveness.led_count // GROUPS_PER_TRANSFER
+        if context.node_id in self._reachability.broken:
+            count = max(count, URGENT_TRANSFERS)
+        for _ in range(count):
             choice = choose_transfer(context.node_id, led, self._is_usable)
             if choice is None:
                 return
@@ -183,6 +202,8 @@ class LeaderBalance:
 
         It must also not be full, stopping, or in backoff after an earlier offer.
         """
+        if not self._is_best_connected(voter, group):
+            return False
         if voter == self._context.node_id:
             return self._can_lead
         if self._links.age_ms(voter) < SETTLED_MS or not self._heartbeat.in_touch(voter):
@@ -195,6 +216,11 @@ class LeaderBalance:
         peer = self._liveness.peer(voter)
         willing = not peer.flags & (DISK_FULL | STOPPING) and self._is_near_median(peer.wall_offset_ms)
         return willing and voter in raft.progress and bool(self._ready(raft, (voter,)))
+
+    def _is_best_connected(self, voter: int, group: Group) -> bool:
+        """Return whether no running voter of a group has fewer broken links than this one."""
+        broken, running = self._reachability.broken, filter(self._reachability.is_up, group.voters)
+        return voter not in broken or all(len(broken.get(each, ())) >= len(broken[voter]) for each in running)
 
     def _has_room(self, voter: int, group: Group) -> bool:
         """Return whether a voter is responsive, can accept writes, and wasn't recently offered the group."""

@@ -70,6 +70,7 @@ from redraft.node.transport.keyspace_messages import (
 from redraft.node.transport.node_messages import (
     AclVersion,
     BatchReply,
+    BrokenLinks,
     CancelWait,
     ExpireRequest,
     ForwardBatch,
@@ -77,6 +78,8 @@ from redraft.node.transport.node_messages import (
     LoadReport,
     Missed,
     NodeMessage,
+    ProbeReply,
+    ProbeRequest,
     Published,
     ReadIndexReply,
     ReadIndexRequest,
@@ -200,6 +203,9 @@ _PACKED: Final[dict[type[Any], int]] = {
     Decision: 0x73,
     ClusterRole: 0x74,
     RoleEpoch: 0x75,
+    ProbeRequest: 0x76,
+    ProbeReply: 0x77,
+    BrokenLinks: 0x78,
 }
 
 URGENT: Final = frozenset(

@@ -13,7 +13,8 @@ client:
   client has read them.  Release 0.1 doesn't know this reply, and always gets complete answers.
 
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
-and ClusterRole and RoleEpoch that of 0.4.  ClusterRole carries the newest cluster role that the sender knows.
+ClusterRole and RoleEpoch that of 0.4, and ProbeRequest, ProbeReply and BrokenLinks that of 0.5.
+ClusterRole carries the newest cluster role that the sender knows.
 """
 
 from __future__ import annotations
@@ -153,6 +154,25 @@ class Missed(msgspec.Struct, array_like=True):
     nodes: list[int]
 
 
+class ProbeRequest(msgspec.Struct, array_like=True):
+    """Asks the receiver to ping these nodes, which don't answer the sender."""
+
+    nodes: list[int]
+
+
+class ProbeReply(msgspec.Struct, array_like=True):
+    """A node of a ProbeRequest has answered the sender.  `claims` maps the groups that it leads to terms."""
+
+    node: int
+    claims: dict[int, int]
+
+
+class BrokenLinks(msgspec.Struct, array_like=True):
+    """Lists all nodes that the sender can't reach although they are running."""
+
+    nodes: list[int]
+
+
 class VitalsRequest(msgspec.Struct, array_like=True):
     """Asks a peer for its monitoring statistics, which it sends in a `VitalsReply`."""
 
@@ -178,6 +198,9 @@ NodeMessage: TypeAlias = (
     | LoadReport
     | AclVersion
     | Missed
+    | ProbeRequest
+    | ProbeReply
+    | BrokenLinks
     | ClusterRole
     | RoleEpoch
     | VitalsRequest

@@ -59,11 +59,11 @@ class NodeRoles:
 
         Clients that ask at the same moment share the reply.
         """
-        for group, leader, acting_leader in groups:
+        for group, leader, acting_leader, voters in groups:
             self.slot_counts[leader] += sum([last - first + 1 for first, last in group.slots])
             if acting_leader:
                 self.slots[acting_leader] += [_range(*pair) for pair in group.slots]
-                for voter in group.voters:
+                for voter in voters:
                     if voter != acting_leader:
                         self.followers[acting_leader].add(voter)
                         self.followed[voter].add(acting_leader)

@@ -16,7 +16,7 @@ from redraft.server.cluster.cluster_addresses import NodeRoles, replica_id
 from redraft.server.cluster.reply_cache import CachedReply, ClusterView, GroupLeader
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Encoded, Value, encode
-from redraft.topology.cluster_map import Group, Member
+from redraft.topology.cluster_map import Member
 
 
 class _GroupPart(NamedTuple):
@@ -80,7 +80,7 @@ class _ReplyByGroup(CachedReply[Encoded]):
 
     def _followers(self, led: GroupLeader) -> list[int]:
         """Return the followers of a group that this reply should list."""
-        return [each for each in sorted(led.group.voters) if each != led.leader and each in self._as_replica]
+        return [each for each in sorted(led.voters) if each != led.leader and each in self._as_replica]
 
     def _node(self, member: Member, *, leads: bool) -> Value:
         """Describe a node as a master or a replica, or return None to leave it out of the reply."""
@@ -163,14 +163,14 @@ class CachedPrimaryShards(CachedShards):
         return _GroupPart(led, 0, b"")
 
     def _join(self) -> Encoded:
-        led_by: defaultdict[int, list[Group]] = defaultdict(list)
+        led_by: defaultdict[int, list[GroupLeader]] = defaultdict(list)
         for part in self.parts.values():
-            led_by[part.source.acting_leader].append(part.source.group)
+            led_by[part.source.acting_leader].append(part.source)
         shards = []
         for primary, groups in led_by.items():
-            voters = [group.voters for group in groups if group.slots] or [groups[0].voters]
+            voters = [led.voters for led in groups if led.group.slots] or [groups[0].voters]
             replicas = (self._nodes.keys() & set(voters[0]).intersection(*voters)) - {primary}
-            ranges = sorted([pair for group in groups for pair in group.slots])
+            ranges = sorted([pair for led in groups for pair in led.group.slots])
             shards.append(self._shard(ranges, primary, sorted(replicas)))
         return Encoded(b"".join([b"*%d\r\n" % len(shards), *shards]))
 

@@ -49,10 +49,11 @@ class ClusterView(NamedTuple):
     cluster: ClusterMap
     group_of_slot: Sequence[int]
     answering: frozenset[int]
-    """The nodes that currently answer heartbeats."""
+    """The nodes that currently answer heartbeats, if only those of other nodes."""
     failed: frozenset[int]
     """The nodes that have been silent for more than FAILED_AFTER_TIMEOUTS election timeouts."""
     tls_ports: Mapping[int, TlsPorts]
+    links_version: int
 
     def is_same(self, other: ClusterView | None) -> bool:
         """Return whether both views produce the same replies."""
@@ -65,11 +66,12 @@ class ClusterView(NamedTuple):
         )
 
     def has_same_nodes(self, other: ClusterView) -> bool:
-        """Return whether both views have the same members, with the same health and TLS ports."""
+        """Return whether both views have the same members, with the same health, links and TLS ports."""
         return (
             self.cluster.members == other.cluster.members
             and self.answering == other.answering
             and self.failed == other.failed
+            and self.links_version == other.links_version
             and self.tls_ports == other.tls_ports
         )
 
@@ -82,6 +84,8 @@ class GroupLeader(NamedTuple):
     """The last known leader, 0 when none was ever known."""
     acting_leader: int
     """The node that clients are sent to (`redraft.server.ports.known_leaders`)."""
+    voters: tuple[int, ...]
+    """The group's voters, except for those that are cut off from its leader."""
 
 
 class CachedReply(Generic[Content]):
@@ -155,19 +159,19 @@ class ReplyCache:
 
     def _current_view(self) -> ClusterView:
         node, config = self._clients.node, self._clients.config
-        contacts = {member.node_id: node.heartbeat.contact(member.node_id) for member in node.members}
+        members = {member.node_id for member in node.members}
+        answering = frozenset(filter(node.reachability.is_up, members))
         silent_ms_max = FAILED_AFTER_TIMEOUTS * config.election_timeout_ms
         return ClusterView(
             node.leaders_version,
             node.cluster,
             node.group_of_slot,
-            frozenset(each for each, contact in contacts.items() if contact.answers),
+            answering,
             frozenset(
-                each
-                for each, contact in contacts.items()
-                if not contact.answers and contact.silent_ms > silent_ms_max
+                each for each in members - answering if node.heartbeat.contact(each).silent_ms > silent_ms_max
             ),
             self._leaders.tls_ports,
+            node.reachability.version,
         )
 
     def answer(
@@ -234,7 +238,8 @@ class ReplyCache:
             if at and not at % GROUPS_PER_TURN:
                 wait(cached.next_turn)
             leader = self._leaders.last_leader_id(group.group_id)
-            yield GroupLeader(group, leader, choose_acting_leader(leader, group.voters, answers))
+            voters = self._leaders.listed_voters(group)
+            yield GroupLeader(group, leader, choose_acting_leader(leader, group.voters, answers), voters)
 
     @property
     def waiting(self) -> bool:

@@ -156,16 +156,24 @@ class SentinelPort(ClientPort):
         self.channels.publish(event.encode(), message.encode())
 
     def _leader(self) -> Member | None:
-        leader = self._node.leader_of(TOPOLOGY_GROUP)
+        leader = self._node.reachability.leader_of(TOPOLOGY_GROUP)
         processes = self._machine(leader)
-        return processes[0] if processes and self._node.heartbeat.contact(leader).answers else None
+        return processes[0] if processes and self._node.reachability.is_up(leader) else None
 
     def _contact(self, member: Member) -> Contact:
         """Return the heartbeat status of the most responsive process on a member's machine."""
         contacts = (
-            self._node.heartbeat.contact(each.node_id) for each in self._machine(member.node_id) or [member]
+            self._node.heartbeat.contact(each.node_id)._replace(answers=self._serves(each.node_id))
+            for each in self._machine(member.node_id) or [member]
         )
         return min(contacts, key=lambda each: (not each.answers, each.silent_ms))
+
+    def _serves(self, node_id: int) -> bool:
+        """Return whether a node is up and, unless it is the master, reaches the leaders of all groups."""
+        known = self._node.reachability
+        if node_id not in known.broken or node_id == known.leader_of(TOPOLOGY_GROUP):
+            return known.is_up(node_id)
+        return all(known.can_serve(node_id, group) for group in self.leaders.all_groups)
 
     def _answers(self, member: Member) -> bool:
         return self._contact(member).answers
@@ -267,7 +275,7 @@ class SentinelPort(ClientPort):
     def _ports_of(self, member: Member) -> ProgressReply:
         """Return a machine's Sentinel ports.  Each process has its own replica port, so prefer a live one."""
         known = [each.node_id for each in self._machine(member.node_id) if each.node_id in self._ports]
-        best = max(known, key=lambda peer: self._node.heartbeat.contact(peer).answers, default=0)
+        best = max(known, key=self._serves, default=0)
         return self._ports.get(best, _NO_PORTS)
 
     def _info(self) -> Text:

@@ -32,6 +32,7 @@ from redraft.server.monitoring.vitals import (
     NodeView,
     Overview,
     Vitals,
+    describe_broken_links,
 )
 from redraft.topology.machines import by_machine
 from redraft.topology.records import GroupRecord, NodeRecord
@@ -94,7 +95,7 @@ def overview_of(
         nodes=list(_nodes(node, groups, current, down, tls_ports)),
         group_count=len(groups),
         leaderless_count=leaderless,
-        groups=[_group(each, down, reads[each.record.group_id]) for each in shown],
+        groups=[_group(node, each, down, reads[each.record.group_id]) for each in shown],
         commands=_commands(vitals),
         hot_slots=_hot_slots(node, vitals),
         migrations=list(_migrations(node, vitals)),
@@ -107,7 +108,7 @@ def overview_of(
 def _is_down(node: Node, peer: int) -> bool:
     """Return whether to show a peer as down.  A few missed heartbeats may only mean that it is busy."""
     contact = node.heartbeat.contact(peer)
-    return not contact.answers and (not contact.linked_ms or contact.silent_ms > SILENT_MS_MAX)
+    return not node.reachability.is_up(peer) and (not contact.linked_ms or contact.silent_ms > SILENT_MS_MAX)
 
 
 def reachable_leader(node: Node, group: int) -> int:
@@ -127,6 +128,8 @@ def _problems(node: Node, leaderless: int, down: set[int], current: Mapping[int,
         yield f"No leader for {leaderless} of {counted(count, 'group')}: {whose} keys are unavailable."
     elif not reachable_leader(node, TOPOLOGY_GROUP):
         yield "The topology group has no leader: nodes, replicas and users can't be changed."
+    if links := node.reachability.broken_links():
+        yield describe_broken_links(links)
     for processes in by_machine(node.topology.current.nodes).values() if down else ():
         silent_s = {
             f"Node {each.node_id}": node.heartbeat.contact(each.node_id).silent_ms / 1000
@@ -182,16 +185,19 @@ def _ranked(
     leader = reachable_leader(node, record.group_id)
     figures = current[leader].led.get(record.group_id) if leader in current else None
     is_calm = down.isdisjoint(record.voters) and not (record.reconfiguring or record.dropping)
+    is_calm = is_calm and leader not in node.reachability.broken
     if figures is None:
         return _Ranked((bool(leader), is_calm, -reads), record, leader, None)
     is_calm = is_calm and down.issuperset(figures.lags)
     return _Ranked((True, is_calm, -figures.writes_per_s - reads), record, leader, figures)
 
 
-def _group(ranked: _Ranked, down: set[int], reads: float) -> GroupView:
+def _group(node: Node, ranked: _Ranked, down: set[int], reads: float) -> GroupView:
     _, record, leader, figures = ranked
     group = record.group_id
     notes = [f"node {voter} down" for voter in sorted(down.intersection(record.voters))]
+    cut_off = node.reachability.broken.get(leader, ())
+    notes += [f"node {voter} cut off" for voter in sorted(record.voters) if voter in cut_off]
     if figures is not None:
         notes += [f"node {peer} lags by {lag:,}" for peer, lag in figures.lags.items() if peer not in down]
     if record.reconfiguring:

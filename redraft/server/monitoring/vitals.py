@@ -6,6 +6,7 @@ together.  Rates and latencies cover the last few seconds, and a latency is None
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec import UNSET, Struct, UnsetType
@@ -13,6 +14,15 @@ from msgspec import UNSET, Struct, UnsetType
 from redraft.base.progress import Operation
 
 HISTORY_SECONDS: Final = 120
+LINKS_SHOWN_MAX: Final = 8
+
+
+def describe_broken_links(links: Sequence[tuple[int, int]]) -> str:
+    """Return the sentence that names one or more broken links."""
+    pairs = ", ".join(f"{one} and {other}" for one, other in links[:LINKS_SHOWN_MAX])
+    if len(links) == 1:
+        return f"The link between nodes {pairs} is broken."
+    return f"{len(links)} links are broken, {'including those ' * (len(links) > LINKS_SHOWN_MAX)}between nodes {pairs}."
 
 
 class Load(Struct):

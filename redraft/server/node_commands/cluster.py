@@ -134,7 +134,7 @@ def _line(
         "0",
         "0" if here else str(int(time.time() * 1000 - contact.silent_ms)),
         str(connection.front.node.cluster.epoch),
-        "connected" if contact.linked_ms or here else "disconnected",
+        "connected" if contact.linked_ms or member.node_id in roles.view.answering else "disconnected",
         *address.slots,
     )
     return " ".join(words)

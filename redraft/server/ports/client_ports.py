@@ -133,7 +133,7 @@ class PrimaryPort(Port):
         return self.leaders.led
 
     def _serves(self, group: int, _query: RouteQuery, /) -> bool:
-        return self.leaders.leads(group)
+        return self.leaders.leads(group) or self.leaders.forwards(group)
 
 
 class ReplicaPort(Port):

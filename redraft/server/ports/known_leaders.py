@@ -10,8 +10,8 @@ If that leader is unresponsive and a majority of voters is up, clients are sent 
 delay rather than a refused connection.
 
 While groups share a leader, clients are sent to each group's *primary* instead, which forwards their
-commands.  Clients thus see the same masters in every layout.  This applies only while both the primary and
-the leader are responsive.
+commands.  Clients thus see the same masters in every layout.  This applies only while the leader is up and
+the primary can serve the group (`redraft.node.peers.reachability`).
 """
 
 from __future__ import annotations
@@ -49,6 +49,9 @@ class KnownLeaders:
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
+        self._reachability = node.reachability
+        self._links_version = node.reachability.version
+        self._answers = node.reachability.is_up
         self._last_leaders: dict[int, int] = {}
         self._unchecked: set[int] = set()  # The groups whose entry in `_last_leaders` may be stale.
         self._changed_for: dict[object, set[int]] = {}
@@ -64,7 +67,7 @@ class KnownLeaders:
         self.led: tuple[int, ...] = ()
         """The groups that this node leads."""
         self.followed: tuple[int, ...] = ()
-        """The groups that this node has a replica of and does not lead."""
+        """The groups that this node has a replica of and can serve, but does not lead."""
         self.tls_ports: Mapping[int, TlsPorts] = {}
         """Maps each node with TLS to the ports that it last announced.
 
@@ -91,10 +94,16 @@ class KnownLeaders:
         if self._sharing and (answering := set(filter(self._answers, self._sharing))) != self._answering:
             self._answering = answering
             self._unchecked.update(self.groups)
+        if self._links_version != self._reachability.version:
+            self._links_version, changed = self._reachability.version, True
+            self._unchecked.update(self.groups)
         while self._unchecked:
             changed |= self._follow_leader(self._unchecked.pop())
         if changed:
-            self.led, self.followed = tuple(sorted(self._led)), tuple(sorted(self._voted - self._led))
+            followed = self._voted - self._led
+            if node.node_id in self._reachability.broken:
+                followed = {each for each in followed if self._reachability.can_serve(node.node_id, each)}
+            self.led, self.followed = tuple(sorted(self._led)), tuple(sorted(followed))
         return changed
 
     def take_changed(self, asker: object) -> set[int]:
@@ -116,7 +125,7 @@ class KnownLeaders:
         if group not in self.groups:
             return False
         before = self._last_leaders.get(group, 0), group in self._led
-        self._last_leaders[group] = self._node.leader_of(group) or before[0]
+        self._last_leaders[group] = self._reachability.leader_of(group) or before[0]
         if self.leads(group):
             self._led.add(group)
         else:
@@ -155,9 +164,28 @@ class KnownLeaders:
 
     def last_leader_id(self, group: int) -> int:
         """Return the id of a group's primary or last known leader, 0 when no leader was ever known."""
-        leader = self._node.leader_of(group) or self._last_leaders.get(group, 0)
+        leader = self._reachability.leader_of(group) or self._last_leaders.get(group, 0)
         primary = self.groups[group].primary if leader and group in self.groups else 0
-        return primary if primary and self._answers(primary) and self._answers(leader) else leader
+        stands_in = primary and self._answers(leader) and self._reachability.can_serve(primary, group)
+        return primary if stands_in else leader
+
+    def forwards(self, group: int) -> bool:
+        """Return whether this node is a group's primary and hears from its leader.
+
+        Such a node never redirects, because the leader may be the first to consider their link repaired.
+        """
+        node = self._node
+        leader = node.leader_of(group) if self.groups[group].primary == node.node_id else 0
+        return bool(leader) and node.heartbeat.contact(leader).answers
+
+    def listed_voters(self, group: Group) -> tuple[int, ...]:
+        """Return a group's voters, except for those that a broken link keeps from serving it."""
+        known = self._reachability
+        if not known.broken:
+            return group.voters
+        return tuple(
+            each for each in group.voters if each not in known.broken or known.can_serve(each, group.group_id)
+        )
 
     def last_leader(self, group: int) -> Member | None:
         """Return the member that clients know as a group's leader, or None if there is none."""
@@ -182,6 +210,3 @@ class KnownLeaders:
 
     def _acting_leader_id(self, group: int) -> int:
         return choose_acting_leader(self.last_leader_id(group), self.groups[group].voters, self._answers)
-
-    def _answers(self, node_id: int) -> bool:
-        return self._node.heartbeat.contact(node_id).answers

@@ -1,0 +1,158 @@
+"""Finds broken links between running nodes, and decides which nodes can serve a group.
+
+A node can't tell a dead peer from a broken link, so it asks a few other peers to ping the silent one (the
+indirect probe of SWIM).  If one of them gets an answer, the link is *broken*.  That peer also relays which
+groups the silent one leads.  Both ends report a broken link to all nodes, whereas a dead node causes no
+broadcast.  A link that fails in one direction is broken too, because a Ping and its Pong need both.
+
+Everything here is repeated and expires.  It decides only where leaders and clients should go, so safety
+doesn't depend on it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from math import ceil, inf
+from typing import Final
+
+from redraft.commands.semantics import RELEASE_0_5
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.scheduler import wait_until
+from redraft.node.transport.node_messages import NO_GROUP, BrokenLinks, ProbeReply, ProbeRequest
+from redraft.topology.cluster_map import Member
+
+REPEAT_HEARTBEATS: Final = 5
+"""Probes and reports are repeated after this many heartbeats."""
+KEPT_HEARTBEATS: Final = 50
+"""A link counts as broken for this many heartbeats after the last evidence, so that leaders don't flap."""
+PROBERS_MAX: Final = 3
+"""The number of peers that are asked to probe at a time.  They take turns."""
+CONNECTING_MS: Final = 2000.0
+"""How long a node that has just started may need to connect to all of its peers."""
+
+log = logging.getLogger("redraft.node")
+
+
+class Reachability:
+    """This node's knowledge of the broken links in the whole cluster."""
+
+    def __init__(
+        self, context: NodeContext, links: Links, leaders: GroupLeaders, heartbeat: Heartbeat
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._leaders = leaders
+        self._heartbeat = heartbeat
+        self._beats = 0
+        self._probed: dict[int, tuple[float, dict[int, int]]] = {}
+        """Maps each peer behind a broken link to the time of the last ProbeReply, and to its claims."""
+        self._reports: dict[int, tuple[float, list[int]]] = {}
+        """Maps each peer to the time and the content of its last BrokenLinks."""
+        self.broken: Mapping[int, set[int]] = {}
+        """Maps both ends of each broken link to the nodes that they can't reach."""
+        self.version = 0
+        """A counter that changes with the broken links and with the leaders behind them."""
+        self.on_change: Callable[[], None] = lambda: None
+
+    # ---- what is known ----
+
+    def can_serve(self, node: int, group: int) -> bool:
+        """Return whether a node can serve a group's clients: it is up, and not cut off from the leader."""
+        return self.is_up(node) and not (node in self.broken and self.leader_of(group) in self.broken[node])
+
+    def is_up(self, node: int) -> bool:
+        """Return whether a node answers this node, or answers others behind a broken link."""
+        return node in self._probed or self._heartbeat.contact(node).answers
+
+    def leader_of(self, group: int) -> int:
+        """Return a group's leader, even if it is behind a broken link, or 0 if it is unknown."""
+        leader = self._leaders.leader_of(group)
+        if not self._probed or (leader and self._heartbeat.contact(leader).answers):
+            return leader
+        relayed = [(claims[group], peer) for peer, (_, claims) in self._probed.items() if group in claims]
+        return max(relayed)[1] if relayed else leader
+
+    def broken_links(self) -> list[tuple[int, int]]:
+        """Return each broken link once, as a pair of node IDs."""
+        return sorted((one, other) for one, others in self.broken.items() for other in others if one < other)
+
+    # ---- finding out ----
+
+    def beat(self, members: Iterable[Member]) -> None:
+        """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""
+        self._beats += 1
+        turn, rest = divmod(self._beats, REPEAT_HEARTBEATS)
+        if rest or self._context.semantics < RELEASE_0_5:
+            return
+        if silent := [each.node_id for each in members if self._is_silent(each.node_id)]:
+            peers = sorted(self._links.by_peer.keys() - silent)
+            stride = ceil(len(peers) / PROBERS_MAX) or 1
+            for peer in peers[(turn + self._context.node_id) % stride :: stride]:
+                self._links.send(peer, NO_GROUP, ProbeRequest(silent))
+        since_ms = self._context.now_ms() - KEPT_HEARTBEATS * self._context.config.heartbeat_ms
+        self._reports = {peer: each for peer, each in self._reports.items() if each[0] > since_ms}
+        if self._probed:
+            for peer in [peer for peer, each in self._probed.items() if each[0] <= since_ms]:
+                log.info("the link to node %d no longer counts as broken", peer)
+                del self._probed[peer]
+                self.version += 1
+            self._report()
+        self._update()
+
+    def on_probe_request(self, peer: int, _group: int, message: ProbeRequest) -> None:
+        for node in message.nodes:
+            is_settled = min(self._links.age_ms(peer), self._links.age_ms(node)) >= CONNECTING_MS
+            if is_settled and self._heartbeat.answers(node):
+                self._context.scheduler.spawn(self._probe, peer, node)
+
+    def _probe(self, asker: int, node: int) -> None:
+        """Ping a node for a peer.  Only a new answer counts, since the node may have died a moment ago."""
+        state, number = self._leaders.liveness.peer(node), self._heartbeat.open_read_round((node,))
+        if wait_until(lambda: state.acked_round >= number, self._context.config.election_timeout_ms):
+            self._links.send(asker, NO_GROUP, ProbeReply(node, dict(state.claims)))
+
+    def on_probe_reply(self, peer: int, _group: int, message: ProbeReply) -> None:
+        if not self._is_silent(message.node):
+            return
+        _, before = self._probed.get(message.node, (-inf, None))
+        self._probed[message.node] = self._context.now_ms(), message.claims
+        self.version += before != message.claims
+        if before is None:
+            log.warning(
+                "the link to node %d is broken: it answers node %d, but not this node", message.node, peer
+            )
+            self._report()
+            self._update()
+
+    def on_broken_links(self, peer: int, _group: int, message: BrokenLinks) -> None:
+        _, before = self._reports.get(peer, (-inf, None))
+        self._reports[peer] = self._context.now_ms(), message.nodes
+        if before != message.nodes:
+            self._update()
+
+    def _is_silent(self, node: int) -> bool:
+        contact = self._heartbeat.contact(node)
+        return not contact.answers and contact.silent_ms >= self._context.config.election_timeout_ms
+
+    def _report(self) -> None:
+        message = BrokenLinks(sorted(self._probed))
+        # A report that waits in a broken link would be out of date when it arrives.
+        for peer in filter(self._heartbeat.answers, sorted(self._links.by_peer)):
+            self._links.send(peer, NO_GROUP, message)
+
+    def _update(self) -> None:
+        reports = {peer: nodes for peer, (_, nodes) in self._reports.items()}
+        broken: defaultdict[int, set[int]] = defaultdict(set)
+        for one, others in (reports | {self._context.node_id: list(self._probed)}).items():
+            for other in others:
+                broken[one].add(other)
+                broken[other].add(one)
+        if broken != self.broken:
+            self.broken = dict(broken)
+            self.version += 1
+            self.on_change()
