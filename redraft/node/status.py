@@ -107,6 +107,8 @@ def _members_status(node: NodeParts) -> dict[str, Any]:
     status: dict[str, Any] = {
         "nodes": list(rows.values()),
         "broken_links": [list(pair) for pair in node.reachability.broken_links()],
+        "home_group": topology.gathering.home,
+        "why_together": node.controller.why_together(),
     }
     if node.context.config.processes or any(record.stored_machine for record in topology.nodes):
         status["machines"] = []

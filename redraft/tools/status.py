@@ -137,6 +137,9 @@ class Report(msgspec.Struct):
     operations: list[Operation] = []
     semantics: int = 0
     set_aside: list[SetAsideRow] = []
+    home_group: int = 0
+    """The group in which the slots are gathered, or 0."""
+    why_together: str = ""
     broken_links: list[tuple[int, int]] = []
     """The pairs of running nodes that can't reach each other, with the lower ID first."""
     replication: dict[str, str | int | float] = {}

@@ -375,8 +375,8 @@ class Settings(SecuritySettings):
         """With `adaptive`, the controller uses [as few groups and leaders](../operating/controller.md#layout)
         as the data and the load allow. `fixed` turns this off, and so does moving slots or groups manually.
         `auto` means `adaptive`, except that only leaders move if `groups` was set, and that some upgraded
-        clusters stay `fixed`.""",
-        choices=("auto", "adaptive", "fixed"),
+        clusters stay `fixed`. `spread` keeps slots, replicas and leaders spread over all nodes.""",
+        choices=("auto", "adaptive", "fixed", "spread"),
         live=True,
         cluster_wide=True,
     )

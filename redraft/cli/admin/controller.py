@@ -48,6 +48,7 @@ class ControllerReport(msgspec.Struct):
     plan: list[DecisionRow] = []
     held: list[str] = []
     layout: str = ""
+    why_together: str = ""
     remaining: dict[str, int] = {}
     left_s: float | None = None
     """The estimated seconds until rebalancing ends.  The CLI fills this in from the status reports."""
@@ -107,8 +108,8 @@ def why_not_drained(report: ControllerReport) -> str:
 def print_controller_report(report: ControllerReport, console: Console) -> None:
     """Print the state of the controller, its plan and its past decisions."""
     console.print(_head(report))
-    if report.layout:
-        console.print(Text(report.layout))
+    for line in filter(None, (report.layout, report.why_together)):
+        console.print(Text(line))
     if moves := report.remaining.get("moves"):
         left = "" if report.left_s is None else f", {format_duration(report.left_s)} left"
         console.print(

@@ -23,6 +23,7 @@ from redraft.cli.client.topology_change import (
     ChangeRefusedError,
     ChangeStalledError,
     submit,
+    submit_for_slots,
     wait_for_change,
     wait_for_migration,
 )
@@ -84,7 +85,7 @@ def split(
     redraft group split 2 --slots 0-99 --on 3,4,5
     """
     words = ["SPLIT-GROUP", str(group_id), *(("SLOTS", ranges) if ranges else ()), *_nodes(on)]
-    number = trio.run(submit, address, timeout_s, *words)
+    number = trio.run(submit_for_slots, address, timeout_s, stall_s, *words)
     click.echo(f"group {number} created, moving slots of group {group_id} to it")
     if wait:
         report = trio.run(wait_for_migration, address, lambda report: _migration_to(report, number), stall_s)

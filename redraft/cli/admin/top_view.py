@@ -53,6 +53,7 @@ class TopView:
             for title, cell in screen.totals.items()
         )
         yield from (printable(f"! {problem}", tone) for problem in screen.problems)
+        yield from (printable(note, "dim") for note in screen.notes)
         yield from self._halves(
             [self._chart(*each) for each in zip(screen.charts, ("cyan", "magenta"), strict=True)]
         )

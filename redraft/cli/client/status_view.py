@@ -63,6 +63,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(groups_table(report))
     else:
         _print_many_groups(report, console)
+    if report.why_together:
+        console.print(Text(), Text(report.why_together), sep="\n")
     if report.set_aside:
         console.print(Text(), set_aside_table(report), sep="\n")
     if any(lock.waits_for for group in report.groups for lock in group.locks):

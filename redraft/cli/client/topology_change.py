@@ -7,7 +7,10 @@ another node.  The CLI names the unresponsive node and eventually stops waiting 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from math import inf
 
+import click
 import trio
 
 from redraft.base.address import Address
@@ -16,6 +19,7 @@ from redraft.base.progress import BYTES, Countdown
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_report, merge_with_others
+from redraft.cli.serve.lifetimes import background_tasks
 from redraft.tools.status import GroupRow, MigrationRow, Report
 
 POLL_S = 0.5
@@ -82,6 +86,42 @@ async def submit(address: Address, timeout_s: float, *words: str) -> int:
     if isinstance(reply, Exception):
         raise ChangeRefusedError(str(reply).removeprefix("ERR "))
     return reply if isinstance(reply, int) else 0
+
+
+async def submit_for_slots(address: Address, timeout_s: float, stall_s: float, *words: str) -> int:
+    """Submit a change that may make the node spread gathered slots first, and show that if it happens.
+
+    `timeout_s` doesn't include the time in which slots migrate.
+    """
+    home = 0
+    with suppress(NoAnswerError):  # The user may have no permission to read the status.
+        home = (await fetch_report(address, timeout_s)).home_group
+    if not home:
+        return await submit(address, timeout_s, *words)
+
+    async def watch(limit: trio.CancelScope) -> None:
+        with suppress(NoAnswerError, ChangeStalledError):
+            while True:
+                await trio.sleep(POLL_S)
+                if (await fetch_report(address, timeout_s)).migrations:
+                    limit.deadline = inf
+                    await wait_for_migration(
+                        address, lambda report: next(iter(report.migrations), None), stall_s
+                    )
+                    limit.deadline = trio.current_time() + timeout_s
+        limit.cancel()
+
+    with trio.move_on_after(timeout_s) as limit:
+        async with background_tasks() as nursery:
+            nursery.start_soon(watch, limit)
+            answer = await submit(address, inf, *words)
+    if limit.cancelled_caught:
+        raise NoAnswerError(f"{address.client} has not completed the command: check `redraft status`.")
+    if not (await fetch_report(address, timeout_s)).home_group:
+        click.echo(
+            f"the slots were gathered in group {home}, so they were spread over the groups first", err=True
+        )
+    return answer
 
 
 async def wait_for_change(

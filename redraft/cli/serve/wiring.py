@@ -258,7 +258,7 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         groups_given=config.groups_given,
         gathers=config.controller
         and not config.groups_given
-        and config.controller_layout != "fixed"
+        and config.controller_layout in {"auto", "adaptive"}
         and {"gather", "spread"}.isdisjoint(config.controller_off),
         joins=config.join is not None,
         auto_join=config.auto_join,

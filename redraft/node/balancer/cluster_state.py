@@ -99,6 +99,8 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     on_disk: bool = False
     maxmemory: float = math.inf
     """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
+    keeps_spread: bool = False
+    """Whether an operator wants the data spread over all nodes, however busy or idle they are."""
 
 
 class ClusterState:
@@ -140,7 +142,7 @@ class ClusterState:
         self._count_replicas()
         self._weigh_replicas()
         self._find_changes()
-        if self._has_unused_cores():
+        if facts.keeps_spread or self._has_unused_cores():
             self.unloaded, self.mean_cpu = set(facts.nodes), 0.0
 
     def _classify_nodes(self) -> None:

@@ -9,8 +9,11 @@ The rule gives up both when a leader is saturated and more leaders would help
 (`redraft.node.balancer.demand`), and chooses them again when that is clearly no longer so.  Slots and leaders
 then move to match the record, so a new controller finishes what its predecessor began.
 
+An operator can ask for the data to be spread whatever the load.  The rule then clears the record and makes at
+least one group per node, each with a fair share of the slots.  Other rules spread their replicas and leaders.
+
 Invariants:
-- Cluster clients see the same primaries in every layout: each group keeps a slot, and no placement changes.
+- Cluster clients see the same primaries under every load: each group keeps a slot, and no placement changes.
 - No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.
 - Alternating loads are followed with exponential backoff.  Each gathering or new shared leader doubles the
   cooldown before the next, and each `calm_ms` without a change halves it.  Spreading never waits.
@@ -28,13 +31,15 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from redraft.base.plurals import counted
+from redraft.base.units import format_size
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.demand import Demand, bottleneck, demand_of
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
-from redraft.topology.group_changes import CreateGroup
+from redraft.node.balancer.split import split_size
+from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
-from redraft.topology.slots import SLOTS, ranges_of, slot_count, slots_in
+from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of, slot_count, slots_in
 from redraft.topology.state import SetGathering
 
 MIGRATIONS_MAX: Final = 2
@@ -43,10 +48,14 @@ MIGRATIONS_MAX: Final = 2
 A process's share of `maxmemory` grows only after slots have arrived, so it has no room for many migrations at
 once.
 """
+SHARE_TOLERANCE: Final = 0.1
+"""The fraction by which a small group's slots may differ from an equal share and still count as spread."""
 
 
 def adapt_layout(cluster: ClusterState) -> RuleResult:
     """Choose the layout that suits the load, or take the next step toward the layout already chosen."""
+    if cluster.facts.keeps_spread:
+        return _keep_spread(cluster)
     change, held = _release_leader(cluster) or _lasting_change(cluster), []
     if change is not None:
         rest_ms = cluster.thresholds.rest_ms * (1 << _recent_changes(cluster))
@@ -71,8 +80,119 @@ def describe(cluster: ClusterState) -> str:
         "or some nodes have not reported it"
     )
     if not cluster.facts.may_gather and not cluster.facts.may_follow:
-        load = "the layout is fixed (controller-layout)"
+        load = f"the layout is {'spread' if cluster.facts.keeps_spread else 'fixed'} (controller-layout)"
     return f"slots are {slots}{f' and led by node {leader}' if leader else ''}: {load}"
+
+
+def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
+    """Tell operators why one group has nearly all keys, when that will change, and how to change it now."""
+    limits, start = cluster.thresholds, f"Group {group} holds nearly all keys because"
+    command = "`redraft slots spread`"
+    if len(cluster.groups) == limits.groups_max == 1:
+        return f"{start} the cluster is limited to one group; raise controller-groups-max and run {command}."
+    if not is_on or DecisionKind.SPREAD in limits.switched_off:
+        return f"{start} the controller or its spreading is off; switch it on and run {command}."
+    if cluster.facts.keeps_spread or cluster.layout.spreading:
+        return f"{start} spreading has only begun; {command} shows its progress."
+    if not cluster.facts.may_gather:
+        return f"{start} the layout is fixed (controller-layout); {command} spreads them now."
+    moments = []
+    if DecisionKind.SPLIT not in limits.switched_off and len(cluster.groups) < limits.groups_max:
+        moments.append(f"at {format_size(split_size(cluster))}")
+    if cluster.is_capped and cluster.has_spare_machines:
+        moments = ["as soon as all nodes are ready"]
+    elif cluster.is_capped and len(cluster.facts.topology.nodes) > 1:
+        moments.append(f"when cluster clients send {limits.spread_cluster_share:.0%} of the commands")
+    elif len(cluster.facts.topology.nodes) > 1:
+        moments.append(f"when cluster clients keep its leader {limits.spread_cpu:.0%} busy")
+    when = " or ".join(moments) or "when more nodes are needed"
+    return f"{start} one group is faster for a small cluster; they spread {when}, or now with {command}."
+
+
+# ---- spreading at an operator's request ----
+
+
+def why_not_spread(cluster: ClusterState) -> str:
+    """Return what spreading waits for when the controller has nothing to decide, or "" if it is done."""
+    if silent := [each.node_id for each in cluster.facts.topology.nodes if each.node_id not in cluster.alive]:
+        return f"node {silent[0]} does not report to the controller"
+    if cluster.changes:
+        return "slots or replicas are moving"
+    for record in cluster.groups:
+        known = cluster.facts.groups.get(record.group_id)
+        if known is None or known.leader != record.voters[0]:
+            return f"node {record.voters[0]} does not lead group {record.group_id} yet"
+    if held := _keep_spread(cluster).held:
+        return held[0]
+    idle = [node for node in sorted(cluster.may_lead) if not cluster.replicas[node]]
+    if idle and len(cluster.groups) >= len(cluster.may_lead):
+        return f"node {idle[0]} has no replica yet, and may lack the room for one"
+    return ""
+
+
+def _keep_spread(cluster: ClusterState) -> RuleResult:
+    """Take the next step toward at least one group per node, each with a fair share of the slots."""
+    kind = DecisionKind.SPREAD
+    if release := _release_leader(cluster):
+        return RuleResult([release])
+    if kind in cluster.thresholds.switched_off or not cluster.may_lead or not _can_move_slots(cluster):
+        return RuleResult()
+    if cluster.layout.home:
+        return RuleResult([_change(cluster, kind, "controller-layout is spread", home=0, spreading=False)])
+    wanted = min(len(cluster.may_lead), cluster.thresholds.groups_max)
+    if cluster.is_large:
+        return RuleResult(_split_evenly(cluster, wanted))
+    if len(cluster.groups) < wanted and cluster.alive >= cluster.may_lead:
+        return RuleResult(
+            [Decision(kind, CreateGroup(), f"each of {wanted} nodes needs a group: create one")]
+        )
+    return _migrate_evenly(cluster)
+
+
+def _migrate_evenly(cluster: ClusterState) -> RuleResult:
+    """Move slots from the group that has most to the one that has fewest, preferring whole ranges."""
+    shares = {
+        record: range(first, last + 1)
+        for record, (first, last) in zip(cluster.groups, contiguous_ranges(len(cluster.groups)), strict=True)
+    }
+    excess = {record: slot_count(record.slots) - len(share) for record, share in shares.items()}
+    source, target = max(excess, key=excess.__getitem__), min(excess, key=excess.__getitem__)
+    if max(excess[source], -excess[target]) <= SHARE_TOLERANCE * len(shares[target]):
+        return RuleResult()
+    count, kept, wanted = min(excess[source], -excess[target]), shares[source], shares[target]
+    size = cluster.sizes[source.group_id] * count / slot_count(source.slots)
+    if not _has_room(cluster) or size > cluster.room_of(target):
+        return RuleResult(
+            (), [f"the nodes have too little memory or disk space to move slots to group {target.group_id}"]
+        )
+    slots = sorted(slots_in(source.slots), key=lambda slot: (slot not in wanted, slot in kept, -slot))
+    return RuleResult([_migration(DecisionKind.SPREAD, slots[:count], source, target)])
+
+
+def _split_evenly(cluster: ClusterState, wanted: int) -> list[Decision]:
+    """Split a node's share off the group with most slots, and finally remove the groups without data.
+
+    Filling those would copy keys one by one, and keeping them would let a node lead nothing else.
+    """
+    kind, limits = DecisionKind.SPREAD, cluster.thresholds
+    largest = max(cluster.groups, key=lambda each: slot_count(each.slots))
+    slots = sorted(slots_in(largest.slots))
+    shares = round(len(slots) * wanted / SLOTS)
+    if shares > 1 or len(cluster.main_groups) < wanted:
+        part = slots[-(len(slots) // max(2, shares)) :]
+        reason = f"split {counted(len(part), 'slot')} off group {largest.group_id}"
+        return [Decision(kind, SplitGroup(largest.group_id, tuple(ranges_of(part)), largest.voters), reason)]
+    small = min(limits.least_bytes, limits.merge_part * split_size(cluster))
+    for record in cluster.groups:
+        group = record.group_id
+        if not record.slots:
+            return [Decision(kind, DropGroup(group), f"group {group} has no slots: drop it")]
+        if slot_count(record.slots) == 1 and cluster.sizes[group] < small and _has_room(cluster):
+            slot = record.slots[0][0]
+            near = min(cluster.main_groups, key=lambda each: min(abs(last - slot) for _, last in each.slots))
+            reason = f"group {group} has only one slot: merge it into group {near.group_id}"
+            return [Decision(kind, MergeGroups(group, near.group_id), reason)]
+    return []
 
 
 # ---- choosing the layout ----

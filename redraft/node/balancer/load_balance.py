@@ -48,6 +48,8 @@ def move_slots(cluster: ClusterState) -> RuleResult:
     is_small = cluster.total_bytes <= cluster.large_bytes
     if (is_small and cluster.layout.leader) or (cluster.is_large and cluster.facts.may_gather and may_split):
         return RuleResult()
+    if cluster.facts.keeps_spread:  # The layout rule would move the slots back.
+        return RuleResult()
     weights = weigh_groups(cluster)
     if weights is None:
         return RuleResult((), ["groups can't be compared yet: the size and load of some are unknown."])

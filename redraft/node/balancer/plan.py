@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from redraft.base.configuration.settings import CONTROLLER_KINDS
-from redraft.topology.group_changes import CreateGroup, MergeGroups, SplitGroup
+from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place, SetGathering
 
@@ -42,7 +42,16 @@ class DecisionKind(StrEnum):
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
 
 
-Action = Place | BeginMigration | CancelMigration | CreateGroup | SplitGroup | MergeGroups | SetGathering
+Action = (
+    Place
+    | BeginMigration
+    | CancelMigration
+    | CreateGroup
+    | SplitGroup
+    | MergeGroups
+    | DropGroup
+    | SetGathering
+)
 """The topology commands that the controller can issue."""
 
 

@@ -39,7 +39,7 @@ MERGED_MAX: Final = 0.875
 def split_size(cluster: ClusterState) -> float:
     """Return the size at which a group is split."""
     facts, limits = cluster.facts, cluster.thresholds
-    if not (facts.may_gather and facts.splits_in_place):
+    if not ((facts.may_gather or facts.keeps_spread) and facts.splits_in_place):
         return limits.split_bytes
     nodes = max(len(cluster.regular), cluster.replication_factor)
     per_node = cluster.total_bytes * cluster.replication_factor / nodes

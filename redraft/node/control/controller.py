@@ -21,9 +21,9 @@ import msgspec
 
 from redraft.base.configuration.config import Config
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
-from redraft.node.balancer.layout import describe
+from redraft.node.balancer.layout import describe, why_not_spread, why_together
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.balancer.plan import Decision, DecisionKind
 from redraft.node.balancer.policy import make_plan
@@ -46,6 +46,7 @@ from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_request
+from redraft.topology.slots import SLOTS, slot_count
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Remove, SetGathering, apply
 
 REPORT_MS: Final = 1000.0
@@ -65,6 +66,8 @@ PLAN_MS_PER_GROUP: Final = 0.125
 
 This is several times the cost of planning, which limits the controller's CPU use.
 """
+TOGETHER_SLOTS: Final = 0.9 * SLOTS
+"""The number of slots in one group from which operators are told why the data is not spread."""
 DECISIONS_KEPT: Final = 64
 """The number of recent decisions that `REDRAFT CONTROLLER` shows."""
 
@@ -114,6 +117,9 @@ class Controller:
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
         self.held: tuple[str, ...] = ()
         """Messages that say what the last plan postponed and why."""
+        self.spreading: tuple[int, str] | None = None
+        """While the layout is `spread`, the epoch of the last plan and what remained to do, or ""."""
+        self._is_newcomer = context.incarnation == 1 and not startup.initial_topology.node(context.node_id)
         self._idle_as_of: object = None
         """The value of `_news()` at the last plan if that plan was empty, and otherwise None."""
         self._nothing_remains_as_of: object = None
@@ -141,6 +147,7 @@ class Controller:
         if now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._report(now_ms)
+            self._explain_after_joining()
         moving = len(self._topology.reconfiguring)
         self._has_arrival |= moving < self._moving
         self._moving = moving
@@ -159,6 +166,16 @@ class Controller:
         self._stats.add_report(own, report, now_ms)
         if leader and leader != own:
             self._send_report(leader)
+
+    def _explain_after_joining(self) -> None:
+        """Log why a new node gets little data, once it has caught up with the topology group."""
+        if (
+            self._is_newcomer
+            and self._replicas[TOPOLOGY_GROUP].applier.applied_index >= self._topology.current.epoch
+        ):
+            self._is_newcomer = False
+            if sentence := self.why_together():
+                log.info("%s", sentence)
 
     def _send_report(self, peer: int) -> None:
         if self._last_report is not None:
@@ -193,7 +210,7 @@ class Controller:
     def _decide(self, now_ms: float) -> None:
         if not self.decides:
             self._stats.stop_watching()
-            self.held = ()
+            self.held, self.spreading = (), None
             return
         news, groups = self._news(), len(self._topology.current.groups)
         if news == self._idle_as_of and self._skipped < min(groups // GROUPS_PER_IDLE_RUN, SKIPPED_RUNS_MAX):
@@ -201,7 +218,11 @@ class Controller:
             return
         self._idle_as_of, self._skipped = None, 0
         if self._context.config.controller and not self._unanswered:
-            plan = make_plan(self._facts(now_ms), self._thresholds())
+            facts, thresholds = self._facts(now_ms), self._thresholds()
+            plan, self.spreading = make_plan(facts, thresholds), None
+            if facts.keeps_spread:
+                step = plan.decisions[0].reason if plan.decisions else ""
+                self.spreading = facts.topology.epoch, step or why_not_spread(ClusterState(facts, thresholds))
             self.held, self._idle_as_of = tuple(plan.held), None if plan.decisions else news
             self._warn(now_ms)
             for decision in plan.decisions:
@@ -223,10 +244,14 @@ class Controller:
                     log.warning("controller: %s", reason)
 
     def _facts(self, now_ms: float) -> ClusterFacts:
+        return self._with_settings(self._stats.facts(now_ms))
+
+    def _with_settings(self, facts: ClusterFacts) -> ClusterFacts:
         config, adapts = self._context.config, self.adapts
         limits_data = config.maxmemory and (config.engine == "hash" or self._context.evicts)
         return msgspec.structs.replace(
-            self._stats.facts(now_ms),
+            facts,
+            keeps_spread=self._keeps_spread,
             leader_locality=config.leader_locality,
             may_gather=adapts and (config.controller_layout == "adaptive" or not self._startup.groups_chosen),
             may_follow=adapts and self._context.semantics >= RELEASE_0_4,
@@ -248,13 +273,18 @@ class Controller:
         is_wanted = layout == "adaptive" or (layout == "auto" and is_default)
         return is_wanted and self._context.semantics >= RELEASE_0_3
 
+    @property
+    def _keeps_spread(self) -> bool:
+        return self._context.config.controller_layout == "spread" and self._context.semantics >= RELEASE_0_5
+
     def commands_to_fix_layout(self) -> list[Command]:
         """Return the commands that disable the adaptive layout, so that a manual placement is kept.
 
         They also clear the shared leader, since a disabled controller would not do so.
         """
         layout = self._topology.current.gathering
-        commands: list[Command] = [ChangeSettings((("controller_layout", "fixed"),))] if self.adapts else []
+        is_managed = self.adapts or self._keeps_spread
+        commands: list[Command] = [ChangeSettings((("controller_layout", "fixed"),))] if is_managed else []
         if layout.leader:
             commands.append(SetGathering(msgspec.structs.replace(layout, leader=0)))
         return commands
@@ -273,7 +303,8 @@ class Controller:
         limit = GROUPS_MAX if self._context.semantics >= RELEASE_0_3 else GROUPS_MAX_0_2
         if given:
             return min(given, limit)
-        if not self.adapts and sum(not group.dropping for group in self._topology.current.groups) == 1:
+        is_fixed = not (self.adapts or self._keeps_spread)
+        if is_fixed and sum(not group.dropping for group in self._topology.current.groups) == 1:
             return 1
         return self._startup.groups_chosen or limit
 
@@ -316,6 +347,15 @@ class Controller:
         self._nothing_remains_as_of = news if left == Remaining() else None
         return left
 
+    def why_together(self) -> str:
+        """Explain why one group has nearly all keys, or return "" if none has.  Any node can do this."""
+        topology = self._topology.current
+        group = next((each for each in topology.groups if slot_count(each.slots) >= TOGETHER_SLOTS), None)
+        if group is None or len(topology.groups) == len(topology.nodes) == 1:
+            return ""
+        cluster = ClusterState(self._with_settings(ClusterFacts(topology, {}, {})), self._thresholds())
+        return why_together(cluster, group.group_id, is_on=self._context.config.controller)
+
     def status(self) -> dict[str, Any]:
         """Return the controller's current plan, postponed work and recent decisions, ready for JSON."""
         config = self._context.config
@@ -324,6 +364,7 @@ class Controller:
             "leader": self._leaders.leader_of(TOPOLOGY_GROUP),
             "decides": self.decides,
             "on": config.controller,
+            "why_together": self.why_together(),
             "off": list(config.controller_off),
             "decisions": [
                 _decision_status(each.decision) | {"wall_ms": round(each.wall_ms), "outcome": each.outcome}

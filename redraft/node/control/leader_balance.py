@@ -3,8 +3,8 @@
 `redraft.node.balancer.leader_choice` picks the targets.  This module starts the transfers, a few at a time,
 to voters that are responsive, caught up and have disk space.  A stopping node hands over all its groups.
 
-Only the voters with the fewest broken links are fit to lead.  Both ends of a broken link thus hand their groups
-to a third node, through which they keep serving all keys.
+Only the voters with the fewest broken links are fit to lead.  Both ends of a broken link thus hand their
+groups to a third node, through which they keep serving all keys.
 
 A group is unavailable until its transfer completes or is abandoned.  Offers to a voter that fails to take
 over, or soon loses the leadership again, therefore back off exponentially.

@@ -190,7 +190,11 @@ class Observer:
             return None
         postponed = list(controller.held) if config.controller else []
         return ControllerView(
-            self.node.context.node_id, config.controller, list(config.controller_off), postponed
+            self.node.context.node_id,
+            config.controller,
+            list(config.controller_off),
+            postponed,
+            controller.spreading,
         )
 
     # ---- the cluster ----

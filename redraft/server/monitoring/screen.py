@@ -78,6 +78,7 @@ class Screen(Struct):
     health: Cell
     source: str
     problems: list[str]
+    notes: list[str]
     totals: dict[str, Cell]
     charts: list[Chart]
     sections: list[Section]
@@ -89,6 +90,7 @@ def screen_of(view: Overview) -> Screen:
         Cell(view.health, _TONES.get(view.health, "warn")),
         f"cluster {view.cluster_id[:12]}, seen from node {view.node}",
         view.problems,
+        [view.why_together] if view.why_together else [],
         _totals(view),
         _charts(view),
         [

@@ -22,7 +22,8 @@ def describe_broken_links(links: Sequence[tuple[int, int]]) -> str:
     pairs = ", ".join(f"{one} and {other}" for one, other in links[:LINKS_SHOWN_MAX])
     if len(links) == 1:
         return f"The link between nodes {pairs} is broken."
-    return f"{len(links)} links are broken, {'including those ' * (len(links) > LINKS_SHOWN_MAX)}between nodes {pairs}."
+    some = "including those " if len(links) > LINKS_SHOWN_MAX else ""
+    return f"{len(links)} links are broken, {some}between nodes {pairs}."
 
 
 class Load(Struct):
@@ -90,6 +91,8 @@ class ControllerView(Struct):
     is_on: bool
     switched_off: list[str]
     postponed: list[str]
+    spreading: tuple[int, str] | None = None
+    """While the layout is `spread`, the epoch of the last plan and what remained to do, or ""."""
 
 
 class CommandFigures(Struct):
@@ -177,3 +180,4 @@ class Overview(Struct):
     controller: ControllerView | None
     decisions: list[DecisionView]
     operations: list[Operation] = []
+    why_together: str = ""

@@ -6,7 +6,9 @@ slots, continues in the background, and REDRAFT STATUS shows it.  DEFRAG and REC
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 
@@ -14,19 +16,31 @@ from redraft.base.recent_log import RECENT_LOG
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, not_upgraded
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
+from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value
-from redraft.server.sessions.handler import Handler, ask_groups, begin_wait, in_task, require_semantics
+from redraft.server.sessions.handler import (
+    Handler,
+    ask_groups,
+    begin_wait,
+    call_groups,
+    in_task,
+    require_semantics,
+)
 from redraft.server.sessions.session import Session
+from redraft.topology.founding_ranges import is_placeholder, with_founding_ranges
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
+from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges, slots_in
-from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Remove
+from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Refused, Remove, SetGathering, apply
 
 _NO_ROOM = (
     b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
     b"maxmemory or free some space, or override this check with `redraft node remove --force`."
 )
+
+log = logging.getLogger("redraft.server")
 
 
 @in_task
@@ -71,6 +85,7 @@ def _move_group(connection: Session, args: list[bytes]) -> Value:
 def _move_slots(connection: Session, args: list[bytes]) -> Value:
     (target,) = _parse_ids(args[3:])
     slots = _parse_slots(args[2])
+    spread_if_needed(connection, partial(migration_to, target, slots), slots)
     owners = {connection.front.node.group_of_slot[slot] for slot in slots_in(slots)}
     if len(owners) > 1:
         named = ", ".join(map(str, sorted(owners)))
@@ -95,7 +110,9 @@ def _split_group(connection: Session, args: list[bytes]) -> Value:
     slots: SlotRanges = ()
     if len(rest) > 1 and rest[0].lower() == b"slots":
         slots, rest = _parse_slots(rest[1]), rest[2:]
-    return change_topology(connection, SplitGroup(group, slots, _parse_nodes(rest)))
+    split = SplitGroup(group, slots, _parse_nodes(rest))
+    spread_if_needed(connection, lambda _topology: split, slots, to_split=group)
+    return change_topology(connection, split)
 
 
 @in_task
@@ -107,6 +124,12 @@ def _merge_groups(connection: Session, args: list[bytes]) -> Value:
 @in_task
 def _drop_group(connection: Session, args: list[bytes]) -> Value:
     (group,) = _parse_ids(args[2:])
+    node = connection.front.node
+    # Until release 0.3, new nodes got no such group, and its id went to the first empty group of an operator.
+    if node.topology.gathering.home and is_placeholder(
+        node.topology, group, len(node.initial_topology.groups)
+    ):
+        return change_topology(connection, MergeGroups(group, node.topology.gathering.home))
     return change_topology(connection, DropGroup(group))
 
 
@@ -130,6 +153,48 @@ def _defrag(connection: Session, args: list[bytes]) -> Value:
 
 def _recent_log(_connection: Session, _args: list[bytes]) -> Value:
     return "\n".join([*RECENT_LOG.lines, ""]).encode(errors="backslashreplace")
+
+
+def migration_to(target: int, slots: SlotRanges, topology: Topology) -> BeginMigration:
+    """Return the migration of slots from the group that owns the first of them."""
+    owners = (each for each in topology.groups for low, high in each.slots if low <= slots[0][0] <= high)
+    return BeginMigration(slots, next(owners).group_id, target)
+
+
+def spread_if_needed(
+    connection: Session, command_for: Callable[[Topology], Command], slots: SlotRanges, *, to_split: int = 0
+) -> None:
+    """Spread gathered slots and wait for them, if only that makes an operator's command valid.
+
+    If the client leaves, the current migration ends on its own, and repeating the command does the rest.
+    """
+    node = connection.front.node
+
+    def is_valid(topology: Topology) -> bool:
+        _, answer = apply(topology, command_for(topology), topology.epoch + 1, release_0_3=True)
+        return not isinstance(answer, Refused)
+
+    def carry_out(command: Command) -> None:
+        commands = [*node.controller.commands_to_fix_layout(), command]
+        requests = [(TOPOLOGY_GROUP, topology_request(each)) for each in commands]
+        number = int(call_groups(connection, requests, write=True)[-1][1:])
+        wait_until(
+            lambda: (
+                max(node.topology.epoch, node.topology.next_migration_id - 1) >= number
+                and node.topology.migration(number) is None
+            )
+        )
+
+    if not node.topology.gathering.home or node.is_over_memory or is_valid(node.topology):
+        return
+    spread, migrations = with_founding_ranges(
+        node.topology, len(node.initial_topology.groups), slots, to_split
+    )
+    if is_valid(spread):
+        log.info("spreading the gathered slots first, because an operator's command needs that")
+        for migration in migrations:
+            carry_out(migration)
+        carry_out(SetGathering(msgspec.structs.replace(node.topology.gathering, home=0, spreading=False)))
 
 
 def change_topology(connection: Session, command: Command) -> Encoded:

@@ -7,12 +7,13 @@ can show or cancel any of them.  IMPORT migrates slots to a group that this node
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from redraft.base.resp import CommandError
 from redraft.commands.errors import wrong_arity
 from redraft.server.cluster.migration_history import Migration
-from redraft.server.node_commands.admin import change_topology, send_placement
+from redraft.server.node_commands.admin import change_topology, migration_to, send_placement, spread_if_needed
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.sessions.handler import in_task
 from redraft.server.sessions.session import Session
@@ -43,7 +44,9 @@ def migration(connection: Session, args: list[bytes]) -> Value:
 def _import(connection: Session, args: Sequence[bytes]) -> Value:
     """Start migrating slots to this node, and reply with the migration's id."""
     slots = _parse_slots(args)
-    target, source = _target(connection), _source(connection, slots)
+    target = _target(connection)
+    spread_if_needed(connection, partial(migration_to, target, slots), slots)
+    source = _source(connection, slots)
     reply = change_topology(connection, BeginMigration(slots, source, target))
     if not reply.data.startswith(b":"):
         return reply

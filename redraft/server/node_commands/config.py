@@ -137,6 +137,8 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
             raise _failed(_public(name), "it changes the whole cluster, so it can't be part of a transaction")
         _change(connection, own, ignored)
         return OK
+    if stored.get("controller_layout") == "spread" and front.node.semantics < semantics.RELEASE_0_5:
+        raise CommandError(not_upgraded(b"config set controller-layout spread"))
     command = ChangeSettings(
         tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
     )

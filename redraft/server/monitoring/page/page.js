@@ -80,6 +80,7 @@ function show(screen) {
   setText(source, screen.source);
   patch(main, [
     element("ul", { class: `banner ${screen.health.tone}` }, ...screen.problems.map((each) => element("li", {}, each))),
+    element("ul", { class: "banner dim" }, ...screen.notes.map((each) => element("li", {}, each))),
     element("dl", { class: "card" }, ...Object.entries(screen.totals).map(total)),
     ...screen.charts.map(chart),
     ...screen.sections.map(section),
