@@ -16,6 +16,15 @@ from redraft.topology.slots import SLOTS, SlotRanges, contiguous_ranges, ranges_
 from redraft.topology.state import Refused, apply
 
 
+def after_migrations(topology: Topology) -> Topology:
+    """Return the topology as it will be when its migrations have ended."""
+    for each in topology.migrations:
+        if not each.cancelled:
+            topology, _ = apply(topology, MigrationAccepted(each.migration_id), topology.epoch + 1)
+        topology, _ = apply(topology, EndMigration(each.migration_id), topology.epoch + 1)
+    return topology
+
+
 def with_founding_ranges(
     topology: Topology, founded: int, named: SlotRanges, to_split: int
 ) -> tuple[Topology, list[BeginMigration]]:
@@ -32,8 +41,7 @@ def with_founding_ranges(
         topology, number = apply(topology, migration, topology.epoch + 1)
         if not isinstance(number, Refused):
             done.append(migration)
-            for step in (MigrationAccepted(number), EndMigration(number)):
-                topology, _ = apply(topology, step, topology.epoch + 1)
+            topology = after_migrations(topology)
 
     home, wanted = topology.group(topology.gathering.home), slots_in(named)
     if home is None:

@@ -247,6 +247,16 @@ GROUP_KEEPS_SLOT_AND_PRIMARY = Rule(
     "when a primary reappears.",
     mutations=("gathering-takes-the-last-slot", "shared-leader-is-the-primary"),
 )
+LEADERS_AVOID_BROKEN_LINKS = Rule(
+    "A leader hands its group to a voter that has fewer broken links.",
+    without_it="One broken link to the shared leader makes all keys unavailable at the other end.",
+    mutations=("leader-stays-behind-broken-link",),
+)
+CLIENTS_AVOID_BROKEN_LINKS = Rule(
+    "No node sends cluster clients to a primary or a replica that can't reach the group's leader.",
+    without_it="Cluster clients get `CLUSTERDOWN` although every group has a leader and a majority.",
+    mutations=("cut-off-primary-keeps-its-clients",),
+)
 LAYOUT_DOES_NOT_OSCILLATE = Rule(
     "No steady load triggers both gathering and spreading. Each gathering doubles the waiting time before "
     "the next.",

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import logging
 from dataclasses import replace
 
 import msgspec
 import pytest
 
 from redraft.base.limits import TICK_MS
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.control import controller
+from redraft.node.transport.reactor import Reactor
+from redraft.server.frontend import FrontEnd
 from redraft.topology.slots import SLOTS, slot_count
 from tests.rules import checks, cluster_rules
 from tests.support.node.cluster_in_memory import Cluster
@@ -197,3 +200,86 @@ def test_load_report_is_that_of_older_releases_until_the_switch():
         assert len(msgspec.msgpack.decode(old)) == 3
         assert decode_report(old) == NodeReport(new.cpu, new.full, new.groups)
         assert not node.controller.adapts
+
+
+@pytest.fixture
+def gathered():
+    with ServedCluster(**ON) as site:
+        site.client(1).call("MSET", "a", 1, "b", 2, "c", 3)
+        assert use(site, [(site.client(1), "n")], 12, lambda: slots(site) == [GATHERED, 1, 1])
+        finish_migrations(site)
+        yield site
+
+
+def finish_migrations(site):
+    nodes = site.cluster.nodes.values()
+    assert site.cluster.run(10_000, until=lambda: not any(node.topology.current.migrations for node in nodes))
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("REDRAFT SPLIT-GROUP 2", [5461, 2731, 5462, 2730]),
+        ("REDRAFT SPLIT-GROUP 2 SLOTS 6000-6099", [5461, 5361, 5462, 100]),
+        ("REDRAFT MOVE-SLOTS 6000-6099 1", [5561, 5361, 5462]),
+        ("REDRAFT MOVE-SLOTS 8000-8999 3", [5461, 4461, 6462]),
+        ("CLUSTER MIGRATION IMPORT 6000 6099", [5561, 5361, 5462]),
+        ("REDRAFT MOVE-SLOTS 0-99 2; REDRAFT SPLIT-GROUP 3", [5361, 5561, 2731, 2731]),
+        ("REDRAFT MERGE-GROUPS 3 2; REDRAFT MOVE-SLOTS 12000-12099 1", [5561, 10823, 0]),
+        ("REDRAFT SPLIT-GROUP 1; REDRAFT SPLIT-GROUP 3", [5461, 2731, 2048, 4096, 2048]),
+        ("REDRAFT SPLIT-GROUP 1 SLOTS 0-99", [GATHERED - 100, 1, 1, 100]),
+    ],
+)
+def test_gathered_slots_are_spread_if_a_command_needs_equal_groups(gathered, commands, expected):
+    operator = gathered.client(1, port="primary_port")
+    for command in commands.split(";"):
+        assert int(operator.call(*command.split())) > 0
+        finish_migrations(gathered)
+    use(gathered, [(gathered.client(2), "n")], 6)
+    assert slots(gathered) == expected
+    assert gathered.client(3).call("MGET", "a", "b", "c") == ["1", "2", "3"]
+
+
+def test_command_that_is_wrong_in_both_layouts_spreads_nothing(gathered):
+    for command in ("SPLIT-GROUP 9", "SPLIT-GROUP 2 NODES 7", "MOVE-SLOTS 0-99 1", "DROP-GROUP 2"):
+        assert str(gathered.client(1).call("REDRAFT", *command.split())).startswith("ERR")
+    assert slots(gathered) == [GATHERED, 1, 1]
+    assert gathered.cluster.nodes[1].controller.adapts
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [("DROP-GROUP 4", [GATHERED, 1, 1, 0]), ("MOVE-SLOTS 16284-16383 1", [5561, 5461, 5362, 0])],
+)
+def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, caplog, command, expected):
+    with caplog.at_level(logging.INFO, "redraft.node"):
+        gathered.cluster.join(1)
+        gathered.cluster.run(4000)
+    assert slots(gathered) == [GATHERED - 1, 1, 1, 1]
+    sentence = gathered.cluster.nodes[2].api.status()["why_together"]
+    assert "redraft slots spread" in sentence
+    assert caplog.messages.count(sentence) == 1
+    gathered.reactors[4] = Reactor()
+    gathered.fronts[4] = FrontEnd(gathered.cluster.nodes[4].api, gathered.reactors[4])
+    assert gathered.client(1).call("REDRAFT", *command.split()) > 0
+    finish_migrations(gathered)
+    assert slots(gathered) == expected
+
+
+def test_spreading_outlasts_its_controller_and_plain_clients_until_it_is_handed_back(gathered):
+    site = gathered
+    assert site.client(2).call("CONFIG", "SET", "controller-layout", "spread") == "OK"
+    assert site.cluster.catch(2000, lambda: site.cluster.nodes[1].topology.current.migrations)
+    site.restart(1)
+    clients = [(site.client(2), "n")]
+    assert use(site, clients, 80, lambda: (slots(site), leaders(site)) == (EVEN, [1, 2, 3]))
+    assert not use(site, clients, 12, lambda: (slots(site), leaders(site)) != (EVEN, [1, 2, 3]))
+    site.client(2).call("CONFIG", "SET", "controller-layout", "adaptive")
+    assert use(site, clients, 30, lambda: slots(site) == [GATHERED, 1, 1])
+
+
+def test_spread_layout_is_refused_while_older_nodes_could_not_read_it():
+    with ServedCluster() as site:
+        client = site.client(1)
+        site.cluster.nodes[1].context.semantics = RELEASE_0_4
+        assert "upgrade" in str(client.call("CONFIG", "SET", "controller-layout", "spread"))

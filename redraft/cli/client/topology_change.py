@@ -19,7 +19,6 @@ from redraft.base.progress import BYTES, Countdown
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_report, merge_with_others
-from redraft.cli.serve.lifetimes import background_tasks
 from redraft.tools.status import GroupRow, MigrationRow, Report
 
 POLL_S = 0.5
@@ -112,9 +111,10 @@ async def submit_for_slots(address: Address, timeout_s: float, stall_s: float, *
         limit.cancel()
 
     with trio.move_on_after(timeout_s) as limit:
-        async with background_tasks() as nursery:
+        async with trio.open_nursery() as nursery:
             nursery.start_soon(watch, limit)
             answer = await submit(address, inf, *words)
+            nursery.cancel_scope.cancel()
     if limit.cancelled_caught:
         raise NoAnswerError(f"{address.client} has not completed the command: check `redraft status`.")
     if not (await fetch_report(address, timeout_s)).home_group:

@@ -33,7 +33,8 @@ KEPT_HEARTBEATS: Final = 50
 PROBERS_MAX: Final = 3
 """The number of peers that are asked to probe at a time.  They take turns."""
 CONNECTING_MS: Final = 2000.0
-"""How long a node that has just started may need to connect to all of its peers."""
+"""How long a node that has just started may need to connect to all of its peers, plus a time per peer."""
+CONNECTING_MS_PER_PEER: Final = 20.0
 
 log = logging.getLogger("redraft.node")
 
@@ -105,8 +106,9 @@ class Reachability:
         self._update()
 
     def on_probe_request(self, peer: int, _group: int, message: ProbeRequest) -> None:
+        connecting_ms = CONNECTING_MS + CONNECTING_MS_PER_PEER * len(self._links.by_peer)
         for node in message.nodes:
-            is_settled = min(self._links.age_ms(peer), self._links.age_ms(node)) >= CONNECTING_MS
+            is_settled = min(self._links.age_ms(peer), self._links.age_ms(node)) >= connecting_ms
             if is_settled and self._heartbeat.answers(node):
                 self._context.scheduler.spawn(self._probe, peer, node)
 

@@ -163,12 +163,12 @@ class SentinelPort(ClientPort):
     def _contact(self, member: Member) -> Contact:
         """Return the heartbeat status of the most responsive process on a member's machine."""
         contacts = (
-            self._node.heartbeat.contact(each.node_id)._replace(answers=self._serves(each.node_id))
+            self._node.heartbeat.contact(each.node_id)._replace(answers=self._is_usable(each.node_id))
             for each in self._machine(member.node_id) or [member]
         )
         return min(contacts, key=lambda each: (not each.answers, each.silent_ms))
 
-    def _serves(self, node_id: int) -> bool:
+    def _is_usable(self, node_id: int) -> bool:
         """Return whether a node is up and, unless it is the master, reaches the leaders of all groups."""
         known = self._node.reachability
         if node_id not in known.broken or node_id == known.leader_of(TOPOLOGY_GROUP):
@@ -275,7 +275,7 @@ class SentinelPort(ClientPort):
     def _ports_of(self, member: Member) -> ProgressReply:
         """Return a machine's Sentinel ports.  Each process has its own replica port, so prefer a live one."""
         known = [each.node_id for each in self._machine(member.node_id) if each.node_id in self._ports]
-        best = max(known, key=self._serves, default=0)
+        best = max(known, key=self._is_usable, default=0)
         return self._ports.get(best, _NO_PORTS)
 
     def _info(self) -> Text:

@@ -28,7 +28,7 @@ from redraft.server.sessions.handler import (
     require_semantics,
 )
 from redraft.server.sessions.session import Session
-from redraft.topology.founding_ranges import is_placeholder, with_founding_ranges
+from redraft.topology.founding_ranges import after_migrations, is_placeholder, with_founding_ranges
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -166,7 +166,7 @@ def spread_if_needed(
 ) -> None:
     """Spread gathered slots and wait for them, if only that makes an operator's command valid.
 
-    If the client leaves, the current migration ends on its own, and repeating the command does the rest.
+    If the client leaves, the current migration ends on its own, and the command can be repeated.
     """
     node = connection.front.node
 
@@ -187,11 +187,12 @@ def spread_if_needed(
 
     if not node.topology.gathering.home or node.is_over_memory or is_valid(node.topology):
         return
-    spread, migrations = with_founding_ranges(
-        node.topology, len(node.initial_topology.groups), slots, to_split
-    )
-    if is_valid(spread):
+    settled = after_migrations(node.topology)
+    spread, migrations = with_founding_ranges(settled, len(node.initial_topology.groups), slots, to_split)
+    if is_valid(spread) and not is_valid(settled):
         log.info("spreading the gathered slots first, because an operator's command needs that")
+        begin_wait(connection)
+        wait_until(lambda: not node.topology.migrations)
         for migration in migrations:
             carry_out(migration)
         carry_out(SetGathering(msgspec.structs.replace(node.topology.gathering, home=0, spreading=False)))

@@ -22,6 +22,7 @@ from redraft.simulation.mutations import (
 from redraft.simulation.mutations.registry import MUTATIONS, Mutation
 from redraft.simulation.scenarios import (
     blocking,
+    broken_links,
     busy_nodes,
     clients,
     crash_loops,
@@ -119,6 +120,8 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "gathering-takes-the-last-slot": (layouts.gathering_and_spreading, Checker.LAYOUT),
     "saturation-alone-spreads": (layouts.gathering_and_spreading, Checker.LAYOUT),
     "shared-leader-is-the-primary": (layouts.gathering_and_spreading, Checker.LAYOUT),
+    "leader-stays-behind-broken-link": (broken_links.leaders_avoid_broken_links, Checker.LAYOUT),
+    "cut-off-primary-keeps-its-clients": (broken_links.clients_avoid_broken_links, Checker.LAYOUT),
     "migration-ids-reused": (migrations.migrations_begin_together, Checker.SLOTS),
     "frozen-slots-still-read": (migrations.frozen_source_is_read, Checker.LINEARIZABILITY),
     "slots-unfrozen-before-target-refuses": (migrations.cancel_during_hand_over, Checker.SLOTS),

@@ -7,9 +7,11 @@ from collections.abc import Iterable, Iterator
 
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control import reconciler
+from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.raft import election, replication
 from redraft.raft.state import State
@@ -266,4 +268,19 @@ def two_voters_on_a_machine() -> Iterator[None]:
         return tuple(node.node_id for node in topology.nodes), ()
 
     with replaced(reconciler, topology_group_placement=all_vote):
+        yield
+
+
+# ---- broken links ----
+
+
+@mutation("a leader with a broken link hands over to a better connected voter")
+def leader_stays_behind_broken_link() -> Iterator[None]:
+    with replaced(LeaderBalance, _is_best_connected=lambda *_: True):
+        yield
+
+
+@mutation("a node is a group's primary only while it reaches the leader")
+def cut_off_primary_keeps_its_clients() -> Iterator[None]:
+    with replaced(Reachability, can_serve=lambda known, node, _group: known.is_up(node)):
         yield

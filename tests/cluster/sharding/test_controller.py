@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 
+from redraft import testing
+from redraft.topology.slots import slot_count
 from tests.support.cluster.harness import READY_S, Cluster, Node
 from tests.support.cluster.operator import done, status
 from tests.support.cluster.wait import wait_until
@@ -102,3 +107,30 @@ def _dead_ms(cluster: Cluster) -> float:
                 known = json.loads(client.execute_command("REDRAFT", "CONTROLLER")).get("nodes", [])
             longest = max([longest, *(each["dead_ms"] for each in known)])
     return longest
+
+
+@pytest.mark.slow
+def test_new_cluster_explains_its_layout_and_is_spread_on_request() -> None:
+    """A split of group 2 and `slots spread` both work from the command line, and say what they do."""
+    with testing.Cluster(settings={"controller": True, "controller_interval_ms": 100}) as cluster:
+        first = cluster.nodes[0]
+
+        def run(*words: str, code: int = 0) -> str:
+            command = [sys.executable, "-m", "redraft", *words, "--at", f"{first.host}:{first.port}"]
+            ended = subprocess.run(command, capture_output=True, text=True, timeout=READY_S, check=False)
+            assert ended.returncode == code, ended.stderr
+            return ended.stdout + ended.stderr
+
+        for words in (["status"], ["controller"], ["top", "--once"]):
+            assert "Group 1 holds nearly all keys because one group is faster" in run(*words)
+        assert run("group", "split", "9", code=1).startswith("redraft: There is no group 9")
+        assert "spread over the groups first" in run("group", "split", "2")
+        assert "4 groups, with replicas on 3 and leaders on 3 of 3 nodes" in run("slots", "spread")
+        groups = json.loads(run("status", "--json"))["groups"]
+        assert [slot_count(each["slots"]) for each in groups] == pytest.approx([4096] * 4, rel=0.1)
+        run("slots", "adapt")
+        for node in cluster.nodes:
+            with redis.Redis.from_url(node.url) as client:
+                assert client.config_get("controller-layout") == {"controller-layout": "adaptive"}
+                client.config_set("controller", "no")
+        assert "The controller is off" in run("slots", "spread", code=1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+from collections import Counter
 from collections.abc import Mapping
 from itertools import groupby, pairwise
 
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 
 from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState, GroupFacts, NodeFacts
-from redraft.node.balancer.layout import describe
+from redraft.node.balancer.layout import describe, why_not_spread, why_together
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.plan import Decision, DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan
@@ -65,6 +66,7 @@ class Model:
         """The seconds that a leader needs, so that `everywhere` saturates a single one."""
         self.silent: set[int] = set()
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
+        self.keeps_spread = False
         self.now_ms = 1.7e12
         self.log: list[Decision] = []
         self._changed_ms: dict[int, float] = {}
@@ -95,6 +97,7 @@ class Model:
             self.now_ms,
             True,
             maxmemory=self.maxmemory,
+            keeps_spread=self.keeps_spread,
         )
 
     def plan(self) -> Plan:
@@ -126,6 +129,8 @@ class Model:
                 self._changed_ms |= dict.fromkeys((each.source, each.target), self.now_ms)
             self.do(EndMigration(each.migration_id))
         for group in self.topology.groups:
+            if self.keeps_spread and group.dropping:
+                continue
             assert group.slots or group.group_id not in self._changed_ms, "a group has lost its last slot"
             self.do(Settled(group.group_id, group.placed))
 
@@ -417,3 +422,62 @@ def scaled(sent: Traffic, factor: float) -> Traffic:
 def test_thresholds_without_a_gap_are_refused(given: dict) -> None:
     with pytest.raises(ValueError, match="must leave a gap"):
         Thresholds(**given)
+
+
+# ---- spreading at an operator's request ----
+
+
+def grown(nodes: int) -> Model:
+    """Return a cluster that has grown from three nodes while its slots were gathered."""
+    model = gathered()
+    for node in range(4, nodes + 1):
+        model.do(Join(f"{node:040x}", "10.0.0.1", 7000 + node, 0, 0, 0))
+    return model
+
+
+def ask_to_spread(model: Model) -> str:
+    """Let the controller spread the data under a saturating plain load, and return what remains to do."""
+    model.keeps_spread, model.may_gather, model.may_follow = True, False, False
+    model.run(400, at(1, 500_000), step_s=5)
+    assert not model.plan().decisions
+    return why_not_spread(ClusterState(model.facts(), model.thresholds))
+
+
+@pytest.mark.parametrize("nodes", [3, 4, 6, 11])
+@pytest.mark.parametrize("stored", [0, 20 * MIB, 1 * GIB])
+@pytest.mark.parametrize("settles_s", [0, 30])
+def test_spreading_gives_each_node_its_share(nodes: int, stored: int, settles_s: int) -> None:
+    model = grown(nodes)
+    model.run(settles_s)
+    model.stored = stored
+    assert ask_to_spread(model) == ""
+    led, hosted = Counter[int](), Counter[int]()
+    for group, leader in zip(model.topology.groups, model.leaders(), strict=True):
+        led[leader] += slot_count(group.slots)
+        hosted.update(dict.fromkeys(group.voters, slot_count(group.slots)))
+    for node in range(1, nodes + 1):
+        assert led[node] == pytest.approx(SLOTS / nodes, rel=0.1)
+        assert hosted[node] == pytest.approx(3 * SLOTS / nodes, rel=0.1)
+
+
+def test_spreading_says_what_it_waits_for() -> None:
+    model = gathered()
+    model.silent = {3}
+    assert ask_to_spread(model) == "node 3 does not report to the controller"
+    model.silent, model.maxmemory, model.thresholds = set(), model.stored, Thresholds(groups_max=3)
+    assert "too little memory or disk space" in ask_to_spread(model)
+    assert model.slots() == [GATHERED, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "facts", "text"),
+    [
+        (3, {}, "at 2.15 GB or when cluster clients keep its leader 50% busy"),
+        (6, {}, "at 537 MB"),
+        (3, {"maxmemory": GIB}, "when cluster clients send 50% of the commands"),
+        (3, {"may_gather": False}, "the layout is fixed"),
+    ],
+)
+def test_explanation_has_the_thresholds_that_apply(nodes: int, facts: dict[str, object], text: str) -> None:
+    cluster = ClusterState(replace(grown(nodes).facts(), **facts), Thresholds())
+    assert text in why_together(cluster, 1, is_on=True)

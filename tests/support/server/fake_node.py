@@ -21,6 +21,7 @@ from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.peers.heartbeat import Contact
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_questions import PeerQuestions
+from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.latches import Latches
 from redraft.node.runtime.context import Clients, NoClients, NodeContext, NoTransactions
@@ -224,6 +225,7 @@ class FakeNode:
         self.refusal: Refused | None = None
         node_context = NodeContext(self.config, node_id, 1, FakeClock(self))
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
+        self.reachability = Reachability(node_context, Links(self.now_ms), self, self)
         self.transactions: Any = NoTransactions()
         self.read_executor = SimpleNamespace()
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
