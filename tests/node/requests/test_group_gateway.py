@@ -11,6 +11,7 @@ import pytest
 from redraft.commands.context import Context
 from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
 from redraft.node.transport.node_messages import ForwardBatch, ForwardRead, Published, ReadIndexReply
@@ -329,12 +330,13 @@ def test_lease_is_checked_when_the_read_comes() -> None:
 
 
 @checks(raft_rules.VOTE_DELAYED_AFTER_RESTART)
-def test_lease_outlives_a_restart_of_the_follower_that_promised_it() -> None:
+def test_lease_outlives_a_restart_of_the_follower_that_promised_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has forgotten what it promised, so it votes for nobody until the promise is over."""
     cluster = Cluster(settings={"read_mode": "lease"})
     cluster.elect()
     assert cluster.run(20_000, until=lambda: cluster.leader() == 1)
     cluster.run(2000)
+    monkeypatch.setattr(LeaderBalance, "transfer", lambda *_: None)  # The leader must stay.
     cluster.silence(1, 3)
     cluster.run(3 * cluster.config.election_timeout_ms)
     assert cluster.nodes[1].heartbeat.lease_holds(cluster.nodes[1].replicas[1]), (

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from redraft.commands.reply import REFUSED
+from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
 from redraft.node.requests.read_path import BYPASS_MS
 from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply
@@ -73,6 +74,7 @@ def test_a_long_read_stays_at_the_sibling_only_while_that_works(
     if fault == "hang":
         cluster.paused.add(SIBLING)
     else:
+        monkeypatch.setattr(LeaderBalance, "transfer", lambda *_: None)  # The leader must stay.
         cluster.partition(SIBLING, LEADER)
         cluster.links[FRONT, SIBLING].queue.append(held)
     assert cluster.run(500 if fault == "hang" else 5000, until=lambda: bool(request.replies))
