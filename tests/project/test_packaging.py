@@ -46,7 +46,7 @@ def test_dockerfile_copies_what_exists() -> None:
 def test_dockerfile_builds_with_what_setup_reads() -> None:
     """The files the build backend reads are copied before the install."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    copied = DOCKERFILE[: DOCKERFILE.index("python -m pip")]
+    copied = DOCKERFILE[: DOCKERFILE.index("python wheel ")]
     for name in ("pyproject.toml", "setup.py", "native", project["readme"], *project["license-files"]):
         assert name in copied
 
