@@ -1,27 +1,53 @@
 #!/bin/sh
-# Builds a manylinux wheel with one Python, and tests it with another: a cluster, the C code against its twins,
-# and the example project of docs/using/python-testing.md.
-# Usage: tests/wheel.sh BUILDING_PYTHON RUNNING_PYTHON
+# Builds one manylinux wheel with the newest Python, and tests it at both ends of what pyproject.toml allows: on the
+# oldest Python with the lowest version of each dependency, and on the newest Python with the newest versions.
+# Each runs clusters on every engine, the C code against its twins, and the example of docs/using/python-testing.md.
+# Usage: tests/wheel.sh NEWEST_PYTHON OLDEST_PYTHON
 set -eu
 
+newest=${1:?name the newest Python} oldest=${2:?name the oldest Python}
 root=$(cd "$(dirname "$0")/.." && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-
-mkdir "$work/run" "$work/example"
-cd "$root"
-cp -R tests native pyproject.toml "$work/run" # without the package, so that the tests import the wheel's
-PYTHON=$1 DIST=$work sh deploy/wheels.sh
-"$2" -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --only-binary :all: "$(echo "$work"/redraft-*manylinux*.whl)[test]" anyio pytest-asyncio
-
-cd "$work/run"
 unset PYTHONPATH
-"$work/venv/bin/redraft" version
-"$work/venv/bin/pytest" --no-skips tests/project/test_standard_library.py tests/accel/test_native.py \
-    tests/accel/test_lua.py tests/storage/engine/test_native_hash_engine.py tests/cluster/clients/test_redis_py.py
 
-cd "$work/example" # a project of its own, whose pytest finds the plugin by itself
-"$work/venv/bin/python" "$root/tests/testing/example_project.py" "$root/docs/using/python-testing.md" .
-cp "$root/tests/testing/event_loops.py" test_event_loops.py
-PYTEST_ADDOPTS='' "$work/venv/bin/pytest" -q -W error -o asyncio_default_fixture_loop_scope=function
+# Prints each dependency with its lower bound as the only version, and fails if one has no such bound.
+lowest_versions() {
+    "$oldest" - <<'END'
+import tomllib
+with open("pyproject.toml", "rb") as file:
+    for requirement in tomllib.load(file)["project"]["dependencies"]:
+        assert ">=" in requirement, f"{requirement} has no lower bound."
+        print(requirement.replace(">=", "==", 1))
+END
+}
+
+# The arguments are a name, a Python, and options for pip.
+test_wheel() (
+    name=$1 python=$2 bin=$work/$1/bin
+    shift 2
+    echo "The wheel on $("$python" --version), with the $name versions of its dependencies:"
+    "$python" -m venv "$work/$name"
+    "$bin/pip" install --quiet --only-binary :all: "$@" "$(echo "$work"/redraft-*manylinux*.whl)[test]" \
+        'anyio[trio]' pytest-asyncio
+
+    cd "$work/run"
+    "$bin/redraft" version
+    "$bin/python" tests/deploy/smoke.py
+    "$bin/pytest" --no-skips tests/project/test_standard_library.py tests/accel/test_native.py \
+        tests/accel/test_lua.py tests/storage/engine/test_native_hash_engine.py tests/cluster/clients/test_redis_py.py
+
+    mkdir "$work/$name-example"
+    cd "$work/$name-example" # In a project of its own, pytest has to find the plugin by itself.
+    "$bin/python" "$root/tests/testing/example_project.py" "$root/docs/using/python-testing.md" .
+    cp "$root/tests/testing/event_loops.py" test_event_loops.py
+    PYTEST_ADDOPTS='' "$bin/pytest" -q -W error -o asyncio_default_fixture_loop_scope=function
+)
+
+cd "$root"
+mkdir "$work/run"
+cp -R tests native pyproject.toml "$work/run" # The package stays behind, so that the tests import the wheel's.
+lowest_versions >"$work/lowest.txt"
+PYTHON=$newest DIST=$work sh deploy/wheels.sh
+test_wheel lowest "$oldest" --constraint "$work/lowest.txt"
+test_wheel newest "$newest"
