@@ -1,0 +1,56 @@
+"""The script of CI runs the stages that it is given, and fails if a step of one fails."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
+STAGES = sorted(re.findall(r"(?m)^stage_(\w+)\(\)", SCRIPT))
+
+
+def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
+    """Run a copy that installs nothing and has other steps.  Return its status and the completed stages."""
+    stubs = [f"{name}() {{ :; }}" for name in re.findall(r"(?m)^(need_\w+)\(\)", SCRIPT)]
+    stubs += [f"stage_{name}() {{ {steps.get(name, ':')}; echo completed {name}; }}" for name in STAGES]
+    start = SCRIPT.index('\nselect_stages "$@"')
+    copy = folder / ".ci/run"
+    copy.parent.mkdir(exist_ok=True)
+    copy.write_text("\n".join([SCRIPT[:start], *stubs, SCRIPT[start:]]), encoding="utf-8")
+    command = ["env", "--default-signal=INT", "bash", copy, *arguments]
+    result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    return result.returncode, sorted(re.findall(r"(?m)^completed (\w+)$", result.stdout))
+
+
+def test_all_stages_are_listed_and_run_by_default(tmp_path: Path) -> None:
+    listed = subprocess.check_output(["bash", ROOT / ".ci/run", "--list"], text=True)
+    assert sorted(line.split()[0] for line in listed.splitlines()) == STAGES
+    assert run(tmp_path) == (0, STAGES)
+
+
+def test_only_the_named_stages_run(tmp_path: Path) -> None:
+    assert run(tmp_path, "lint", "image") == (0, ["image", "lint"])
+    assert run(tmp_path, "lint", "imgae") == (2, [])
+
+
+@pytest.mark.parametrize("stage", ["tests", "image", "drills"])
+@pytest.mark.parametrize("step", ["false", "together env true false", "once build/tool 1 false"])
+def test_a_failed_step_ends_its_stage_and_fails_the_run(tmp_path: Path, stage: str, step: str) -> None:
+    assert run(tmp_path, **{stage: step}) == (1, [name for name in STAGES if name != stage])
+
+
+def test_a_tool_is_installed_again_only_for_another_version(tmp_path: Path) -> None:
+    for version in (1, 1, 2):
+        run(tmp_path, "lint", lint=f"once build/tool {version} sh -c 'echo {version} >>installed'")
+    assert (tmp_path / "installed").read_text().split() == ["1", "2"]
+
+
+def test_stages_can_be_interrupted(tmp_path: Path) -> None:
+    """Tests send SIGINT to their processes, which a background job of Bash would ignore."""
+    check = f"{sys.executable} -c 'from signal import *; assert getsignal(SIGINT) != SIG_IGN'"
+    assert run(tmp_path, "tests", "lint", tests=check, lint=check) == (0, ["lint", "tests"])
