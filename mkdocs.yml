@@ -145,5 +145,6 @@ nav:
           - internals/rules.md
           - internals/simulation.md
           - internals/testing.md
+      - internals/releasing.md
   - Changelog: repository/CHANGELOG.md
   - Contributing: repository/CONTRIBUTING.md
