@@ -61,6 +61,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--seed", type=int, metavar="N", help="first seed of a campaign, to repeat it")
     group.addoption("--rule", metavar="NAME", help="run the tests of one rule of docs/internals/rules.md")
     group.addoption("--no-skips", action="store_true", help="fail if a test is skipped, as CI does")
+    group.addoption("--candidate", metavar="COMMIT", help="let what_worked.py judge a commit, not this tree")
     group.addoption("--record", action="store_true", help="record the replies of the real servers again")
 
 

@@ -6,5 +6,5 @@ their nodes beside today's.  The tests take each release's code from the Git his
 
 After a release, add its commit to `release.py`, its new types to `contents.py`, and its number to
 `test_rolling_upgrade.py`.  List its directories in `write_data_directories.py`, and run that module with
-their names.
+their names.  Give the new examples of its manual a place in `scenes.py`, and their count to `what_worked.py`.
 """

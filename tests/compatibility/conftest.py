@@ -29,3 +29,13 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
 def release_code(code_of: Callable[[str], Path]) -> Path:
     """That of the first release."""
     return code_of("0.1")
+
+
+@pytest.fixture(scope="session")
+def candidate(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The built code of the commit that `--candidate` names, or this tree."""
+    if not (commit := pytestconfig.getoption("candidate")):
+        return release.ROOT
+    code = release.unpack(tmp_path_factory.mktemp("candidate"), commit)
+    release.build(code)
+    return code
