@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_addresses
 from redraft.base.errors import DirectoryError
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.transport.handshake import BootstrapStage, Purpose, RefusalKind
@@ -346,7 +346,7 @@ def test_cluster_begins_gathered_only_if_all_founders_ask_for_it(start: Start, l
     topology = nodes[0].initial_cluster.topology
     assert (topology.groups[1].slots == ((8191, 8191),)) == bool(topology.gathering.home) == last_gathers
     joiner = start(2, "new", joins=True)
-    older = replace(joiner.descriptor(), semantics=NEWEST - 1)
+    older = replace(joiner.descriptor(), semantics=RELEASE_0_3)
     assert (second.check_peer(older, Purpose.JOIN) is not None) == last_gathers
     joiner.complete_join(second.join_info(topology), 4)
     assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner))
