@@ -141,7 +141,7 @@ def reports(topology: Topology) -> dict[str, float]:
     made = [NodeReport(0.1234, False, tuple(each)) for each in told.values()]
     known_members: Any = SimpleNamespace(topology=topology)
     heartbeat: Any = SimpleNamespace(contact=lambda _node: Contact(1.0, 1.0, 0, True))
-    stats = ClusterStats(known_members, heartbeat)
+    stats = ClusterStats(known_members, heartbeat, lambda _node: True)
     for node_id, report in zip(told, made, strict=True):
         stats.add_report(node_id, report, 0.0)
     encoded = [encode_report(each) for each in made]

@@ -275,6 +275,7 @@ class NodeParts:
             leaders=leaders,
             links=links,
             heartbeat=heartbeat,
+            is_up=self.reachability.is_up,
             health=health,
             fills=fills,
             submit=self.requests.submit,

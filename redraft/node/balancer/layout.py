@@ -34,7 +34,7 @@ from redraft.base.plurals import counted
 from redraft.base.units import format_size
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.demand import Demand, bottleneck, demand_of
-from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.node.balancer.plan import Decision, DecisionKind, Plan, RuleResult
 from redraft.node.balancer.split import split_size
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
@@ -112,8 +112,10 @@ def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
 # ---- spreading at an operator's request ----
 
 
-def why_not_spread(cluster: ClusterState) -> str:
-    """Return what spreading waits for when the controller has nothing to decide, or "" if it is done."""
+def why_not_spread(cluster: ClusterState, plan: Plan) -> str:
+    """Return the next step of spreading or what it waits for, or "" if it is done."""
+    if plan.decisions:
+        return plan.decisions[0].reason
     if silent := [each.node_id for each in cluster.facts.topology.nodes if each.node_id not in cluster.alive]:
         return f"node {silent[0]} does not report to the controller"
     if cluster.changes:
@@ -122,6 +124,8 @@ def why_not_spread(cluster: ClusterState) -> str:
         known = cluster.facts.groups.get(record.group_id)
         if known is None or known.leader != record.voters[0]:
             return f"node {record.voters[0]} does not lead group {record.group_id} yet"
+    if plan.urgent:
+        return "a group must be split or repaired first"
     if held := _keep_spread(cluster).held:
         return held[0]
     idle = [node for node in sorted(cluster.may_lead) if not cluster.replicas[node]]
@@ -140,8 +144,8 @@ def _keep_spread(cluster: ClusterState) -> RuleResult:
     if cluster.layout.home:
         return RuleResult([_change(cluster, kind, "controller-layout is spread", home=0, spreading=False)])
     wanted = min(len(cluster.may_lead), cluster.thresholds.groups_max)
-    if cluster.is_large:
-        return RuleResult(_split_evenly(cluster, wanted))
+    if cluster.total_bytes > cluster.large_bytes:
+        return _split_evenly(cluster, wanted)
     if len(cluster.groups) < wanted and cluster.alive >= cluster.may_lead:
         return RuleResult(
             [Decision(kind, CreateGroup(), f"each of {wanted} nodes needs a group: create one")]
@@ -169,30 +173,37 @@ def _migrate_evenly(cluster: ClusterState) -> RuleResult:
     return RuleResult([_migration(DecisionKind.SPREAD, slots[:count], source, target)])
 
 
-def _split_evenly(cluster: ClusterState, wanted: int) -> list[Decision]:
+def _split_evenly(cluster: ClusterState, wanted: int) -> RuleResult:
     """Split a node's share off the group with most slots, and finally remove the groups without data.
 
-    Filling those would copy keys one by one, and keeping them would let a node lead nothing else.
+    Filling those would copy keys one by one, and keeping them would let a node lead nothing else.  At the
+    maximum number of groups, one of them is removed before each split.
     """
     kind, limits = DecisionKind.SPREAD, cluster.thresholds
     largest = max(cluster.groups, key=lambda each: slot_count(each.slots))
     slots = sorted(slots_in(largest.slots))
     shares = round(len(slots) * wanted / SLOTS)
-    if shares > 1 or len(cluster.main_groups) < wanted:
+    is_uneven = shares > 1 or len(cluster.main_groups) < wanted
+    if is_uneven and len(cluster.groups) < limits.groups_max:
         part = slots[-(len(slots) // max(2, shares)) :]
         reason = f"split {counted(len(part), 'slot')} off group {largest.group_id}"
-        return [Decision(kind, SplitGroup(largest.group_id, tuple(ranges_of(part)), largest.voters), reason)]
+        split = SplitGroup(largest.group_id, tuple(ranges_of(part)), largest.voters)
+        return RuleResult([Decision(kind, split, reason)])
     small = min(limits.least_bytes, limits.merge_part * split_size(cluster))
     for record in cluster.groups:
         group = record.group_id
         if not record.slots:
-            return [Decision(kind, DropGroup(group), f"group {group} has no slots: drop it")]
+            return RuleResult([Decision(kind, DropGroup(group), f"group {group} has no slots: drop it")])
         if slot_count(record.slots) == 1 and cluster.sizes[group] < small and _has_room(cluster):
             slot = record.slots[0][0]
             near = min(cluster.main_groups, key=lambda each: min(abs(last - slot) for _, last in each.slots))
             reason = f"group {group} has only one slot: merge it into group {near.group_id}"
-            return [Decision(kind, MergeGroups(group, near.group_id), reason)]
-    return []
+            return RuleResult([Decision(kind, MergeGroups(group, near.group_id), reason)])
+    if not is_uneven:
+        return RuleResult()
+    why = "no group is small enough" if _has_room(cluster) else "there is too little memory or disk space"
+    held = f"group {largest.group_id} can't be split at controller-groups-max, and {why} for a merge"
+    return RuleResult((), [held])
 
 
 # ---- choosing the layout ----

@@ -78,3 +78,5 @@ class Plan(NamedTuple):
 
     decisions: tuple[Decision, ...] = ()
     held: tuple[str, ...] = ()
+    urgent: bool = False
+    """Whether a rule with pending work kept the later rules from running."""

@@ -55,7 +55,7 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
         result = rule(cluster)
         held += result.held
         if result.decisions or result.urgent:
-            return Plan(tuple(result.decisions), tuple(held))
+            return Plan(tuple(result.decisions), tuple(held), result.urgent)
     return Plan((), tuple(held))
 
 

@@ -10,6 +10,7 @@ that was suspended for ten minutes must not conclude that its peers were dead fo
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from statistics import fmean, median_low
 from typing import Final, NamedTuple
 
@@ -52,19 +53,26 @@ class _Steady(NamedTuple):
 class ClusterStats:
     __slots__ = (
         "_heartbeat",
+        "_is_up",
         "_known_members",
         "_news",
         "_reports",
         "_steady",
         "_steady_as_of",
         "_traffic",
+        "_up_ms",
         "_watched_ms",
         "_watching_since_ms",
     )  # fmt: skip
 
-    def __init__(self, known_members: KnownMembers, heartbeat: Heartbeat) -> None:
+    def __init__(
+        self, known_members: KnownMembers, heartbeat: Heartbeat, is_up: Callable[[int], bool]
+    ) -> None:
         self._known_members = known_members
         self._heartbeat = heartbeat
+        self._is_up = is_up
+        self._up_ms: dict[int, float] = {}
+        """Maps nodes to the last time at which they were known to run behind a broken link."""
         self._reports: dict[int, _Received] = {}
         self._traffic: dict[int, deque[_Received]] = {}
         self._steady: dict[int, _Steady] = {}
@@ -130,7 +138,10 @@ class ClusterStats:
             contact = self._heartbeat.contact(node_id)
             received = self._reports.get(node_id)
             if not contact.answers:
-                dead_ms = max(1.0, min(contact.silent_ms, now_ms - self._watching_since_ms))
+                if self._is_up(node_id):
+                    self._up_ms[node_id] = now_ms
+                since_ms = max(self._watching_since_ms, self._up_ms.get(node_id, 0.0))
+                dead_ms = max(1.0, min(contact.silent_ms, now_ms - since_ms))
                 facts[node_id] = NodeFacts(node_id, dead_ms)
             elif received is not None and now_ms - received.ms <= STALE_MS:
                 facts[node_id] = self._node(node_id, received.report, now_ms)

@@ -96,6 +96,7 @@ class Controller:
         leaders: GroupLeaders,
         links: Links,
         heartbeat: Heartbeat,
+        is_up: Callable[[int], bool],
         health: Health,
         fills: Fills,
         submit: Callable[[Request], None],
@@ -109,7 +110,7 @@ class Controller:
         self._submit = submit
         self._startup = startup
         self._load = LoadReporter(context, replicas, health, fills)
-        self._stats = ClusterStats(topology.known_members, heartbeat)
+        self._stats = ClusterStats(topology.known_members, heartbeat, is_up)
         self._reported_ms = self._planned_ms = self._warn_at_ms = 0.0
         self._unanswered = self._moving = 0
         self._has_arrival = False
@@ -221,8 +222,7 @@ class Controller:
             facts, thresholds = self._facts(now_ms), self._thresholds()
             plan, self.spreading = make_plan(facts, thresholds), None
             if facts.keeps_spread:
-                step = plan.decisions[0].reason if plan.decisions else ""
-                self.spreading = facts.topology.epoch, step or why_not_spread(ClusterState(facts, thresholds))
+                self.spreading = facts.topology.epoch, why_not_spread(ClusterState(facts, thresholds), plan)
             self.held, self._idle_as_of = tuple(plan.held), None if plan.decisions else news
             self._warn(now_ms)
             for decision in plan.decisions:

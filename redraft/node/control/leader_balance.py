@@ -3,8 +3,8 @@
 `redraft.node.balancer.leader_choice` picks the targets.  This module starts the transfers, a few at a time,
 to voters that are responsive, caught up and have disk space.  A stopping node hands over all its groups.
 
-Only the voters with the fewest broken links are fit to lead.  Both ends of a broken link thus hand their
-groups to a third node, through which they keep serving all keys.
+Among the voters that are fit to lead, the fewest broken links win.  Both ends of a broken link thus hand
+their groups to a third node, through which they keep serving all keys.
 
 A group is unavailable until its transfer completes or is abandoned.  Offers to a voter that fails to take
 over, or soon loses the leadership again, therefore back off exponentially.
@@ -95,7 +95,9 @@ class LeaderBalance:
     def _due_ms(self, replica: Replica) -> float:
         """Keep a replica awake while it leads a group that another node should lead."""
         is_preferred = self._was_usable and replica.group.voters[0] == self._context.node_id
-        is_preferred = is_preferred and self._is_best_connected(self._context.node_id, replica.group)
+        # A better voter that is unfit now may recover, which would not wake the replica.
+        running = filter(self._reachability.is_up, replica.group.voters)
+        is_preferred = is_preferred and self._is_best_connected(self._context.node_id, running)
         return ALWAYS if replica.leads and not is_preferred else NEVER
 
     def transfer(self, group: Group, target: int) -> None:
@@ -198,12 +200,15 @@ class LeaderBalance:
         return not self._health.is_full and self._is_near_median(0.0)
 
     def _is_usable(self, voter: int, group: Group) -> bool:
+        """Return whether a voter is fit to lead, and no other fit voter has fewer broken links."""
+        fit = (each for each in group.voters if self._is_fit(each, group))
+        return self._is_fit(voter, group) and self._is_best_connected(voter, fit)
+
+    def _is_fit(self, voter: int, group: Group) -> bool:
         """Return whether a voter is fit to lead: steadily connected, caught up, and with a sound clock.
 
         It must also not be full, stopping, or in backoff after an earlier offer.
         """
-        if not self._is_best_connected(voter, group):
-            return False
         if voter == self._context.node_id:
             return self._can_lead
         if self._links.age_ms(voter) < SETTLED_MS or not self._heartbeat.in_touch(voter):
@@ -217,10 +222,10 @@ class LeaderBalance:
         willing = not peer.flags & (DISK_FULL | STOPPING) and self._is_near_median(peer.wall_offset_ms)
         return willing and voter in raft.progress and bool(self._ready(raft, (voter,)))
 
-    def _is_best_connected(self, voter: int, group: Group) -> bool:
-        """Return whether no running voter of a group has fewer broken links than this one."""
-        broken, running = self._reachability.broken, filter(self._reachability.is_up, group.voters)
-        return voter not in broken or all(len(broken.get(each, ())) >= len(broken[voter]) for each in running)
+    def _is_best_connected(self, voter: int, others: Iterable[int]) -> bool:
+        """Return whether none of the other voters has fewer broken links than this one."""
+        broken = self._reachability.broken
+        return voter not in broken or all(len(broken.get(each, ())) >= len(broken[voter]) for each in others)
 
     def _has_room(self, voter: int, group: Group) -> bool:
         """Return whether a voter is responsive, can accept writes, and wasn't recently offered the group."""

@@ -30,6 +30,8 @@ REPEAT_HEARTBEATS: Final = 5
 """Probes and reports are repeated after this many heartbeats."""
 KEPT_HEARTBEATS: Final = 50
 """A link counts as broken for this many heartbeats after the last evidence, so that leaders don't flap."""
+UP_HEARTBEATS: Final = 15
+"""A peer behind a broken link counts as up for this many heartbeats after it has answered a probe."""
 PROBERS_MAX: Final = 3
 """The number of peers that are asked to probe at a time.  They take turns."""
 CONNECTING_MS: Final = 2000.0
@@ -52,12 +54,14 @@ class Reachability:
         self._beats = 0
         self._probed: dict[int, tuple[float, dict[int, int]]] = {}
         """Maps each peer behind a broken link to the time of the last ProbeReply, and to its claims."""
+        self._up: set[int] = set()
+        """The peers in `_probed` whose last ProbeReply is recent."""
         self._reports: dict[int, tuple[float, list[int]]] = {}
         """Maps each peer to the time and the content of its last BrokenLinks."""
         self.broken: Mapping[int, set[int]] = {}
         """Maps both ends of each broken link to the nodes that they can't reach."""
         self.version = 0
-        """A counter that changes with the broken links and with the leaders behind them."""
+        """A counter that changes with the broken links and with the nodes and leaders behind them."""
         self.on_change: Callable[[], None] = lambda: None
 
     # ---- what is known ----
@@ -68,14 +72,14 @@ class Reachability:
 
     def is_up(self, node: int) -> bool:
         """Return whether a node answers this node, or answers others behind a broken link."""
-        return node in self._probed or self._heartbeat.contact(node).answers
+        return node in self._up or self._heartbeat.contact(node).answers
 
     def leader_of(self, group: int) -> int:
         """Return a group's leader, even if it is behind a broken link, or 0 if it is unknown."""
         leader = self._leaders.leader_of(group)
-        if not self._probed or (leader and self._heartbeat.contact(leader).answers):
+        if not self._up or (leader and self._heartbeat.contact(leader).answers):
             return leader
-        relayed = [(claims[group], peer) for peer, (_, claims) in self._probed.items() if group in claims]
+        relayed = [(claims[group], peer) for peer in self._up if group in (claims := self._probed[peer][1])]
         return max(relayed)[1] if relayed else leader
 
     def broken_links(self) -> list[tuple[int, int]]:
@@ -95,7 +99,11 @@ class Reachability:
             stride = ceil(len(peers) / PROBERS_MAX) or 1
             for peer in peers[(turn + self._context.node_id) % stride :: stride]:
                 self._links.send(peer, NO_GROUP, ProbeRequest(silent))
-        since_ms = self._context.now_ms() - KEPT_HEARTBEATS * self._context.config.heartbeat_ms
+        now_ms, beat_ms = self._context.now_ms(), self._context.config.heartbeat_ms
+        if gone := {peer for peer in self._up if now_ms - self._probed[peer][0] >= UP_HEARTBEATS * beat_ms}:
+            self._up -= gone
+            self.version += 1
+        since_ms = now_ms - KEPT_HEARTBEATS * beat_ms
         self._reports = {peer: each for peer, each in self._reports.items() if each[0] > since_ms}
         if self._probed:
             for peer in [peer for peer, each in self._probed.items() if each[0] <= since_ms]:
@@ -123,7 +131,8 @@ class Reachability:
             return
         _, before = self._probed.get(message.node, (-inf, None))
         self._probed[message.node] = self._context.now_ms(), message.claims
-        self.version += before != message.claims
+        self.version += before != message.claims or message.node not in self._up
+        self._up.add(message.node)
         if before is None:
             log.warning(
                 "the link to node %d is broken: it answers node %d, but not this node", message.node, peer

@@ -440,7 +440,7 @@ def ask_to_spread(model: Model) -> str:
     model.keeps_spread, model.may_gather, model.may_follow = True, False, False
     model.run(400, at(1, 500_000), step_s=5)
     assert not model.plan().decisions
-    return why_not_spread(ClusterState(model.facts(), model.thresholds))
+    return why_not_spread(ClusterState(model.facts(), model.thresholds), model.plan())
 
 
 @pytest.mark.parametrize("nodes", [3, 4, 6, 11])
@@ -481,3 +481,20 @@ def test_spreading_says_what_it_waits_for() -> None:
 def test_explanation_has_the_thresholds_that_apply(nodes: int, facts: dict[str, object], text: str) -> None:
     cluster = ClusterState(replace(grown(nodes).facts(), **facts), Thresholds())
     assert text in why_together(cluster, 1, is_on=True)
+
+
+@pytest.mark.parametrize(("nodes", "limit"), [(3, 3), (3, 4), (6, 3), (6, 6)])
+def test_large_cluster_at_its_group_limit_is_spread_by_splits(nodes: int, limit: int) -> None:
+    model = grown(nodes)
+    model.stored, model.thresholds, model.log = GIB, Thresholds(groups_max=limit), []
+    assert ask_to_spread(model) == ""
+    assert not any(isinstance(each.action, BeginMigration) for each in model.log)
+    count = min(nodes, limit)
+    assert list(filter(None, model.slots())) == pytest.approx([SLOTS / count] * count, rel=0.1)
+
+
+def test_spreading_is_not_done_while_a_split_is_imminent() -> None:
+    model = Model()
+    assert ask_to_spread(model) == ""
+    model.stored, model.thresholds = 30 * GIB, Thresholds(sized_after_ms=math.inf)
+    assert "must be split" in ask_to_spread(model)

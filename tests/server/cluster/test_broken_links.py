@@ -12,6 +12,7 @@ from rich.console import Console
 from redraft.base.address import Address
 from redraft.cli.client.status_view import print_report
 from redraft.commands.semantics import RELEASE_0_4
+from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import BrokenLinks, ProbeReply, ProbeRequest
@@ -144,3 +145,31 @@ def test_nothing_is_probed_before_the_upgrade(site, sent):
     for _ in range(10):
         node.reachability.beat(node.api.members)
     assert ProbeRequest not in sent
+
+
+def test_leader_that_cannot_lead_hands_over_to_an_end_of_the_link(site, monkeypatch):
+    site.cluster.partition(1, 3)
+    site.cluster.run(1500)
+    unfit = site.cluster.nodes[2].leader_balance
+    monkeypatch.setattr(LeaderBalance, "_can_lead", property(lambda self: self is not unfit))
+    assert site.cluster.run(3000, until=lambda: {1, 3}.intersection(leaders(site)))
+
+
+def test_death_behind_a_broken_link_is_noticed_soon(stuck):
+    known = stuck.cluster.nodes[1].reachability
+    version = known.version
+    assert known.is_up(2)
+    stuck.cluster.crash(2)
+    assert stuck.cluster.run(2100, until=lambda: not known.is_up(2))
+    assert known.version > version
+
+
+def test_controller_does_not_presume_a_cut_off_node_dead(stuck):
+    node = stuck.cluster.nodes[1]
+    stats = ClusterStats(node.topology.known_members, node.heartbeat, node.reachability.is_up)
+    for _ in range(3):
+        assert stats.facts(node.api.now_ms()).nodes[2].dead_ms == 1
+        stuck.cluster.run(1000)
+    stuck.cluster.crash(2)
+    stuck.cluster.run(2100)
+    assert 2000 < stats.facts(node.api.now_ms()).nodes[2].dead_ms < 4000
