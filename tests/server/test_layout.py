@@ -13,8 +13,10 @@ from redraft.base.limits import TICK_MS
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.control import controller
+from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
+from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.slots import SLOTS, slot_count
 from tests.rules import checks, cluster_rules
 from tests.support.node.cluster_in_memory import Cluster
@@ -283,3 +285,21 @@ def test_spread_layout_is_refused_while_older_nodes_could_not_read_it():
         client = site.client(1)
         site.cluster.nodes[1].context.semantics = RELEASE_0_4
         assert "upgrade" in str(client.call("CONFIG", "SET", "controller-layout", "spread"))
+
+
+@pytest.mark.parametrize("problem", ["was cancelled", "has no leader", "is over maxmemory"])
+def test_command_fails_if_the_slots_cannot_be_spread_first(gathered, monkeypatch, problem):
+    cluster, operator = gathered.cluster, gathered.client(1)
+    node = cluster.nodes[1].api
+    operator.post("REDRAFT", "SPLIT-GROUP", 2)
+    assert cluster.catch(2000, lambda: node.topology.migrations)
+    if problem == "was cancelled":
+        cluster.change(1, CancelMigration(node.topology.migrations[0].migration_id))
+    elif problem == "has no leader":
+        cluster.partition(1, 2)
+        cluster.partition(1, 3)
+        gathered.run(node.config.request_timeout_ms)
+    else:
+        monkeypatch.setattr(NodeApi, "is_over_memory", True)
+    assert f"{problem}: repeat the command" in str(operator.next())
+    assert node.topology.gathering.home == 1

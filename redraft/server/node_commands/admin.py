@@ -39,6 +39,7 @@ _NO_ROOM = (
     b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
     b"maxmemory or free some space, or override this check with `redraft node remove --force`."
 )
+_NOT_SPREAD = "ERR The gathered slots must be spread first, but %s: repeat the command later."
 
 log = logging.getLogger("redraft.server")
 
@@ -174,17 +175,6 @@ def spread_if_needed(
         _, answer = apply(topology, command_for(topology), topology.epoch + 1, release_0_3=True)
         return not isinstance(answer, Refused)
 
-    def carry_out(command: Command) -> None:
-        commands = [*node.controller.commands_to_fix_layout(), command]
-        requests = [(TOPOLOGY_GROUP, topology_request(each)) for each in commands]
-        number = int(call_groups(connection, requests, write=True)[-1][1:])
-        wait_until(
-            lambda: (
-                max(node.topology.epoch, node.topology.next_migration_id - 1) >= number
-                and node.topology.migration(number) is None
-            )
-        )
-
     if not node.topology.gathering.home or node.is_over_memory or is_valid(node.topology):
         return
     settled = after_migrations(node.topology)
@@ -192,10 +182,52 @@ def spread_if_needed(
     if is_valid(spread) and not is_valid(settled):
         log.info("spreading the gathered slots first, because an operator's command needs that")
         begin_wait(connection)
-        wait_until(lambda: not node.topology.migrations)
+        _wait_for_migrations(connection, lambda: not node.topology.migrations)
         for migration in migrations:
-            carry_out(migration)
-        carry_out(SetGathering(msgspec.structs.replace(node.topology.gathering, home=0, spreading=False)))
+            if node.is_over_memory:
+                raise CommandError(_NOT_SPREAD % "a node is over maxmemory")
+            _carry_out(connection, migration)
+            target = node.topology.group(migration.target)
+            if target is None or not slots_in(migration.slots) <= slots_in(target.slots):
+                raise CommandError(_NOT_SPREAD % f"the migration to group {migration.target} was cancelled")
+        layout = msgspec.structs.replace(node.topology.gathering, home=0, spreading=False)
+        _carry_out(connection, SetGathering(layout))
+
+
+def _carry_out(connection: Session, command: Command) -> None:
+    """Fix the layout and send a command.  Wait until it is applied here and its migration has ended."""
+    node = connection.front.node
+    if (refusal := node.objection(command)) is not None:
+        raise CommandError(f"ERR {refusal.reason}")
+    commands = [*node.controller.commands_to_fix_layout(), command]
+    requests = [(TOPOLOGY_GROUP, topology_request(each)) for each in commands]
+    number = int(call_groups(connection, requests, write=True)[-1][1:])
+    _wait_for_migrations(
+        connection,
+        lambda: (
+            max(node.topology.epoch, node.topology.next_migration_id - 1) >= number
+            and node.topology.migration(number) is None
+        ),
+    )
+
+
+def _wait_for_migrations(connection: Session, is_done: Callable[[], bool]) -> None:
+    """Wait for a condition, or raise CommandError if a group that migrations need stays without a leader."""
+    node = connection.front.node
+
+    def leaderless() -> list[int]:
+        groups = [group for each in node.topology.migrations for group in (each.source, each.target)]
+        known = node.reachability
+        return [
+            group
+            for group in (*groups, TOPOLOGY_GROUP)
+            if not ((leader := known.leader_of(group)) and known.is_up(leader))
+        ]
+
+    while not is_done():
+        wait_until(lambda: is_done() or leaderless())
+        if not wait_until(lambda: is_done() or not leaderless(), node.config.request_timeout_ms):
+            raise CommandError(_NOT_SPREAD % f"group {leaderless()[0]} has no leader")
 
 
 def change_topology(connection: Session, command: Command) -> Encoded:
