@@ -218,3 +218,10 @@ def test_a_narrow_terminal_loses_columns_rather_than_addresses(width: int, last_
     assert header.rstrip().endswith(last_column)
     assert row.address in screen.getvalue()
     assert "…" not in screen.getvalue()
+
+
+@pytest.mark.parametrize("count", [1, 128])
+def test_dead_follower_of_an_idle_group_is_down(count: int) -> None:
+    groups = [GroupRow(1 + each, leader=1, voters=[1, 2, 3], lags={2: 0, 3: 0}) for each in range(count)]
+    nodes = [NodeRow(node, alive=node != 3) for node in (1, 2, 3)]
+    assert "2 in sync, 3 down" in drawn(Report(nodes=nodes, groups=groups))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import click
 import msgspec
 import trio
@@ -115,10 +117,22 @@ def spread(address: Address, timeout_s: float, wait: bool, stall_s: float) -> No
 def adapt(address: Address, timeout_s: float) -> None:
     """Let the controller gather or spread the slots to suit the load.
 
-    This hands the layout back after `redraft slots spread` or a manual change.
+    This hands the layout back after `redraft slots spread` or a manual change. It sets controller-layout to
+    adaptive, which lets slots move even in a cluster that was created with --groups.
     """
     trio.run(_set_layout, address, timeout_s, "adaptive")
-    click.echo("the controller now adapts the layout to the data and the load")
+    controller = None
+    with suppress(NoAnswerError):
+        controller = trio.run(_fetch_overview, address, timeout_s).controller
+    if controller is None:
+        effect = "it applies while the controller is on"
+    elif not controller.is_on:
+        effect = f"the controller is off on node {controller.node}: turn it on with CONFIG SET controller yes"
+    elif off := [kind for kind in ("gather", "spread", "follow") if kind in controller.switched_off]:
+        effect = f"controller-off still disables {', '.join(off)} on node {controller.node}"
+    else:
+        effect = "the controller now adapts the layout to the data and the load"
+    click.echo(f"controller-layout is adaptive; {effect}")
 
 
 async def _set_layout(address: Address, timeout_s: float, layout: str) -> None:

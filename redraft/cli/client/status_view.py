@@ -126,8 +126,12 @@ def _print_many_groups(report: Report, console: Console) -> None:
         console.print(Text(f"and {len(more)} more not in sync", style="yellow"))
 
 
+def _is_down(node: int, report: Report) -> bool:
+    return any(row.id == node and not row.alive for row in report.nodes)
+
+
 def _needs_attention(group: GroupRow, report: Report) -> bool:
-    if any(report.is_broken(voter, group.leader) for voter in group.voters):
+    if any(report.is_broken(voter, group.leader) or _is_down(voter, report) for voter in group.voters):
         return True
     is_changing = group.reconfiguring or group.dropping or bool(group.snapshot_sending)
     return not group.leader or is_changing or group.lags is None or any(group.lags.values())
@@ -322,7 +326,11 @@ def _followers(group: GroupRow, report: Report) -> Text:
         style = "green" if lag == 0 else "yellow" if lag < LARGE_LAG else "red"
         text.append(", " if text else "")
         text.append(f"{node} ")
-        if report.is_broken(node, group.leader):
+        if _is_down(node, report):
+            text.append("down " if lag else "down", style="bold red")
+            if not lag:
+                continue
+        elif report.is_broken(node, group.leader):
             text.append("cut off", style="bold red")
             continue
         text.append("in sync" if lag == 0 else f"-{lag}", style=style)

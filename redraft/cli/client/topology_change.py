@@ -99,28 +99,37 @@ async def submit_for_slots(address: Address, timeout_s: float, stall_s: float, *
         return await submit(address, timeout_s, *words)
 
     async def watch(limit: trio.CancelScope) -> None:
-        with suppress(NoAnswerError, ChangeStalledError):
-            while True:
-                await trio.sleep(POLL_S)
+        while True:
+            await trio.sleep(POLL_S)
+            with suppress(NoAnswerError):
                 if (await fetch_report(address, timeout_s)).migrations:
                     limit.deadline = inf
-                    await wait_for_migration(
-                        address, lambda report: next(iter(report.migrations), None), stall_s
-                    )
-                    limit.deadline = trio.current_time() + timeout_s
-        limit.cancel()
+                    try:
+                        await wait_for_migration(
+                            address, lambda report: next(iter(report.migrations), None), stall_s
+                        )
+                    finally:
+                        limit.deadline = trio.current_time() + timeout_s
 
-    with trio.move_on_after(timeout_s) as limit:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch, limit)
-            answer = await submit(address, inf, *words)
-            nursery.cancel_scope.cancel()
+    try:
+        with trio.move_on_after(timeout_s) as limit:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch, limit)
+                answer = await submit(address, inf, *words)
+                nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        error: BaseException = group.subgroup(KeyboardInterrupt) or group
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        if isinstance(error, ChangeStalledError):
+            error = ChangeStalledError(f"{error} Then repeat the command, which waited for this migration.")
+        raise error from None
     if limit.cancelled_caught:
         raise NoAnswerError(f"{address.client} has not completed the command: check `redraft status`.")
-    if not (await fetch_report(address, timeout_s)).home_group:
-        click.echo(
-            f"the slots were gathered in group {home}, so they were spread over the groups first", err=True
-        )
+    with suppress(NoAnswerError):  # The command has been accepted, so only this note is lost.
+        if not (await fetch_report(address, timeout_s)).home_group:
+            note = f"the slots were gathered in group {home}, so they were spread over the groups first"
+            click.echo(note, err=True)
     return answer
 
 
