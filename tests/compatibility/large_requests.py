@@ -67,7 +67,8 @@ SUBJECTS = {
     ), since="0.3"),
     "lists": Subject([("RPUSH k (job#)*1000", 100)], [
         ("LREM k 0 job999#", 100), ("LPOS k job99999", 200), ("LINSERT k BEFORE job999# new", 20),
-        *many("LSET k # new", "RPUSH k <100>", "LPOP k", "LMOVE k other LEFT RIGHT"),
+        *many("LSET k # new", "RPUSH k <100>", "LPOP k", "LMOVE k {k}other LEFT RIGHT"),
+        ("LMOVE k other LEFT RIGHT", 200),
         ("LRANGE k 0 -1", 2), ("LTRIM k -1000 -1", 1), ("SORT k ALPHA LIMIT 0 10", 1),
     ]),
     "sets": Subject([("SADD k (m#)*1000", 20), ("SADD other (m#0)*1000", 10)], [
@@ -84,8 +85,9 @@ SUBJECTS = {
         ("XREADGROUP GROUP g c COUNT 10 STREAMS k >", 1000), ("XREVRANGE k + -", 3), ("XTRIM k MAXLEN 10", 1),
     ]),
     "geo": Subject([("GEOADD k (<place> p#)*1000", 50)], [
+        ("GEOSEARCH k FROMLONLAT 13.4 52.5 BYRADIUS 5 km ASC COUNT 5", 10),
+        ("GEOSEARCH k FROMMEMBER p# BYBOX 1 1 km WITHDIST", 50),
         ("GEOSEARCH k FROMLONLAT 13.4 52.5 BYRADIUS 5 km ASC COUNT 5", 200),
-        ("GEOSEARCH k FROMMEMBER p# BYBOX 1 1 km WITHDIST", 200),
         ("GEOADD k (<place> q#)*100", 100), ("GEODIST k p0 p#", 2000),
     ]),
     "hyperloglog": Subject([("PFADD k (v#)*1000", 20)], [

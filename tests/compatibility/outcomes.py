@@ -70,7 +70,10 @@ class Comparison:
                 self.refused.pop(name, None)
                 if name not in candidate:  # The candidate has stopped at an earlier part.
                     continue
-                print(f"{earlier[name].cpu_s:7.3f} s {candidate[name].cpu_s:7.3f} s  {name}")
+                print(
+                    f"{earlier[name].cpu_s:7.3f} s {candidate[name].cpu_s:7.3f} s  {name}",
+                    candidate[name].refusal,
+                )
                 if name not in passed and (
                     worse := regression(earlier[name], candidate[name], self._floor_s)
                 ):

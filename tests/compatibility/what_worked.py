@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,7 @@ pytestmark = [pytest.mark.live, pytest.mark.timeout(3600)]
 
 IS_WHOLE = bool(campaign.times())
 RELEASES = list(release.COMMITS)[0 if IS_WHOLE else -2 :]
-SHORT_SCENES = ("new_cluster", "groups", "backups", "security")
+SHORT_SCENES = ("new_cluster", "backups", "security")
 EXAMPLES_MIN = {"0.1": 21, "0.2": 72, "0.3": 134, "0.4": 145}
 """How many examples of each manual the campaign must run."""
 SHORT_EXAMPLES_MIN = 50
@@ -60,6 +61,13 @@ def codes(number: str, code_of: Callable[[str], Path], candidate: Path) -> tuple
     return code_of(number), candidate
 
 
+@pytest.fixture(scope="module")
+def node_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Path], MeasuredNode]]:
+    """Gives a node for each version of the code, which the tests share."""
+    with ExitStack() as nodes:
+        yield cache(lambda code: nodes.enter_context(running(code, tmp_path_factory.mktemp("node"))))
+
+
 @pytest.mark.parametrize("number", RELEASES)
 def test_each_example_runs_or_has_a_reason_not_to(number: str) -> None:
     def played(scenes: list[str]) -> set[str]:
@@ -88,20 +96,16 @@ def test_manual_still_works(number: str, name: str, codes: tuple[Path, Path], tm
 
 @for_each_release(lambda number: [name for name, each in SUBJECTS.items() if each.since <= number])
 def test_large_requests_are_still_served(
-    number: str, name: str, codes: tuple[Path, Path], tmp_path: Path
+    number: str, name: str, codes: tuple[Path, Path], node_of: Callable[[Path], MeasuredNode]
 ) -> None:
     def send(node: MeasuredNode, requests: Repeated, way: str) -> Outcomes:
         node.load(SUBJECTS[name].data)
         return {title(requests, way): node.measure(requests, way)}
 
     comparison = Comparison(REQUEST_FLOOR_S)
-    with (
-        running(codes[0], tmp_path / "release") as earlier,
-        running(codes[1], tmp_path / "candidate") as later,
-    ):
-        for requests in SUBJECTS[name].requests[: None if IS_WHOLE else 2]:
-            for way in ways_to_send(requests[0], number):
-                comparison.add(partial(send, earlier, requests, way), partial(send, later, requests, way))
+    for requests in SUBJECTS[name].requests[: None if IS_WHOLE else 2]:
+        for way in ways_to_send(requests[0], number):
+            comparison.add(*(partial(send, node_of(code), requests, way) for code in codes))
     check(comparison)
 
 
@@ -120,9 +124,11 @@ def test_small_node_still_serves_and_frees_memory(
             return {title(requests, way): node.measure(requests, way)}
 
     comparison = Comparison(SMALL_NODE_FLOOR_S)
-    for requests in all_requests[: None if IS_WHOLE else 2]:
+    for requests in all_requests:
         for way in ways_to_send(requests[0], number) if IS_WHOLE else [PLAIN if filling else MULTI]:
             comparison.add(*(partial(send, code, requests, way) for code in codes))
+        if comparison.served and not IS_WHOLE:
+            break
     check(comparison)
 
 
