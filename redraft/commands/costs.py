@@ -51,6 +51,10 @@ def up_to_offset(units_per_byte: int) -> Cost:
     return Cost(lambda words, _size, _record: max(0, parse_integer(words[2]) or 0) // units_per_byte)
 
 
+def _repeated_bytes(words: Sequence[bytes], size: float, record: bytes | None) -> float:
+    return (PLAIN if len(set(words)) == len(words) else REPEATS).estimate(words, size, record)
+
+
 PLAIN: Final = Cost(lambda _words, _size, record: len(record or b"") // 16, builds=False, is_light=True)
 """The cost of a command whose work is proportional to its request, its reply or what it deletes.
 
@@ -63,6 +67,8 @@ SHIFTS_ELEMENTS: Final = PLAIN._replace(visits=2, before_0_5=SEARCHES)
 FINDS_ELEMENTS: Final = PLAIN._replace(visits=1, before_0_5=SEARCHES._replace(member_steps=8))
 REPEATS: Final = Cost(lambda words, size, _record: len(words) * size, builds=False)
 """The cost of a command that may return a stored value once per argument."""
+REPEATS_FIELDS: Final = REPEATS._replace(estimate=_repeated_bytes, before_0_5=REPEATS)
+"""The same for hash fields, which can be repeated only by equal arguments."""
 COPIES: Final = Cost(passes(3))
 COMBINES: Final = Cost(passes(3), member_steps=4, visits=1)
 SORTS: Final = Cost(passes(4), member_steps=16, visits=1)

@@ -167,10 +167,12 @@ def test_searches_take_more_steps_only_in_entries_of_release_0_4(monkeypatch, be
     ["LREM queue 0 #"], ["LPOS queue #"], ["LINSERT queue BEFORE 9 #"],
     ["LMOVE queue busy LEFT LEFT", "LREM busy 1 #"], ["SUNIONSTORE both set other", "SCARD both"],
     ["SORT set LIMIT 0 9"], ["BITFIELD bits INCRBY u8 ## 1"], ["FLUSHDB", "SET a #"],
+    ["HGETEX hash EX 99 FIELDS 1 f#"],
 ], ids=lambda lines: lines[0].split()[0])  # fmt: skip
 def test_a_long_transaction_on_large_values_is_executed_only_once(monkeypatch, lines):
     replicas = Replicas()
     replicas.apply(f"RPUSH queue {numbers(5000)}", f"SADD set {numbers(1000)}")
+    replicas.apply("HSET hash f " + "x" * 3 * MIB)
     monkeypatch.delattr(admission, "rehearse")
     all_lines = [str(nth).join(line.rsplit("#", 1)) for nth in range(50) for line in lines]
     (reply,) = replicas.apply(multi(*all_lines))

@@ -124,3 +124,9 @@ def test_a_disk_engine_refuses_what_it_can_neither_delete_nor_copy(disk, line):
 @pytest.mark.parametrize("line", ["LTRIM l -10 -1", "LREM l 0 2", "ZREMRANGEBYRANK z 3 -4", "JSON.DEL j $.a"])
 def test_entries_of_release_0_4_are_still_refused(line):
     assert EXCEEDED in filled(Replicas(version=semantics.RELEASE_0_4), line).apply(line)[0]
+
+
+def test_removed_elements_are_not_charged_as_shifted_ones():
+    replicas = Replicas(on_disk=True)
+    replicas.apply("RPUSH l" + f" {FAT}" * COUNT + " last")
+    assert replicas.apply(f"LREM l 0 {FAT}", "LLEN l") == [b":%d\r\n" % COUNT, b":1\r\n"]

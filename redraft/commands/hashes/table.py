@@ -166,7 +166,8 @@ _EXPIRY_COMMANDS = (
     _expiry(
         "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_EMITTED,
         summary="Returns hash fields and optionally changes their expiry time",
-        usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex, cost=costs.REPEATS,
+        usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex,
+        cost=costs.REPEATS_FIELDS,
         returns_values=True,
     ),
     _expiry(

@@ -27,6 +27,7 @@ from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.storage.engine.value_record import LIST, body_of, collection_of
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
 
 PACKED_ELEMENTS_MAX: Final = 128
@@ -215,22 +216,22 @@ class Elements(Collection):
             self._shift(index, self.size, to=self.size + 1, backwards=True)
         self.put_new(_name(self.head + index), value)
 
-    def delete_equal(self, value: bytes, low: int, high: int) -> None:
-        """Remove the elements that equal `value` from index `low` to index `high`, which both do."""
+    def delete_equal(self, value: bytes, low: int, high: int, count: int) -> None:
+        """Remove the `count` elements that equal `value` from index `low` to index `high`, which both do."""
 
         def kept(first: int, values: list[bytes]) -> list[bytes]:
             begin, end = max(0, low - first), max(0, high + 1 - first)
             return values[:begin] + [each for each in values[begin:end] if each != value] + values[end:]
 
-        size, left = self.size, high + 1 < self.size - low
-        start, stop = (0, high + 1) if left else (low, size)
+        left = high + 1 < self.size - low
+        start, stop = (0, high + 1) if left else (low, self.size)
         if self.packed:
             self._replace_packed(start, stop, kept(start, self.values(start, stop)))
         elif left:
-            self._shift(start, stop, to=stop, backwards=True, kept=kept)
-            self.head += size - self.size
+            self._shift(start, stop, to=stop, backwards=True, kept=kept, removed=count)
+            self.head += count
         else:
-            self._shift(start, stop, to=start, backwards=False, kept=kept)
+            self._shift(start, stop, to=start, backwards=False, kept=kept, removed=count)
 
     def _shift(
         self,
@@ -240,14 +241,15 @@ class Elements(Collection):
         to: int,
         backwards: bool,
         kept: Callable[[int, list[bytes]], list[bytes]] = lambda _first, values: values,
+        removed: int = 0,
     ) -> None:
         """Move the elements in [start, stop) so that they begin at index `to`, or end there if `backwards`.
 
-        `kept` selects the elements of a slice that stay in the list.
+        `kept` selects the elements of a slice that stay in the list, and drops `removed` of them in all.
         """
         is_sliced = stop - start > self.slice_size
         if is_sliced:
-            self.budget.buffer((stop - start) * self.loaded_bytes)
+            self.budget.buffer((stop - start - removed) * self.loaded_bytes + removed * LOADED_MEMBER_BYTES)
         for first, old in self._read_slices(start, stop, backwards=backwards):
             new = kept(first, old)
             begin = to - len(new) if backwards else to

@@ -223,7 +223,7 @@ def lrem(ctx: Context, args: list[bytes]) -> bytes:
     for index in islice(matches, min(abs(count) or elements.size, elements.size)):
         found, low, high = found + 1, min(low, index), max(high, index)
     if found:
-        elements.delete_equal(args[3], low, high)
+        elements.delete_equal(args[3], low, high, found)
         elements.save()
     return integer(found)
 

@@ -58,7 +58,7 @@ def test_changes_in_the_middle_equal_those_of_a_python_list(size: int) -> None:
             doomed = rng.choice(expected)
             indexes = [at for at, value in enumerate(expected) if value == doomed]
             indexes = indexes[rng.randrange(len(indexes)) :][: rng.choice([1, 2, len(expected) - 1])]
-            found.delete_equal(doomed, indexes[0], indexes[-1])
+            found.delete_equal(doomed, indexes[0], indexes[-1], len(indexes))
             expected = [value for at, value in enumerate(expected) if at not in indexes]
         found.save()
         ctx.keyspace.commit_command()
