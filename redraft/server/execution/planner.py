@@ -56,7 +56,7 @@ from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
-from redraft.server.sessions.multi import COMMAND_COST, EXEC, ScannedCommand, with_executed
+from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand, with_executed
 from redraft.server.sessions.session import Session
 from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
@@ -268,8 +268,14 @@ class Planner:
                 way = self._way(command, follows_request=bool(by_group))
                 if number in AUDITED and audit_log.log.handlers and not isinstance(way, Postponed):
                     way = with_audit(connection, command, queue, way)
+            elif queue is not None:
+                queued = self._take_queued(queue)
+                replies += queued
+                groups += [0] * len(queued)
+                reply_bytes += sum(map(len, queued))
+                continue
             else:
-                way = command.group if queue is None else queued_commands.enqueue(connection, queue, command)
+                way = command.group
             if isinstance(way, int):
                 if is_ordered and by_group and way not in by_group:
                     break
@@ -458,6 +464,15 @@ class Planner:
                 self._show(command)
             if command.number in _HIDING_KEYS and self._uses_keys:
                 connection.front.node.keys_used(uses_of(ClientCommand(command.request, 2).keys))
+
+    def _take_queued(self, queue: CommandQueue) -> list[bytes]:
+        """Queue the next run of plain commands for a transaction, and return their replies."""
+        commands, run = self._commands, []
+        while commands and commands[0].group > 0 and commands[0].number in _PLAIN:
+            run.append(commands.popleft())
+        self._uncounted.update(range(len(self._answered), len(self._answered) + len(run)))
+        self._answered += run
+        return queued_commands.enqueue_run(self._connection, queue, run)
 
     def _take_transaction(self, command: ScannedCommand) -> None:
         connection, queue = self._connection, self._connection.transaction

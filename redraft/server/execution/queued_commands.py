@@ -105,22 +105,38 @@ def way_of(connection: Session, command: ScannedCommand) -> Way:
 
 def enqueue(connection: Session, queue: CommandQueue, command: ScannedCommand) -> bytes:
     """Queue a valid command if there is room.  Return QUEUED, or the error that fails the transaction."""
-    node, size = connection.front.node, queue.size + len(command.request)
+    node = connection.front.node
     command.is_queued = True
     text: bytes | str
     if command.number in _DENIED_ON_OOM and command.group and node.is_group_over_memory(command.group):
         text = OVER_MEMORY
     elif queue.failed:
         return QUEUED  # The transaction has already failed, so the command isn't stored.
-    elif len(queue.commands) >= TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
-        text = TRANSACTION_TOO_LARGE
-    elif not has_room_for_transaction(size, TRANSACTION_COPIES, node.request_memory):
-        text = too_much_memory(node.request_memory)
-    else:
-        connection.memory.buffered_bytes += queue.add(command)
+    elif not (text := _lack_of_room(connection, queue, [command])):
+        connection.memory.buffered_bytes += queue.add([command])
         return QUEUED
     queue.failed = True
     return error(text)
+
+
+def enqueue_run(connection: Session, queue: CommandQueue, commands: list[ScannedCommand]) -> list[bytes]:
+    """Queue valid data commands like `enqueue`, with one check for all of them unless it fails."""
+    is_over_memory = any(map(connection.front.node.is_group_over_memory, {each.group for each in commands}))
+    if is_over_memory or queue.failed or _lack_of_room(connection, queue, commands):
+        return [enqueue(connection, queue, each) for each in commands]
+    connection.memory.buffered_bytes += queue.add(commands)
+    return [QUEUED] * len(commands)
+
+
+def _lack_of_room(connection: Session, queue: CommandQueue, commands: list[ScannedCommand]) -> bytes | str:
+    """Return the error if these commands would make a transaction too large, or else an empty text."""
+    size = queue.size + sum([len(each.request) for each in commands])
+    if len(queue.commands) + len(commands) > TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
+        return TRANSACTION_TOO_LARGE
+    bytes_max = connection.front.node.request_memory
+    return (
+        b"" if has_room_for_transaction(size, TRANSACTION_COPIES, bytes_max) else too_much_memory(bytes_max)
+    )
 
 
 def continue_transaction(connection: Session, requests: list[bytes]) -> None:
@@ -139,7 +155,7 @@ def continue_transaction(connection: Session, requests: list[bytes]) -> None:
             command.request = encode_request(
                 stored_words(row, split_request(sent), database, connection.databases)
             )
-        connection.memory.buffered_bytes += queue.add(command)
+        connection.memory.buffered_bytes += queue.add([command])
 
 
 def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:

@@ -58,11 +58,12 @@ class CommandQueue(Struct):
     """The total size of the queued requests, in bytes."""
     memory: int = 0
 
-    def add(self, command: ScannedCommand) -> int:
-        """Append a command, and return its estimated memory."""
-        self.commands.append(command)
-        size = len(command.request)
-        memory = size + COMMAND_COST + (0 if command.sent is command.request else len(command.sent))
+    def add(self, commands: Sequence[ScannedCommand]) -> int:
+        """Append commands, and return their estimated memory."""
+        self.commands += commands
+        size = sum([len(each.request) for each in commands])
+        originals = sum([len(each.sent) for each in commands if each.sent is not each.request])
+        memory = size + originals + COMMAND_COST * len(commands)
         self.size += size
         self.memory += memory
         return memory
