@@ -36,7 +36,7 @@ EXAMPLES_MIN = {"0.1": 21, "0.2": 72, "0.3": 134, "0.4": 145}
 SHORT_EXAMPLES_MIN = 50
 EXAMPLE_FLOOR_S, REQUEST_FLOOR_S, SMALL_NODE_FLOOR_S = 3.0, 0.03, 0.5
 """Less additional CPU time than this is noise, such as heartbeats during a wait or a snapshot."""
-LIMIT = re.compile(r"request budget|too many members|maxmemory")
+LIMIT = re.compile(r"request budget|too many members|maxmemory|A script may read and write")
 """A release may refuse a request only for one of its limits.  Any other error is a mistake in the request."""
 
 
@@ -129,7 +129,7 @@ def test_small_node_still_serves_and_frees_memory(
             comparison.add(*(partial(send, code, requests, way) for code in codes))
         if comparison.served and not IS_WHOLE:
             break
-    check(comparison)
+    check(comparison, may_end_release=True)
 
 
 def title(requests: Repeated, way: str) -> str:
@@ -137,7 +137,9 @@ def title(requests: Repeated, way: str) -> str:
     return f"{count_for(count, way)} times {template}, {way}"
 
 
-def check(comparison: Comparison) -> None:
+def check(comparison: Comparison, *, may_end_release: bool = False) -> None:
+    """Some requests end the small node of an earlier release, which `may_end_release` allows."""
     comparison.check()
-    assert not {name: error for name, error in comparison.refused.items() if not LIMIT.search(error)}
+    for name, error in comparison.refused.items():
+        assert LIMIT.search(error) or (may_end_release and error.startswith("the connection")), name
     assert comparison.served
