@@ -95,6 +95,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(brpoplpush, WRITES, TWO, 2, 2, LISTS)                   \
     ROW(ltrim, WRITES, ONE, 2, 2, LISTS)                        \
     ROW(lrem, WRITES, ONE, 2, 2, LISTS)                         \
+    ROW(linsert, WRITES, ONE, 3, 3, LISTS)                      \
     ROW(lset, WRITES, ONE, 2, 2, LISTS)                         \
     ROW(llen, READS, ONE, 0, 0, LISTS)                          \
     ROW(lindex, READS, ONE, 1, 1, LISTS)                        \

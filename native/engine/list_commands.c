@@ -280,6 +280,36 @@ COMMAND(lpos) {
     return end_reply(b);
 }
 
+/* Free the position at `index` of a list in a tree, by shifting the elements on `side` of it outward. */
+static void open_gap(list *l, uint64_t index, enum end side) {
+    uint64_t step = side == LEFT ? 1 : -(uint64_t)1;
+    l->head -= side == LEFT;
+    for (uint64_t to = side == LEFT ? 0 : l->c.header.size; to != index; to += step) {
+        slice moved = element_at(l, to + step);
+        put_member(&l->c, name_at(l, to), moved);
+    }
+}
+
+/* Packed lists are short, so they are left to Python. */
+COMMAND(linsert) {
+    bool is_after = IS_WORD(args[0], "after");
+    if (!is_after && !IS_WORD(args[0], "before")) return DECLINED;
+    if (!v->type) return integer_reply(b, 0);
+    list l = open_list(b, v);
+    if (is_packed(&l.c)) return DECLINED;
+    uint64_t size = l.c.header.size, index;
+    search s = begin_search(&l, args[1], false, size);
+    bool is_found = next_match(&s, &index);
+    if (!end_search(b, &s)) return DECLINED;
+    if (!is_found) return integer_reply(b, -1);
+    index += is_after;
+    if (!visit(b, least(index, size - index))) return DECLINED;
+    open_gap(&l, index, index < size - index ? LEFT : RIGHT);
+    put_member(&l.c, name_at(&l, index), args[2]);
+    save_list(&l);
+    return integer_reply(b, (int64_t)l.c.header.size);
+}
+
 /* Overwrite the occurrences of `element` in [low, high] by shifting the other elements in from `side`.  Both
  * `low` and `high` must be occurrences.
  */

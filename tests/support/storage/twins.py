@@ -67,6 +67,7 @@ WRITES = {
     "list": (
         "LPUSH/RPUSH K | M", "LPUSH/RPUSH/LPUSHX/RPUSHX K | V", "LPOP/RPOP K N//", "LTRIM K N_N/N_-2/0_999",
         "LREM K N/0/1/-1 M", "LSET K N V", "BLPOP/BRPOP K K/ N/S", "RPOPLPUSH_K_K/BRPOPLPUSH_K_K_N",
+        "LINSERT K BEFORE/AFTER M V",
         "LMOVE K K LEFT/RIGHT LEFT/RIGHT", "BLMOVE K K LEFT/RIGHT LEFT/RIGHT S",
     ),
     "set": ("SADD K | M", "SADD K | M", "SADD K M", "SREM K | M", "SPOP K N//"),
