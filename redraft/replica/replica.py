@@ -18,7 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
-from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
+from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK, MIB, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
@@ -54,6 +54,8 @@ from redraft.topology.cluster_map import Group
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import slots_in
 
+ENTRY_COPIES: Final = 3
+"""The copies of an entry that count against its budget, which is half of a node's free memory."""
 SMALL_ENTRY_BYTES: Final = 16 * 1024
 """The size below which a log entry's fixed overhead exceeds the cost of its commands."""
 EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
@@ -445,6 +447,10 @@ class Replica:
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
         if version < semantics.RELEASE_0_2:
             reserved = ()
+        if request_memory:  # The copies of a large entry take memory that its requests then can't use.
+            request_memory = max(
+                request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN
+            )
         seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
         payload = encode_payload(
             clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk

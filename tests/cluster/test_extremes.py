@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 
 import pytest
@@ -35,6 +36,13 @@ def test_an_extreme_request_harms_no_node(capped, case):
 
 def test_the_generated_request_that_ends_a_node_of_release_0_3_is_refused(capped):
     assert "request budget" in extremes.run_case(capped, "bf.madd multi", seed=16)
+
+
+def test_the_copies_of_a_large_transaction_count_against_its_budget(capped):
+    assert (
+        int(re.search(r"budget of (\d+) MiB", extremes.run_case(capped, "json.arrinsert multi", seed=58))[1])
+        < 128
+    )
 
 
 @pytest.mark.parametrize("other", ["{a}other", "{b}other"], ids=["one group", "two groups"])

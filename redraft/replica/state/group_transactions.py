@@ -419,7 +419,9 @@ def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) ->
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry
         ctx.semantics, ctx.clock_offset_ms, keyspace.settings = terms
         keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
-    return bulk(msgspec.msgpack.encode(replies))
+    encoded = msgspec.msgpack.encode(replies)
+    del replies  # They can take a third of the budget, and are about to be copied once more.
+    return bulk(encoded)
 
 
 def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:

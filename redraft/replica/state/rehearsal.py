@@ -19,6 +19,7 @@ from redraft.accel.table import Table
 from redraft.accel.words import split_request
 from redraft.base.databases import DATABASES_MAX, database_of, name_of, prefix_of, split_database
 from redraft.base.limits import (
+    LONG_REQUEST_BYTES,
     REQUEST_MEMORY_BYTES_MIN,
 )
 from redraft.base.resp import CommandError, encode_request
@@ -98,9 +99,10 @@ def overlay_context(stored: Keyspace, overlay: OverlayEngine) -> Context:
 
 
 def joined_runs(requests: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the pieces of a transaction, JOINED_MAX at a time."""
+    """Yield the pieces of a transaction, with short ones joined JOINED_MAX at a time."""
     for at in range(0, len(requests), JOINED_MAX):
-        yield b"".join(requests[at : at + JOINED_MAX])
+        run = requests[at : at + JOINED_MAX]
+        yield from [b"".join(run)] if sum(map(len, run)) < LONG_REQUEST_BYTES else run
 
 
 def client_commands(requests: Sequence[bytes]) -> Iterator[tuple[Command, list[bytes], bytes]]:
@@ -138,7 +140,9 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
                 continue
             keys = databases.rename_keys(row, words)
             footprint.begin_command(keys)
-            (reply,) = execute(stage, encode_request(words) if databases.in_place_of else request, [(1, 2)])
+            renamed = encode_request(words) if databases.in_place_of else request
+            words.clear()  # The executor makes its own copy of the arguments, which may be long.
+            (reply,) = execute(stage, renamed, [(1, 2)])
             if budget.refusal:
                 raise CommandError(budget.refusal)
             records = footprint.end_command(row, keys)

@@ -10,7 +10,7 @@ replies.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -239,7 +239,7 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
     if port.cluster_enabled and len(slots) > 1:
         return error(CROSSSLOT)
     if not (groups or remote):
-        return partial(_reply, connection, queue, [b""] * (len(queue.commands) + 1))
+        return partial(_reply, connection, queue, [()] * (len(queue.commands) + 1))
     group = groups.pop() if groups else remote[-1].group
     segments = [(len(commands), proto, _joined(commands)) for proto, commands in _segments(connection, queue)]
     command.request = encode_request(encode_exec(segments, [(each.key, each.since) for each in watched]))
@@ -252,7 +252,7 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
             connection.reply(replies[0])
         else:
             # An array of bulk strings can be parsed like a request.
-            _reply(connection, queue, split_request(replies[0]))
+            _reply(connection, queue, [[each] for each in split_request(replies[0])])
 
     return partial(connection.fan_out, [(group, command.request)], write=write, then=answered)
 
@@ -290,7 +290,7 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
     def ended(outcome: Outcome) -> None:
         if isinstance(outcome, Executed):
             replies = iter(outcome.replies)
-            _reply(connection, queue, [b"".join(islice(replies, len(segment))) for _, segment in segments])
+            _reply(connection, queue, [list(islice(replies, len(segment))) for _, segment in segments])
         else:
             connection.reply(reply_to_failed_exec(outcome, connection.proto))
 
@@ -302,16 +302,16 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
         connection.front.coordinator.execute(commands, ended, watched)
 
 
-def _reply(connection: Session, queue: CommandQueue, segments: list[bytes]) -> None:
+def _reply(connection: Session, queue: CommandQueue, segments: Sequence[Sequence[bytes]]) -> None:
     """Run a transaction's local commands, and send their replies interleaved with the groups' replies."""
     local = [command for command in queue.commands if not command.group]
 
     def reply() -> None:
-        pieces, size = [array_head(len(queue.commands)), segments[0]], 0
+        pieces, size = [array_head(len(queue.commands)), *segments[0]], 0
         for command, segment in zip(local, segments[1:], strict=True):
             own = _run_local(connection, command, size)
             size += len(own)
-            pieces += (own, segment)
+            pieces += (own, *segment)
         connection.reply(b"".join(pieces))
 
     # SCRIPT and FUNCTION may have to wait for a group.
