@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import re
+import sys
 import tracemalloc
 from random import Random
 
@@ -304,6 +305,8 @@ def test_engine_in_c_leaks_no_memory():
             twins.compare_commands(Random(seed), 8)
             twins.compare_write_sets(Random(seed), 10)
         twins.compare_members(Random(1), 4)
+        # Python's method cache keeps some of the names that C has looked up, depending on their addresses.
+        (sys._clear_internal_caches if sys.version_info >= (3, 13) else sys._clear_type_cache)()
         gc.collect()
         return tracemalloc.get_traced_memory()[0]
 
