@@ -220,8 +220,8 @@ def test_a_narrow_terminal_loses_columns_rather_than_addresses(width: int, last_
     assert "…" not in screen.getvalue()
 
 
-@pytest.mark.parametrize("count", [1, 128])
-def test_dead_follower_of_an_idle_group_is_down(count: int) -> None:
+@pytest.mark.parametrize(("count", "shown"), [(1, "2 in sync, 3 down"), (128, "; 0 are in sync")])
+def test_dead_follower_of_an_idle_group_is_down(count: int, shown: str) -> None:
     groups = [GroupRow(1 + each, leader=1, voters=[1, 2, 3], lags={2: 0, 3: 0}) for each in range(count)]
     nodes = [NodeRow(node, alive=node != 3) for node in (1, 2, 3)]
-    assert "2 in sync, 3 down" in drawn(Report(nodes=nodes, groups=groups))
+    assert shown in drawn(Report(nodes=nodes, groups=groups))

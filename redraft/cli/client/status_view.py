@@ -111,7 +111,9 @@ def _print_many_groups(report: Report, console: Console) -> None:
     notable = sorted(
         (each for each in groups if _needs_attention(each, report)), key=lambda group: bool(group.leader)
     )
-    sizes, in_sync = [group.stored_bytes for group in groups], len(groups) - len(notable)
+    # A dead node is listed once among the nodes, instead of with each of its idle groups.
+    sizes, down = [group.stored_bytes for group in groups], {row.id for row in report.nodes if not row.alive}
+    in_sync = sum(down.isdisjoint(each.voters) and not _needs_attention(each, report) for each in groups)
     console.print(
         Text(
             f"{len(groups)} groups with {counted(sum(group.keys for group in groups), 'key')} and "
@@ -131,7 +133,7 @@ def _is_down(node: int, report: Report) -> bool:
 
 
 def _needs_attention(group: GroupRow, report: Report) -> bool:
-    if any(report.is_broken(voter, group.leader) or _is_down(voter, report) for voter in group.voters):
+    if any(report.is_broken(voter, group.leader) for voter in group.voters):
         return True
     is_changing = group.reconfiguring or group.dropping or bool(group.snapshot_sending)
     return not group.leader or is_changing or group.lags is None or any(group.lags.values())
