@@ -9,13 +9,19 @@ missing piece is all zeros.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
 from redraft.accel.twins.hyperloglog import murmur_hash_64a
 
 PIECE_BYTES: Final = 1024
+PIECES_MAX: Final = 128 * 1024
+"""The maximum number of pieces of a filter that one command may read or write.
+
+This allows 16,000 items at an error rate of 1%, and only matters for filters larger than 128 MB.
+"""
 ABSENT, PRESENT, ADDED = range(3)
 """An item's state during a Bloom filter lookup: not found so far, found, or newly added."""
 
@@ -43,23 +49,28 @@ def probe_python(
 ) -> tuple[bytes, list[Change]]:
     """Test the ABSENT items against a filter layer, in order, and add up to `room` of those not found.
 
-    Return the new states and the changed pieces.  `load` is called once, with all the pieces needed.
+    Return the new states and the changed pieces.  `load` is called once, with all the pieces needed.  If
+    those exceed PIECES_MAX, it gets only one too many, and must raise.
     """
     first, size, modulus, count = shape
-    bits_by_item = {
-        at: [divmod((start + nth * step) % 2**64 % modulus, 8 * PIECE_BYTES) for nth in range(count)]
-        for at, (start, step) in enumerate(_HASH.iter_unpack(hashes))
-        if states[at] == ABSENT
-    }
-    numbers = list(dict.fromkeys(number for bits in bits_by_item.values() for number, _ in bits))
+
+    def bits_by_item() -> Iterator[tuple[int, list[tuple[int, int]]]]:
+        for at, (start, step) in enumerate(_HASH.iter_unpack(hashes)):
+            if states[at] == ABSENT:
+                bits = ((start + nth * step) % 2**64 % modulus for nth in range(count))
+                yield at, [divmod(bit, 8 * PIECE_BYTES) for bit in bits]
+
+    numbers: dict[int, int] = {}
+    for _, bits in takewhile(lambda _: len(numbers) <= PIECES_MAX, bits_by_item()):
+        numbers.update(bits)
     names = [piece_name(first + number) for number in numbers]
-    loaded = load(names)
+    loaded = load(names[: PIECES_MAX + 1])
     pieces = {
         number: bytearray(old or min(PIECE_BYTES, size - number * PIECE_BYTES))
         for number, old in zip(numbers, loaded, strict=True)
     }
     found = bytearray(states)
-    for at, bits in bits_by_item.items():
+    for at, bits in bits_by_item():
         if all(pieces[number][bit // 8] >> bit % 8 & 1 for number, bit in bits):
             found[at] = PRESENT
         elif room > 0:
@@ -76,4 +87,14 @@ if TYPE_CHECKING or NATIVE is None:
 else:
     from redraft.accel._bloom import hash_items, probe
 
-__all__ = ["ABSENT", "ADDED", "PIECE_BYTES", "PRESENT", "Shape", "hash_items", "piece_name", "probe"]
+__all__ = [
+    "ABSENT",
+    "ADDED",
+    "PIECES_MAX",
+    "PIECE_BYTES",
+    "PRESENT",
+    "Shape",
+    "hash_items",
+    "piece_name",
+    "probe",
+]

@@ -6,7 +6,15 @@ import random
 
 import pytest
 
-from redraft.accel.bloom import ABSENT, PRESENT, hash_items, hash_items_python, probe, probe_python
+from redraft.accel.bloom import (
+    ABSENT,
+    PIECES_MAX,
+    PRESENT,
+    hash_items,
+    hash_items_python,
+    probe,
+    probe_python,
+)
 from redraft.accel.native import NATIVE
 from tests.support.campaign import seeds
 
@@ -44,3 +52,12 @@ def test_probes_equal_the_twins(seed: int) -> None:
 def test_c_refuses_what_would_lead_out_of_a_piece(shape: tuple[int, ...], loaded: list[bytes | None]) -> None:
     with pytest.raises(ValueError, match="layer"):
         probe(hash_items([b"a"]), bytes(1), shape, 1, lambda _names: loaded)
+
+
+@pytest.mark.parametrize("function", [probe, probe_python], ids=["C", "Python"])
+def test_the_search_for_pieces_ends_at_their_limit(function):
+    asked = []
+    hashes, shape = hash_items([b"%d" % number for number in range(500)]), (0, 1 << 33, 1 << 36, 300)
+    with pytest.raises(ValueError, match=r"pieces|shorter"):
+        function(hashes, bytes(500), shape, 0, lambda names: asked.extend(names) or [None] * len(names))
+    assert len(asked) == PIECES_MAX + 1

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final, Self
 
-from redraft.accel.bloom import ABSENT, ADDED, PIECE_BYTES, Shape, hash_items, piece_name, probe
+from redraft.accel.bloom import ABSENT, ADDED, PIECE_BYTES, PIECES_MAX, Shape, hash_items, piece_name, probe
 from redraft.base.resp import CommandError
 from redraft.commands.bloom.layout import Layer, Layout
 from redraft.commands.collections.collection import Collection
@@ -21,11 +21,6 @@ from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
 
 BLOOM: Final = ord("f")
 
-PIECES_MAX: Final = 128 * 1024
-"""The maximum number of pieces of a filter that one command may read or write.
-
-This allows 16,000 items at an error rate of 1%, and only matters for filters larger than 128 MB.
-"""
 PROBES_MAX: Final = 20_000_000
 """The maximum number of bits that one command may test, which takes about 0.3 s."""
 
