@@ -80,6 +80,8 @@ def run_case(cluster: Cluster, case: str, seed: int) -> str:
         try:
             tail, stall_s = _send(node, client, commands, may_leave=wrapping in {"pipeline", "script"})
             first, last = client.mget(marks)
+        except redis.ConnectionError as error:
+            raise AssertionError(f"{shown}: {error}\n{node.process.tail()}") from error
         finally:
             cluster.check()
     assert stall_s < STALL_CPU_S, f"{shown}: others waited for {stall_s:.0f} s of CPU time"

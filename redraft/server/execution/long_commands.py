@@ -7,12 +7,15 @@ from typing import Final
 from redraft.accel.scan import scan_buffer_args
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
+from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.requests.large_writes import ARGUMENT_BYTES_MIN
 from redraft.storage.keyspace.budget import too_much_memory
 
 COPIES: Final = 5
 """The approximate number of copies that a node makes of a request while logging and executing it."""
 UPLOADED_COPIES: Final = 3
+SCRIPT_COPIES: Final = 4
+"""Half the measured copies of arguments that a script stores, as it may take the free memory: two budgets."""
 TRANSACTION_COPIES: Final = 7
 """The measured number of copies of a transaction at the peak, including the values that it stores."""
 DIVIDED_TRANSACTION_COPIES: Final = 9
@@ -33,6 +36,8 @@ def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, 
     """
     is_uploaded = is_uploaded and len(request) >= word_count * ARGUMENT_BYTES_MIN // 2
     copies = UPLOADED_COPIES if is_uploaded else COPIES
+    if command in SCRIPT_CALLS:
+        copies = min(copies, SCRIPT_COPIES)
     needed = copies * len(request) + WORD_BYTES * word_count
     if WORD_BYTES * word_count <= bytes_max and command.accepts(word_count):
         stored_at = command.stores_at or command.edits_at
