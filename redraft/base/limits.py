@@ -259,6 +259,8 @@ SCRIPT_BATCH_MS: Final = 100
 """After this time, a batch of scripts commits its results so far and continues with the remainder."""
 SCRIPT_BATCH_BYTES: Final = 1 * MIB
 """A batch of scripts commits its results so far once it has read, written and replied this many bytes."""
+DELEGATED_BYTES_MAX: Final = 512 * KIB
+"""A script or transaction whose request or results are larger is not sent to the leader."""
 SCRIPT_CLOCK_LAG_MS_MAX: Final = 500
 """How far the clock that a script reads at the leader may lag behind its group's clock."""
 SCRIPT_TRIES_MIN: Final = 4

@@ -28,6 +28,7 @@ from redraft.node.transport.node_messages import (
     BatchReply,
     BrokenLinks,
     CancelWait,
+    Delegate,
     ExpireRequest,
     ForwardBatch,
     ForwardRead,
@@ -76,7 +77,11 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
     def on_forward_batch(peer: int, group: int, message: ForwardBatch) -> None:
         called(peer, group)
-        gateways[group].writes.on_forward_batch(peer, message)
+        gateways[group].writes.on_forward_batch(peer, message, node.requests.latches.after_commit)
+
+    def on_delegate(peer: int, group: int, message: Delegate) -> None:
+        called(peer, group)
+        node.context.transactions.on_delegate(peer, group, message)
 
     def on_forward_read(peer: int, group: int, message: ForwardRead) -> None:
         called(peer, group)
@@ -107,6 +112,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         ProbeReply: node.reachability.on_probe_reply,
         BrokenLinks: node.reachability.on_broken_links,
         ForwardBatch: on_forward_batch,
+        Delegate: on_delegate,
         BatchReply: lambda peer, group, message: gateways[group].writes.on_batch_reply(peer, message),
         ForwardRead: on_forward_read,
         ReadReply: lambda _peer, group, message: gateways[group].reads.on_read_reply(message),

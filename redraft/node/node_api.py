@@ -5,12 +5,13 @@ All calls are synchronous, and must be made on the event loop's thread.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from redraft.base.configuration.config import Config
 from redraft.node.parts import NodeParts
+from redraft.node.requests.turns import Turn
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import Clients, Transactions
 from redraft.node.runtime.machine_share import MachineShare
@@ -96,6 +97,20 @@ class NodeApi:
             return None  # A new leader has no clock until it has applied its own first entry.
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
+
+    def turn_in(
+        self, groups: Iterable[int], keys: list[bytes], has_priority: bool, is_gathered: Callable[[], bool]
+    ) -> Turn | None:
+        """Return a turn for work on `keys`, or None unless this node leads all their `groups`."""
+        replicas = [self.replicas.get(group) if group else None for group in sorted(groups)]
+        led = [replica for replica in replicas if replica is not None and replica.can_propose]
+        if len(led) < len(replicas):
+            return None
+        return Turn(
+            [self.gateways[replica.group.group_id].writes.turns for replica in led],
+            lambda: all(local_reads.are_free(replica, keys, has_priority) for replica in led),
+            is_gathered,
+        )
 
     def expire_keys(self, group: int) -> None:
         """Remove a locally led group's expired keys immediately, instead of at the next tick."""

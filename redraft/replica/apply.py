@@ -104,6 +104,7 @@ class Applier:
         """The storage engine if it keeps the state on disk, or None for an in-memory engine."""
         self.sessions = Sessions()
         keyspace.transactions.has_ended = self.sessions.has_ended
+        keyspace.transactions.session_awaiting = self.sessions.awaiting
         self.applied_index = 0
         self.clock_ms = 0
         self.clock_offset_ms = 0

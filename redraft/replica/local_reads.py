@@ -16,6 +16,7 @@ from typing import Any, TypeGuard
 
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
+from redraft.accel.words import slots_of_keys
 from redraft.replica.replica import Replica
 from redraft.replica.state.prediction import predict
 from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
@@ -86,6 +87,14 @@ def table_of(replica: Replica) -> Table | None:
 def has_changed(replica: Replica, key: bytes, since: int) -> bool:
     """Return whether a key has changed after the log entry with index `since`."""
     return replica.applier.keyspace.has_changed(key_slot(key), key, since)
+
+
+def are_free(replica: Replica, keys: Sequence[bytes], has_priority: bool) -> bool:
+    """Return whether none of the keys is locked, or reserved for a blocked client that goes first."""
+    keyspace = replica.applier.keyspace
+    if keyspace.transactions.locked and keyspace.transactions.locks(slots_of_keys(keys), keys):
+        return False
+    return has_priority or not keyspace.is_reserved(keys)
 
 
 def serves(replica: Replica, slots: Collection[int]) -> bool:

@@ -45,15 +45,31 @@ class InflightBatch(msgspec.Struct):
     requests: list[Request]
     since_ms: float
     sends: int = 0
+    sent_ms: float = 0.0
+    is_recall: bool = False
+    """Whether the batch stands for delegated jobs, and so is sent only to recall them."""
+    is_undecided: bool = False
+    """Whether the recall is due at the next tick."""
 
 
 class Proposals:
     """The unanswered writes of one node to one group."""
 
     __slots__ = (
-        "_acknowledged_below", "_bytes_max", "_commands_max", "_incarnation", "_is_registered",
-        "_next_sequence", "_node_id", "_refuse", "after_answer", "inflight",
-        "owes_acknowledgement", "pending", "pending_bytes", "postponed",
+        "_bytes_max",
+        "_commands_max",
+        "_incarnation",
+        "_next_sequence",
+        "_node_id",
+        "_refuse",
+        "acknowledged_below",
+        "after_answer",
+        "inflight",
+        "is_registered",
+        "owes_acknowledgement",
+        "pending",
+        "pending_bytes",
+        "postponed",
     )  # fmt: skip
 
     def __init__(
@@ -71,9 +87,9 @@ class Proposals:
         self._commands_max = commands_max
         self._refuse = refuse
         self._next_sequence = 1
-        self._acknowledged_below = 1
+        self.acknowledged_below = 1
         """The sequence number below which the most recent batch acknowledged all replies."""
-        self._is_registered = False
+        self.is_registered = False
         """Whether the group has answered a batch, which proves that it has a session for this node."""
         self.owes_acknowledgement = False
         """Whether an empty batch should be sent so that the group can discard replies already delivered."""
@@ -104,36 +120,43 @@ class Proposals:
         With no pending requests the batch is empty, and only lets the group discard earlier replies.
         """
         pending = self.pending
-        requests, marks, pieces = [], [], []
-        size = commands = authors = 0
+        requests = []
+        size = commands = 0
         uses_reserve = bool(pending) and pending[0].uses_reserve
         while pending and size < self._bytes_max and commands < self._commands_max:
             if pending[0].uses_reserve != uses_reserve:
                 break
             request = pending.popleft()
             requests.append(request)
-            marks.append(mark(request.count, request.proto))
-            pieces.append(request.data)
             size += len(request.data)
             commands += request.count
-            authors |= request.author
         self.pending_bytes -= size
         self.owes_acknowledgement = False
-        self._acknowledged_below = min(self.inflight, default=self._next_sequence)
+        return self.batch_of(requests, now_ms)
+
+    def batch_of(self, requests: list[Request], now_ms: float) -> InflightBatch:
+        """Make a new batch of requests that aren't pending."""
+        marks, pieces, authors, uses_reserve = [], [], 0, False
+        for request in requests:
+            marks.append(mark(request.count, request.proto))
+            pieces.append(request.data)
+            authors |= request.author
+            uses_reserve = request.uses_reserve
+        self.acknowledged_below = min(self.inflight, default=self._next_sequence)
         sequence = self._next_sequence
         data = encode_batch(
             self._node_id,
             self._incarnation,
             sequence,
-            self._acknowledged_below,
-            not self._is_registered,
+            self.acknowledged_below,
+            not self.is_registered,
             marks,
             pieces,
             uses_reserve=uses_reserve,
             has_authors=authors != 0,
         )
         since_ms = requests[0].submitted_ms if requests else now_ms
-        batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms)
+        batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms, 0, now_ms)
         self._next_sequence += 1
         return batch
 
@@ -145,10 +168,10 @@ class Proposals:
         batch = self.inflight.pop(sequence, None)
         if batch is None:
             return 0
-        self._is_registered = True
+        self.is_registered = True
         self.postponed += deliver_any(batch.requests, replies, self._refuse)
         if not (self.inflight or self.pending or self.postponed):
-            several = self._next_sequence - self._acknowledged_below > 1
+            several = self._next_sequence - self.acknowledged_below > 1
             self.owes_acknowledgement = several or sum(map(len, replies)) > KEPT_BYTES_MAX
         if (after_answer := self.after_answer) is not None:
             self.after_answer = None

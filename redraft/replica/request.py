@@ -53,6 +53,9 @@ class Request:
     Such requests are batched separately from ordinary requests.
     """
 
+    goes_first = False
+    """Whether the request begins the leader's next entry (`redraft.node.requests.turns`)."""
+
     is_search = False
     """Whether the request is a search query, which is forwarded on its own and answered by a task."""
     works_until_ms = 0.0

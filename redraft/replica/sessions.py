@@ -35,6 +35,9 @@ class Session:
 
     def acknowledge(self, below: int) -> None:
         """Discard the cached replies of all batches whose sequence number is less than `below`."""
+        if below - self.acknowledged_below > len(self.replies):  # Delegated reads leave numbers unused.
+            self.replies = {number: each for number, each in self.replies.items() if number >= below}
+            self.acknowledged_below = below
         while self.acknowledged_below < below:
             self.replies.pop(self.acknowledged_below, None)
             self.acknowledged_below += 1
@@ -71,6 +74,13 @@ class Sessions:
         if session is None or session.incarnation != incarnation:
             return None
         return session.replies.get(sequence)
+
+    def awaiting(self, origin: int, incarnation: int, sequence: int) -> Session | None:
+        """Return a batch's session, unless that has ended or has acknowledged the batch."""
+        session = self._by_origin.get(origin)
+        if session is None or session.incarnation != incarnation or sequence < session.acknowledged_below:
+            return None
+        return session
 
     def has_ended(self, origin: int, incarnation: int) -> bool:
         """Return whether a node's incarnation has been superseded, so its batches can no longer execute."""

@@ -14,7 +14,8 @@ that the outcome is unknown.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from math import inf
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
@@ -27,21 +28,18 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit, Steps
+from redraft.transactions.delegation import Delegation
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
 
+Homes = dict[int, list[Delegation]]
+"""Maps each group to the delegations whose receipts it stores."""
+
 
 class UnconfirmedError(Exception):
     """An attempt skipped its initial linearizable read, and its view proved stale.  Retry without locks."""
-
-
-class OvertakenError(Exception):
-    """A write set was not sent, because this node's other requests would change its keys first."""
-
-    def __init__(self, group: int, keys: list[bytes]) -> None:
-        self.group, self.keys = group, keys
 
 
 class Attempt:
@@ -55,10 +53,21 @@ class Attempt:
         self.decided: Commit | None = None
         """A transaction that has all its yes votes and that `release` must still commit, or None."""
         self.slot_map = steps.node.group_of_slot
+        self.until_ms = inf
+        """The time on the request clock at which the attempt stops waiting for locks and leaders."""
+        self.has_turn = False
+        """Whether the attempt began with a turn in its groups (`redraft.node.requests.turns`)."""
+        self.on_sent: Callable[[], None] = lambda: None
+        """Called once a write set that needs no votes is on its way."""
+
+    def _new_commit(self) -> Commit:
+        commit = Commit(self._steps, self._retries, self._latch)
+        commit.until_ms, commit.goes_first = self.until_ms, self.has_turn
+        return commit
 
     def lock(self, keys: Collection[bytes] | None) -> None:
         """Lock `keys`, or the whole keyspace if `keys` is None, waiting for other holders if necessary."""
-        commit = Commit(self._steps, self._retries, self._latch)
+        commit = self._new_commit()
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
@@ -70,14 +79,11 @@ class Attempt:
             self._locks.release()
         self._latch.release()
 
-    def commit(
-        self, workspace: Workspace, author: int = 0, *, may_wait: bool = False, answers_early: bool = False
-    ) -> None:
-        """Store a workspace's writes, provided that nothing it read has changed.
+    def commit(self, workspace: Workspace, author: int = 0, delegations: Sequence[Delegation] = ()) -> None:
+        """Store a workspace's writes and the receipts of its `delegations`, unless what it read has changed.
 
-        `author` is the connection id for CLIENT TRACKING, or 0.  With `may_wait`, raise OvertakenError
-        instead of sending an entry that is likely to fail.  With `answers_early`, the call may return before
-        the groups have executed COMMIT.
+        `author` is the connection id for CLIENT TRACKING, or 0.  The call may return before the groups have
+        executed COMMIT.
         """
         reads, writes, locks = workspace.reads, workspace.write_sets(), self._locks
         workspace.close()  # Stop sharing the replica's trees, or applying the writes would have to copy them.
@@ -86,39 +92,33 @@ class Attempt:
         latest_ms = {
             group: ms for group, view in views.items() if (ms := reads.latest_clock_ms(view)) is not None
         }
-        if locks is None and len(views) <= 1:
+        homes: Homes = {}
+        for each in () if is_read else delegations:
+            homes.setdefault(each.home, []).append(each)
+        if locks is None and len(views.keys() | homes.keys()) <= 1:
             if latest_ms and not writes:
                 _confirm(reads)
             keys = {group: list(views[group].records) for group in writes}
-            for group, own in keys.items():
-                if may_wait and self._is_overtaken(group, own):
-                    raise OvertakenError(group, own)
-            self._store(workspace, writes, keys, author)
+            self._store(workspace, writes, keys, author, homes)
         elif is_read:
             reads.validate()
             if locks is not None:
                 locks.unlock()
             # Even reads can remove expired keys and produce events, but those effects needn't be atomic.
             keys = {group: [write.key for write in own] for group, own in writes.items()}
-            self._store(workspace, writes, keys, author)
+            self._store(workspace, writes, keys, author, homes)
         else:
             # Before release 0.4, PREPARE can't check the time.
             if latest_ms and self._steps.node.semantics < RELEASE_0_4:
                 _confirm(reads)
                 latest_ms = {}
-            commit = locks or Commit(self._steps, self._retries, self._latch)
+            commit = locks or self._new_commit()
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
-            commit.vote(_branches(workspace, writes), frees_reads=has_all_locks, latest_ms=latest_ms)
-            if answers_early and commit.may_answer_early:
+            commit.vote(_branches(workspace, writes, homes), frees_reads=has_all_locks, latest_ms=latest_ms)
+            if commit.may_answer_early:
                 self.decided = commit
             else:
                 _check(reply for replies in commit.commit().values() for reply in replies)
-
-    def _is_overtaken(self, group: int, keys: list[bytes]) -> bool:
-        latches = self._steps.node.latches
-        if self._latch.keys:  # An attempt that holds a latch has already waited for the node's other writes.
-            return False
-        return latches.is_written(set(keys), (group,)) or bool(latches.by_key and latches.holder(keys))
 
     def _store(
         self,
@@ -126,16 +126,22 @@ class Attempt:
         writes: Mapping[int, Sequence[KeyWrite]],
         checked: Mapping[int, Sequence[bytes]],
         author: int,
+        homes: Homes,
     ) -> None:
         """Send each group its write set independently, conditional on its `checked` keys being unchanged."""
         reads, requests = workspace.reads, {}
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
             latest_ms, expired = reads.latest_clock_ms(view), workspace.take_expired_fields()
+            signed = [each.receipt for each in homes.get(group, ())]
             requests[group] = encode_write_set(
-                view.index, checked[group], own, events, latest_ms, expired_fields=expired
+                view.index, checked[group], own, events, latest_ms, expired_fields=expired, signed=signed
             )
-        replies = send_all(self._steps.node.submit, requests, write=True, author=author)
+        replies = send_all(
+            self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_turn
+        )
+        if requests:
+            self.on_sent()
         if self._latch.keys:
             self._latch.end()
         _check(replies.result().values())
@@ -165,7 +171,7 @@ def _locks(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
     return dict(branches)
 
 
-def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) -> Branches:
+def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], homes: Homes) -> Branches:
     """Build each group's branches, which store the writes and watch the keys read without a lock."""
     reads = workspace.reads
     branches: dict[int, list[Branch]] = {}
@@ -175,15 +181,17 @@ def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) ->
             group: [Branch(own.slots, [], flush, whole_slots=True)]
             for group, (own,) in _locks(None, reads.slot_map).items()
         }
-    for group, view in reads.views.items():
-        watched = tuple([(key, view.index) for key in reads.unlocked(view.records)])
+    for group in dict.fromkeys([*reads.views, *homes]):
+        view, written, delegations = reads.views.get(group), writes.get(group, ()), homes.get(group, ())
+        watched = tuple([(key, view.index) for key in reads.unlocked(view.records)]) if view else ()
         keys, requests = [key for key, _ in watched], []
-        if group in writes:
-            keys = list(dict.fromkeys(keys + [write.key for write in writes[group]]))
+        if group in writes or delegations:
+            keys = list(dict.fromkeys(keys + [write.key for write in written]))
             events, expired = workspace.events.get(group, ()), workspace.take_expired_fields()
-            requests = [encode_write_set(0, (), writes[group], events, expired_fields=expired)]
+            signed = [each.receipt for each in delegations]
+            requests = [encode_write_set(0, (), written, events, expired_fields=expired, signed=signed)]
         if keys or requests:
-            branches.setdefault(group, []).append(
-                Branch(slots_of_keys(keys), keys, requests, watched=watched)
-            )
+            # A vote must have a slot, or its group could be merged away.
+            slots = slots_of_keys(keys) or [each.order.home_slot for each in delegations]
+            branches.setdefault(group, []).append(Branch(slots, keys, requests, watched=watched))
     return branches

@@ -47,14 +47,19 @@ class RunningBatch(Generic[_Item]):
         return items
 
     def __call__(self, answered: int) -> None:
-        """Allow the queue's next batch to start.  Repeated calls have no effect."""
+        """Allow the queue's next batch to start.  A later call only counts answered clients."""
         queue = self._queue
-        if queue.running is self:
-            queue.running = None
+        if answered or queue.running is self:
             # One client may have sent many of the commands.
             queue.delay.answered(min(answered, self._clients))
+        if queue.running is self:
+            queue.running = None
             if queue.items:
                 queue.delay.retry_soon()
+
+    def is_gathered(self) -> bool:
+        """Return whether the clients that the queue has just answered have had time to send again."""
+        return not self._queue.window.expects_clients(self._queue.window.now_ms())
 
 
 Execute = Callable[[list[_Item], RunningBatch[_Item]], object]
@@ -63,7 +68,7 @@ Execute = Callable[[list[_Item], RunningBatch[_Item]], object]
 class _Queue(Generic[_Item]):
     def __init__(self, window: BatchWindow, execute: Execute[_Item]) -> None:
         self._execute = execute
-        self._now_ms = window.now_ms
+        self.window = window
         self.running: RunningBatch[_Item] | None = None
         self.size = self.clients = 0
         self.items: list[_Item] = []
@@ -76,7 +81,7 @@ class _Queue(Generic[_Item]):
 
     def start(self) -> None:
         batch = self.running = RunningBatch(self)
-        self.started_ms = self._now_ms()
+        self.started_ms = self.window.now_ms()
         self._execute(batch.take_waiting(), batch)
 
 

@@ -18,16 +18,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final
 
+from redraft.accel.words import split_request
 from redraft.base.resp import error
 from redraft.commands.errors import NOT_EXECUTED, TRANSACTION_TOO_LARGE
+from redraft.commands.reply import array
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request, refuse_all
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
-from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.plan import Plan, plan_requests
+from redraft.transactions.folded_transactions import split_requests
+from redraft.transactions.outcomes import Executed, Outcome, Then, reply_to_failed_exec
+from redraft.transactions.plan import ClientCommand, Plan, plan_requests
 from redraft.transactions.transaction import Transaction
 
 _WITHOUT_EFFECT: Final = (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
@@ -55,6 +59,26 @@ class BundleTransaction(Transaction):
         has_pipelines = self.count > self.clients
         return None if plan and has_pipelines and _takes_values(plan, self._request.data) else plan
 
+    def as_commands(self) -> tuple[Sequence[ClientCommand], Then]:
+        """Unfold the request's MULTI blocks, and return a callback that joins their replies again."""
+        commands: list[ClientCommand] = []
+        block_sizes: list[int | None] = []
+        for request in split_requests(self._request.data):
+            is_block = request.startswith(_FOLDED)
+            own = split_requests(split_request(request)[-1]) if is_block else [request]
+            commands += [ClientCommand(each, self._request.proto) for each in own]
+            block_sizes.append(len(own) if is_block else None)
+
+        def then(outcome: Outcome) -> None:
+            if isinstance(outcome, Executed):
+                rest = iter(outcome.replies)
+                outcome = Executed(
+                    [next(rest) if size is None else array(list(islice(rest, size))) for size in block_sizes]
+                )
+            self.then(outcome)
+
+        return commands, then
+
     def by_client(self) -> Sequence[Transaction]:
         """Split the bundle into one transaction per client, to be answered in the bundle's place."""
         if self.clients == 1:
@@ -65,6 +89,7 @@ class BundleTransaction(Transaction):
         part = BundleTransaction(self._node, self.start, request)
         part._since_ms, part.conflicts = self._since_ms, self.conflicts
         part.optimistic_tries, part.is_batched = self.optimistic_tries, self.is_batched
+        part.stays_divided = self.stays_divided
         if self.plan is not None:
             part.slot_map, part.is_early = self.slot_map, self.is_early
             part.plan = part.make_plan()

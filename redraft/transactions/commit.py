@@ -66,6 +66,7 @@ from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
+from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, ReservedError, Retries
@@ -104,6 +105,7 @@ class Steps:
     def __init__(self, node: NodeApi) -> None:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
+        self.contended = ContendedKeys(node.scheduler)
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
         """The ids of this node's transaction attempts that may hold locks."""
@@ -117,12 +119,13 @@ class Steps:
         words: Sequence[bytes],
         then: Callable[[Answer], None] = _ignore,
         has_priority: bool = False,
+        goes_first: bool = False,
     ) -> None:
         """Send a group a protocol step, given as its name and arguments, and pass the answer to `then`."""
         data = encode_request([b"REDRAFT", NAME, *words])
         if words[0] in _ENDING_STEPS:
             then = partial(self._unless_full, group, data, then)
-        step = Question(group, data, then, write=True)
+        step = Question(group, data, then, write=True, goes_first=goes_first)
         if has_priority:
             step.give_priority()
         self._submit(step)
@@ -134,11 +137,13 @@ class Steps:
         else:
             then(answer)
 
-    def send_all(self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False) -> Round:
+    def send_all(
+        self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False, goes_first: bool = False
+    ) -> Round:
         """Send each group its step in parallel, and return a `Round` that collects the replies."""
         replies = Round(steps)
         for group, words in steps.items():
-            self.send(group, words, partial(replies.take, group), has_priority)
+            self.send(group, words, partial(replies.take, group), has_priority, goes_first)
         return replies
 
     def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
@@ -181,7 +186,9 @@ class Commit:
         """The groups in whose lock queues this attempt may still have a place."""
         self._keeper: Task | None = None
         """The task that renews the lock leases, or None if there are none or it has given them up."""
-        self._is_voting = self._has_waited = False
+        self._is_voting = False
+        self.goes_first = False
+        """Whether PREPARE is sent during a turn (`redraft.node.requests.turns`)."""
         self.until_ms = math.inf
         """The time on the request clock at which the attempt stops waiting for locks."""
         self.locked: set[int] = set()
@@ -261,9 +268,6 @@ class Commit:
         elif self._keeper is None:
             self.release()
             raise LockedError(error(NO_LEADER))
-        if self._has_waited and len(branches) > 1:
-            for own in self._branches.values():
-                self._steps.lock_waits.note_busy(locks_of(own)[1])
         self._is_voting = True
         if not self._latch.keys:
             self._latch_keys(branches)
@@ -288,7 +292,9 @@ class Commit:
             self._settle(votes)
         self._left_out = left_out_by(votes.values())
         self._latch.is_uncontended = self.may_answer_early and not (
-            self._node.change_feed.is_recording or self._steps.lock_waits.are_contended(branches)
+            self.goes_first
+            or self._node.change_feed.is_recording
+            or self._steps.lock_waits.are_contended(branches)
         )
         return set(map(int, self._left_out))
 
@@ -432,7 +438,7 @@ class Commit:
         return None
 
     def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
-        return self._steps.send_all(steps, self._retries.has_priority).result()
+        return self._steps.send_all(steps, self._retries.has_priority, self.goes_first).result()
 
     def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
         """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""
@@ -465,10 +471,7 @@ class Commit:
             # Only the first wait counts on a shared lock, because a later wait may mean that sharing was
             # refused.
             shares = self._is_voting and group not in self._claimed and all(map(may_share, branches))
-            if self._is_voting and not shares:
-                waits.note_busy(keys)
             self._claimed.add(group)
-            self._has_waited = True
             if waits.wait_for_turn(group, self._id, slots, keys, shares=shares):
                 return True
         return False

@@ -18,19 +18,23 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4, RELEASE_0_5
 from redraft.node.node_api import NodeApi
+from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import optimistic, reads, writes
 from redraft.transactions.batches import Batches, Execute
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
+from redraft.transactions.delegation import Delegation
 from redraft.transactions.outcomes import (
     Failed,
     Outcome,
+    Refused,
     Then,
     WatchedKeyChanged,
+    lacks_room,
     outcome_of_error,
 )
 from redraft.transactions.plan import LIGHT_READS, ClientCommand
@@ -45,6 +49,10 @@ The limit exists because a batch has a branch for every client in each of its gr
 """
 
 
+def _in_receipt(_outcome: Outcome) -> None:
+    raise AssertionError("a delegated job is answered through its delegation")
+
+
 class Coordinator:
     """Executes the cross-group transactions of a node's clients (`node.runtime.context.Transactions`)."""
 
@@ -56,6 +64,7 @@ class Coordinator:
         self.recovery = Recovery(self.steps)
         self.count_lookups: reads.CountLookups = lambda _hits, _missed: None
         self.count_workspace: optimistic.CountWorkspace = lambda _workspace: None
+        self.run_scripts: Callable[[Delegation], None] = Delegation.decline
         self.batches: list[Batches[Any]] = []
         self._lookups = self.new_batches(
             lambda batch, done: reads.look_up(node, self.count_lookups, batch, done)
@@ -142,14 +151,38 @@ class Coordinator:
                 self._start_on_workspace(write)
         elif (outcome := writes.objection(write)) is not None:
             write.then(outcome)
-        elif (
-            queue := writes.queue_of(self.steps, write, self._quorums_of(write.branches))
-        ) is not None and write.is_batched:
-            self._writes.add(queue, [write], write.clients, write.size)
-        elif isinstance(write, BundleTransaction) and write.count > 1:
+        else:
+            self._start_divided(write)
+
+    def _start_divided(self, write: Transaction) -> None:
+        queue = writes.queue_of(self.steps, write, self.quorums_of(write.branches))
+        is_batched = queue is not None and write.is_batched
+        if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
             write.fall_apart()
+        elif writes.is_contended(self.steps, write):
+            self._start_contended(write)
+        elif is_batched:
+            self._writes.add(queue, [write], write.clients, write.size)
         else:
             self.node.scheduler.spawn(writes.execute, self.steps, [write], may_write=True)
+
+    def _start_contended(self, write: Transaction) -> None:
+        """Try a divisible write on a workspace, where it shares a commit with those of all other nodes."""
+        commands, then = write.as_commands()
+
+        def ended(outcome: Outcome) -> None:
+            has_met_limit = isinstance(outcome, Failed) and (
+                lacks_room(outcome.reply) or outcome.reply == optimistic.Batch.too_large
+            )
+            if has_met_limit or isinstance(outcome, Refused):
+                write.stays_divided = True
+                self.start(write)
+            else:
+                then(outcome)
+
+        job = Transaction(self.node, self.start, commands, ended, write.watched, write.has_priority)
+        job.has_fallback = True
+        self._queue_on_workspace([job], write.clients, write.size)
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
@@ -163,7 +196,7 @@ class Coordinator:
         plan = read.plan
         may_share = read.is_batched and read.conflicts < reads.LOOKUP_TRIES and node.semantics >= RELEASE_0_4
         if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
-            self._lookups.add((plan.proto, self._quorums_of(plan.by_group)), [read], read.clients, read.size)
+            self._lookups.add((plan.proto, self.quorums_of(plan.by_group)), [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
         elif plan is None or any(each.row.has_patterns for each in read.commands):
@@ -192,9 +225,36 @@ class Coordinator:
         elif self.node.semantics < RELEASE_0_2:
             transaction.then(Failed(error(CROSSSLOT)))
         else:
-            groups = map(self.node.group_of_slot.__getitem__, slots_of_keys(transaction.keys))
-            queue = self._quorums_of(groups), transaction.writes, transaction.has_priority
-            self._on_workspace.add(queue, [transaction])
+            self._queue_on_workspace([transaction], 1, 0)
+
+    def _queue_on_workspace(self, jobs: list[Transaction], clients: int, size: int) -> None:
+        first = jobs[0]
+        groups = map(self.node.group_of_slot.__getitem__, slots_of_keys(first.keys))
+        queue = self.quorums_of(groups), first.writes, first.has_priority
+        self._on_workspace.add(queue, jobs, clients, size)
+
+    # ---- other nodes' jobs ----
+
+    def on_delegate(self, peer: int, group: int, message: Delegate) -> None:
+        """Queue the jobs that a peer has sent to this node as the leader of a group, or decline them."""
+        delegation = Delegation(self.node, peer, group, message)
+        order = delegation.order
+        if self.node.semantics < RELEASE_0_5 or not self.node.gateways[group].writes.admits_jobs_of(peer):
+            delegation.decline()
+            return
+        self.steps.contended.add(order.contended)
+        if order.jobs[0].caller:
+            self.run_scripts(delegation)
+            return
+        jobs = []
+        for sent in order.jobs:
+            commands = [ClientCommand(request, proto) for request, proto, _database in sent.commands]
+            job = Transaction(self.node, self.start, commands, _in_receipt, sent.watched, order.has_priority)
+            job.delegation = delegation
+            if sent.is_blocked_try and not order.has_priority:  # It must not wait for others' elements.
+                job.is_wanted = partial(self.node.reservations.is_released, job.keys)
+            jobs.append(job)
+        self._queue_on_workspace(jobs, 0, delegation.size)
 
     # ---- batches ----
 
@@ -203,7 +263,7 @@ class Coordinator:
         self.batches.append(Batches(self.node, execute))
         return self.batches[-1]
 
-    def _quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
+    def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return the queue key for commands on `groups`.  Commands with equal keys may share a batch.
 
         A batch waits for all its groups, so commands normally share only if they need the same groups.  If

@@ -33,12 +33,6 @@ RENEW_MS: Final = 300.0
 """The interval at which a transaction renews its lock leases, or its place in a lock queue."""
 ASK_MS: Final = 40.0
 """The interval at which a node without a replica polls a group's lock queue for a transaction's turn."""
-BUSY_MS: Final = 200.0
-"""The period for which a key that a write waited for counts as busy, and is locked from the first attempt.
-
-The key stays busy for between one and two of these periods.
-"""
-BUSY_KEYS_MAX: Final = 4096
 CONTENDED_MS: Final = 200
 """How long a group counts as contended after a command or blocked stream reader has hit one of its locks."""
 BREAK_EVERY_MS: Final = 500
@@ -62,9 +56,6 @@ class LockWaits:
         """Maps each group to an event that is notified when a waiting transaction's turn may have come."""
         self._releases: dict[int, int] = {}
         """Maps each group to its count of lock releases when its waiters were last notified."""
-        self._busy: set[bytes] = set()
-        """The keys that writes have waited for in the current or the previous period of BUSY_MS."""
-        self._newly_busy: set[bytes] = set()
         self._contends_at_ms: dict[int, float] = {}
         """Maps each group to the earliest time at which this node may send it another CONTEND."""
         self._expires_at_ms: dict[int, float] = {}
@@ -93,29 +84,6 @@ class LockWaits:
             ):
                 return True
         return node.semantics < RELEASE_0_4 or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
-
-    def are_busy(self, keys: Iterable[bytes]) -> bool:
-        """Return whether a write recently waited for any of `keys`.
-
-        An optimistic attempt on such keys would probably fail.
-        """
-        return bool(self._busy) and not self._busy.isdisjoint(keys)
-
-    def note_busy(self, keys: Keys) -> None:
-        """Record that a write had to wait for the locks on `keys`.
-
-        Reads aren't recorded, because they would then lock the keys and keep each other waiting.
-        """
-        if keys and len(self._busy) + len(keys) <= BUSY_KEYS_MAX:
-            if not self._busy:
-                self._node.scheduler.call_later(self._end_period, BUSY_MS - self._node.now_ms() % BUSY_MS)
-            self._busy.update(keys)
-            self._newly_busy.update(keys)
-
-    def _end_period(self) -> None:
-        self._busy, self._newly_busy = self._newly_busy, set()
-        if self._busy:
-            self._node.scheduler.call_later(self._end_period, BUSY_MS)
 
     def is_locked(self, group: int, slots: Collection[int], keys: Keys) -> bool:
         """Return whether a transaction has locked any of `keys`.  Without a local replica, assume so."""

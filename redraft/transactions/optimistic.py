@@ -1,14 +1,12 @@
 """Runs a batch of jobs on one workspace with optimistic concurrency control: read, run, validate, commit.
 
 A job is a script, or a transaction whose commands combine keys from several groups.  The jobs of a batch run
-in order and commit together, so they never conflict with each other, however hot their keys are.  After a
-conflict with another client, all of them run again, eventually with their keys locked.  A batch locks from
-the start if a write recently had to wait for its keys.  If a job aborts, it gets its error and the others run
-again without it.
+in order and commit together, so they never conflict with each other, however hot their keys are.  If a job
+aborts, it gets its error and the others run again without it.
 
-If this node's other clients are about to write a key that the jobs have read, the commit would fail and is
-not sent.  Instead, the batch latches its keys (`redraft.node.requests.latches`), waits for those writes, and
-runs again without locks.
+A batch that writes goes to the leader of its keys if it can (`redraft.transactions.delegation`), so the
+leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
+runs batches on them in turns with plain writes (`redraft.node.requests.turns`).  Locks are the last resort.
 
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
@@ -21,107 +19,66 @@ from __future__ import annotations
 
 import logging
 import random
+import sys
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import accumulate, chain
+from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_BATCH_MS, TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.limits import (
+    DELEGATED_BYTES_MAX,
+    SCRIPT_BATCH_BYTES,
+    SCRIPT_BATCH_MS,
+)
 from redraft.base.resp import error
-from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, OVER_MEMORY
+from redraft.commands.errors import INTERNAL_ERROR, KEYS_TOO_LARGE
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.scheduler import current_task, pause_if_due, sleep
+from redraft.node.runtime.scheduler import current_task, sleep
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.attempt import Attempt, OvertakenError, UnconfirmedError
+from redraft.transactions import delegation
+from redraft.transactions.attempt import Attempt, UnconfirmedError
 from redraft.transactions.batches import RunningBatch
-from redraft.transactions.commit import Steps
+from redraft.transactions.commit import Commit, Steps
+from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, Order, SentJob
+from redraft.transactions.job_host import UNWANTED, Host, is_unwanted
+from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
-    Executed,
-    Failed,
     Outcome,
-    Refused,
-    WatchedKeyChanged,
     outcome_of_error,
 )
-from redraft.transactions.plan import ClientCommand
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import (
+    TURN_TRIES,
     WORKSPACE_READ_TRIES,
     WORKSPACE_WRITE_TRIES,
     Retries,
     Transaction,
-    WatchedKey,
 )
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
 
 log = logging.getLogger("redraft.transactions")
 
 _KEYS: Final = attrgetter("keys")
-_UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
+_DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
+_NO_KEYS: Final = [b""]
+"""The key that stands for those of scripts that declare none."""
 
 CountWorkspace = Callable[[Workspace], None]
 """A callback that adds a committed workspace to the node's statistics."""
 
 
-class Host:
-    """Runs a batch's transactions on a workspace, one at a time.  A subclass adds support for scripts."""
-
-    def __init__(self, workspace: Workspace, is_over_memory: bool) -> None:
-        self._workspace = workspace
-        self._is_over_memory = is_over_memory
-        self.reply_bytes = 0
-
-    def run(self, job: Any, _now_ms: float) -> Outcome:
-        """Run a job, and return the outcome that it will have if the workspace commits.
-
-        The workspace's exceptions propagate.
-        """
-        if _is_unwanted(job):
-            return _UNWANTED
-        return self._run_commands(job.commands, job.watched)
-
-    def _run_commands(self, commands: Sequence[Any], watched: Sequence[WatchedKey]) -> Outcome:
-        if self._is_over_memory and any(map(_may_grow, commands)):
-            return Failed(error(OVER_MEMORY))
-        if watched and self._workspace.has_changed(watched):
-            return WatchedKeyChanged()
-        replies = []
-        for command in commands:
-            replies.append(self._counted(self._run_command(command)))
-            pause_if_due()
-        return Executed(replies)
-
-    def _run_command(self, command: Any) -> bytes:
-        row = command.row.resolve(command.words)
-        return self._workspace.execute(row, command.words, command.proto, in_script=False)
-
-    def _counted(self, reply: bytes) -> bytes:
-        self.reply_bytes += len(reply)
-        if self.reply_bytes > TRANSACTION_REPLIES_BYTES_MAX:
-            raise AbortError(self._workspace.reads.too_large)
-        return reply
-
-    def close(self) -> None:
-        """Release any resources after the last job has run."""
-
-
-def _is_unwanted(job: Transaction) -> bool:
-    return job.is_wanted is not None and not job.is_wanted()
-
-
-def _may_grow(command: object) -> bool:
-    return isinstance(command, ClientCommand) and command.row.resolve(command.words).denied_on_oom
-
-
 class Batch:
     """Runs and commits transactions that agree in whether they write and whether they have priority.
 
-    A subclass runs scripts, whose jobs have `keys`, `author` and `is_wanted` just like a `Transaction`.
+    A subclass runs scripts, whose jobs share the attributes of a `Transaction` that the batch uses.
     """
 
     too_large = error(KEYS_TOO_LARGE)
@@ -129,7 +86,7 @@ class Batch:
     """The overhead that each written collection member counts toward the transaction size limit."""
     optimistic_tries = WORKSPACE_WRITE_TRIES
     has_priority = False
-    _delays_commit = False
+    _delays_commit = _is_over_memory = False
     expects_writes = False
     """Whether the batch is likely to write, so its first attempt may skip the initial linearizable read.
 
@@ -147,14 +104,31 @@ class Batch:
         self._running = running
         self._latch = Latch(node.latches, node.scheduler)
         self._failures: dict[int, bytes] = {}
+        self._jobs_max = sys.maxsize
+        self._decided: Commit | None = None
+        self._is_open = True
+        """Whether jobs may still join the batch."""
+        self._stays = False
+        """Whether the jobs must run here, because they have come back from the leader."""
+        if isinstance(first := jobs[0], Transaction):
+            self.optimistic_tries = WORKSPACE_WRITE_TRIES if first.writes else WORKSPACE_READ_TRIES
+            self.expects_writes, self.has_priority = first.writes, first.has_priority
 
     # ---- overridden for scripts ----
 
-    def _prepare(self) -> None:
-        first = self._jobs[0]
-        self.optimistic_tries = WORKSPACE_WRITE_TRIES if first.writes else WORKSPACE_READ_TRIES
-        self.expects_writes = first.writes
-        self.has_priority = first.has_priority
+    def _prepare(self, jobs: list[Any]) -> None:
+        """Get jobs that have joined the batch ready to run here.  This may wait."""
+
+    def _favors_leader(self, *, is_contended: bool) -> bool:  # noqa: ARG002 - scripts need it
+        return self.expects_writes
+
+    def _to_send(self, job: Any) -> SentJob | None:
+        """Describe a job for the delegate, or return None if only this node can run it."""
+        commands = [(each.request, each.proto, NO_SCRIPT) for each in job.commands]
+        return None if is_unwanted(job) else SentJob(commands, job.watched, job.is_wanted is not None)
+
+    def _take_effect(self, effect: Effect) -> None:
+        raise AssertionError(f"only scripts have effects such as {effect}")
 
     def _new_host(self, workspace: Workspace) -> Host:
         return Host(workspace, self._is_over_memory)
@@ -163,73 +137,134 @@ class Batch:
         for job, outcome in zip(jobs, outcomes, strict=True):
             job.then(outcome)
 
-    # ---- attempts ----
+    # ---- where and when the jobs run ----
 
     def run(self) -> None:
-        """Run the batch until all its jobs are answered.
-
-        A batch with keys in several groups first latches the keys and waits for this node's earlier writes,
-        so that only another node can make it fail.  Jobs that arrive during the wait join the batch, which
-        lets a queue's workers fall into step and share each round of replication.
-        """
-        node, keys = self._node, _keys_of(self._jobs)
-        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
-        if len(groups) > 1 or (node.latches.by_key and node.latches.holder(keys)):
-            self._latch.acquire(keys)
-            self._latch.settle(groups, node.has_leader)
-            late = self._running.take_waiting()
-            self._latch.take(_keys_of(late))
-            self._jobs += late
-        self._prepare()
-        self._is_over_memory: bool = node.is_over_memory
-        self._jobs_max = len(self._jobs)
+        """Run the batch until all its jobs are answered."""
         while self._jobs:
-            self._commit_first_jobs()
-        if self._attempt.decided:
+            if not self._delegate_first_jobs():
+                self._commit_first_jobs()
+        self._running(0)
+
+    def _order(self) -> Order | None:
+        """Return the leading jobs that should go to another node, or None if they should run here."""
+        if self._stays or self._jobs[0].delegation is not None:
+            return None
+        keys = _keys_of(self._jobs)
+        contended = self._steps.contended.among(keys or _NO_KEYS)
+        if not (keys or contended or len(self._node.groups) == 1):
+            return None
+        slot = delegation.home_slot_of(self._node, keys or _NO_KEYS, contended)
+        if slot is None or not self._favors_leader(is_contended=bool(contended)):
+            return None
+        order, size = Order([], slot, contended, self.has_priority), 0
+        for job in self._jobs:
+            sent = self._to_send(job) if job.delegation is None else None
+            if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
+                break
+            order.jobs.append(sent)
+        return order if order.jobs else None
+
+    def _delegate_first_jobs(self) -> bool:
+        """Have the leader run as many of the leading jobs as it can.  Return False if it has run none."""
+        if (order := self._order()) is None:
+            return False
+        node = self._node
+        answered = delegation.send(node, order)
+        if node.gateways[node.group_of_slot[order.home_slot]].writes.round.spacing_ms < inf:
             self._running(0)
+        results = delegation.results_in(answered.result(), order)
+        for effect in results.effects:
+            self._take_effect(effect)
+        self._stays = not results.outcomes
+        self._answer(0, results.outcomes)
+        return not self._stays
+
+    def _line_up(self, read: list[bytes]) -> bool:
+        """Wait until an optimistic attempt is likely to succeed, and return whether it has a turn.
+
+        `read` has the keys that the last attempt wanted.  Jobs that arrive during the wait join the batch,
+        which lets a queue's workers share each round of replication.
+        """
+        node, keys = self._node, _keys_of(self._jobs) + read
+        contended = self._steps.contended.among(keys or _NO_KEYS) if self.expects_writes else ()
+        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys or list(contended))))
+        is_latched = len(groups) > 1 or bool(node.latches.by_key and node.latches.holder(keys))
+        if is_latched:
+            self._latch.acquire(keys)
+        turn = node.turn_in(groups, keys, self.has_priority, self._running.is_gathered) if contended else None
+        if turn is None and not (is_latched or contended):
+            return False
+        if turn is not None:
+            self._retries.optimistic_tries = TURN_TRIES
+            turn.take(node.latches.patience_ms())
+        else:
+            self._latch.take(keys)
+            self._latch.settle(groups, node.has_leader)
+        if self._is_open and (late := self._running.take_waiting()):
+            self._jobs += late
+            if is_latched:
+                self._latch.take(_keys_of(late))
+            self._prepare(late)
+            if turn is not None and turn.is_over:
+                turn.take(node.latches.patience_ms())
+        return turn is not None
+
+    # ---- attempts ----
 
     def _commit_first_jobs(self) -> None:
-        """Commit as many of the leading jobs as fit into one commit, retrying after conflicts."""
+        """Commit as many of the leading jobs as fit into one commit, unless a conflict sends them away."""
+        self._prepare(self._jobs)
         self._retries = retries = Retries(self._node, self.optimistic_tries, self.has_priority)
-        if self._steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, self._jobs))):
-            retries.skip_optimistic_tries()
+        self._patient_until_ms = (
+            self._node.request_clock_ms() + LOCK_WAIT_MS_MAX + self._node.latches.patience_ms()
+        )
         self._cut = self._jobs_max
         """The most jobs that this commit may include without overtaking a blocked client."""
         # All attempts share the seed, so that a retry picks the same random keys that were locked for it.
         seed = random.getrandbits(63)
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
-        may_wait, has_ended = True, False
+        read: list[bytes] = []
+        has_ended = False
         while self._jobs and not has_ended:
+            has_turn = to_lock is not None and not retries.waits_for_locks and self._line_up(read)
+            attempt = self._begin_attempt(has_turn=has_turn)
             if to_lock is not None and retries.waits_for_locks:
-                to_lock |= dict.fromkeys(_keys_of(self._jobs))
-            attempt = self._attempt = Attempt(self._steps, retries, self._latch)
+                to_lock |= dict.fromkeys(read + _keys_of(self._jobs))
             reads = self._new_reads(to_lock)
             try:
                 with closing(Workspace(self._node, reads, seed, self.member_bytes)) as workspace:
-                    has_ended = self._try(attempt, workspace, may_wait=may_wait)
+                    has_ended = not self._jobs or self._try(attempt, workspace)
             except AllKeysNeededError:
                 to_lock = None
             except UnconfirmedError:
                 self.expects_writes = False
-            except OvertakenError as overtaken:
-                may_wait = False
-                self._latch.acquire(overtaken.keys)
-                self._latch.settle((overtaken.group,), self._node.has_leader)
-                continue  # The next attempt keeps the latch.
             except ConflictError as conflict:
                 attempt.release()
-                # The conflict is with one of this node's own transactions.
-                if may_wait and self._node.latches.holder(reads.wanted):
-                    may_wait = False
-                    self._latch.acquire(reads.wanted)
-                    continue
-                self._conflict(conflict)
-                if to_lock is not None and retries.waits_for_locks:
-                    to_lock |= dict.fromkeys(reads.wanted)
+                read = reads.wanted
+                self._conflict(conflict, read)
+                has_ended = not self._jobs or (retries.conflicts == 1 and self._order() is not None)
             except AbortError as failure:
+                self._hand_back(self._delegations(), Delegation.decline)
                 self._answer(0, [outcome_of_error(failure.reply)] * len(self._jobs))
             attempt.release(may_delay=self._delays_commit)
+        self._decided = None
+
+    def _begin_attempt(self, *, has_turn: bool) -> Attempt:
+        node, self._is_open = self._node, False
+        self._is_over_memory = node.is_over_memory
+        delegations = self._delegations()
+        for each in delegations:
+            each.effects.clear()
+            if not each.is_wanted:
+                self._hand_back([each], Delegation.decline)
+        attempt = self._attempt = Attempt(self._steps, self._retries, self._latch)
+        if delegations or any(map(_HAS_FALLBACK, self._jobs)):
+            attempt.until_ms = self._patient_until_ms
+        if has_turn:  # The next batch must wait for its turn before this one ends, or plain writes take it.
+            attempt.has_turn, attempt.on_sent = True, partial(self._running, 0)
+        return attempt
 
     def _new_reads(self, locked: Collection[bytes] | None) -> ReadSet:
         return ReadSet(
@@ -238,20 +273,31 @@ class Batch:
             locked,
             self._failures,
             self.too_large,
-            expects_writes=self.expects_writes and not self._retries.conflicts,
+            expects_writes=self.expects_writes and (self._attempt.has_turn or not self._retries.conflicts),
             has_priority=self._retries.has_priority,
         )
 
-    def _conflict(self, conflict: ConflictError) -> None:
+    def _conflict(self, conflict: ConflictError, read: list[bytes]) -> None:
         """Answer the jobs that won't be retried after a conflict, and wait until the next attempt is due."""
-        for job in list(filter(_is_unwanted, self._jobs)):
-            self._answer(self._jobs.index(job), [_UNWANTED])
+        node, retries, keys = self._node, self._retries, _keys_of(self._jobs) or _NO_KEYS
+        if self.expects_writes and not self._steps.contended.among(keys):
+            self._steps.contended.add(keys)
+            retries.optimistic_tries += not retries.conflicts
+        elif not retries.conflicts and node.latches.holder(read):  # A local transaction is about to end.
+            retries.optimistic_tries += 1
+        is_stuck = node.request_clock_ms() >= self._patient_until_ms or retries.is_late
+        unwanted = [job for job in self._jobs if is_unwanted(job) or (is_stuck and job.has_fallback)]
+        self._hand_back(self._delegations(self._jobs if is_stuck else unwanted), Delegation.decline)
+        for job in unwanted:
+            if job.delegation is None:
+                self._answer(self._jobs.index(job), [UNWANTED])
         if (outcome := self._retries.give_up(conflict)) is not None:
+            self._hand_back(self._delegations(), Delegation.decline)
             self._answer(0, [outcome] * len(self._jobs))
         elif self._retries.should_pause:
             sleep()
 
-    def _try(self, attempt: Attempt, workspace: Workspace, *, may_wait: bool) -> bool:
+    def _try(self, attempt: Attempt, workspace: Workspace) -> bool:
         """Run the leading jobs and commit them.
 
         Return False if the attempt must be redone with fewer jobs.
@@ -267,26 +313,53 @@ class Batch:
         try:
             with closing(self._new_host(workspace)) as host:
                 self._run_jobs(host, workspace, outcomes)
-        except AbortError as failure:
-            self._answer(len(outcomes), [outcome_of_error(failure.reply)])
+        except (AbortError, AllKeysNeededError, DeclinedError) as failure:
+            self._set_aside(len(outcomes), failure)
             return False
         if workspace.has_seen_push:
             self._cut = len(outcomes) - 1
             return False
+        return self._commit(attempt, workspace, outcomes)
+
+    def _set_aside(self, position: int, failure: Exception) -> None:
+        """Remove a job that has failed.  A local job that needs much time or all keys loses its guests."""
+        if (own := self._jobs[position].delegation) is not None:
+            self._hand_back([own], Delegation.decline)
+        elif isinstance(failure, AbortError):
+            self._answer(position, [outcome_of_error(failure.reply)])
+        else:
+            self._hand_back(self._delegations(), Delegation.decline)
+            if isinstance(failure, AllKeysNeededError):
+                raise failure
+
+    def _commit(self, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
+        """Commit and answer the jobs that have run.  Return False if they must run again, but fewer."""
+        by_origin: dict[Delegation | None, list[Outcome]] = {None: outcomes}
+        if delegations := self._delegations(self._jobs[: len(outcomes)]):
+            by_origin = defaultdict(list)
+            for job, outcome in zip(self._jobs, outcomes, strict=False):
+                by_origin[job.delegation].append(outcome)
+        for each in delegations:
+            each.sign(by_origin[each])
+            if len(each.receipt.reply) > DELEGATED_BYTES_MAX:
+                self._hand_back([each], Delegation.decline)
+                return False
         try:
-            author = self._jobs[0].author if len(outcomes) == 1 else 0
-            attempt.commit(workspace, author, may_wait=may_wait, answers_early=True)
+            attempt.commit(workspace, self._jobs[0].author if len(outcomes) == 1 else 0, delegations)
         except AbortError as failure:
+            self._hand_back(delegations, Delegation.ask_for_recall)
             # Retry the jobs one by one to find out which is too large.
             if failure.reply == self.too_large and len(outcomes) > 1:
                 self._jobs_max = 1
                 return False
-            outcomes = [outcome_of_error(failure.reply)] * len(outcomes)
-        else:
-            self._count(workspace)
-            for action in workspace.deferred:
-                action()
-        self._answer(0, outcomes)
+            self._answer(0, [outcome_of_error(failure.reply)] * len(by_origin[None]))
+            return True
+        self._decided = attempt.decided
+        self._hand_back(delegations, Delegation.confirm)
+        self._count(workspace)
+        for action in workspace.deferred:
+            action()
+        self._answer(0, by_origin[None])
         return True
 
     def _run_jobs(self, host: Host, workspace: Workspace, outcomes: list[Outcome]) -> None:
@@ -309,9 +382,13 @@ class Batch:
                 ):
                     break
                 if time_ms > task.slice_end_ms:
+                    if self._attempt.has_turn:
+                        break
                     sleep()
                     time_ms = now_ms()
-        except (AbortError, AllKeysNeededError, ConflictError, MemoryError, CorruptionError, OSError):
+        except (AbortError, AllKeysNeededError, ConflictError, DeclinedError):
+            raise
+        except (MemoryError, CorruptionError, OSError):
             raise
         except Exception as bug:  # As in `redraft.replica.state.execute`, a bug must not crash the node.
             log.exception("internal error in a command on a workspace:")
@@ -319,10 +396,22 @@ class Batch:
         finally:
             self._retries.ran(now_ms() - began_ms)
 
+    # ---- answers ----
+
+    def _delegations(self, jobs: Sequence[Any] | None = None) -> list[Delegation]:
+        return list(dict.fromkeys(filter(None, map(_DELEGATION, self._jobs if jobs is None else jobs))))
+
+    def _hand_back(self, delegations: Sequence[Delegation], reply: Callable[[Delegation], None]) -> None:
+        """Answer other nodes' orders, and drop all their jobs, whether these have run or not."""
+        if delegations:
+            self._jobs = [job for job in self._jobs if job.delegation not in delegations]
+        for each in delegations:
+            reply(each)
+
     def _answer(self, first: int, outcomes: Sequence[Outcome]) -> None:
         jobs = self._jobs[first : first + len(outcomes)]
         del self._jobs[first : first + len(outcomes)]
-        decided = None if self._jobs else self._attempt.decided
+        decided = None if self._jobs else self._decided
         self._delays_commit = decided is not None and decided.may_be_delayed
         if decided and not self._delays_commit:
             # The next batch waits for COMMIT, and may also wait briefly for these clients' next writes.

@@ -12,7 +12,11 @@ from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.keyspace.budget import EXCEEDED
 
 
-class Executed(Struct, gc=False):
+class _Outcome(Struct, array_like=True, tag=True, gc=False):
+    """The names of subclasses are part of the wire format (`redraft.transactions.delegation`)."""
+
+
+class Executed(_Outcome):
     """The outcome in which all commands were executed, although individual replies may be errors."""
 
     replies: list[bytes]
@@ -23,19 +27,19 @@ class Executed(Struct, gc=False):
         return self.replies[0]
 
 
-class Refused(Struct, gc=False):
+class Refused(_Outcome):
     """The outcome in which nothing was executed, because keys stayed locked, changing or migrating."""
 
     reply: bytes
 
 
-class Failed(Struct, gc=False):
+class Failed(_Outcome):
     """The outcome of an exceeded limit or a group failure.  The error says whether anything may have run."""
 
     reply: bytes
 
 
-class WatchedKeyChanged(Struct, gc=False):
+class WatchedKeyChanged(_Outcome):
     """The outcome in which nothing was executed, because a watched key changed or a precondition failed."""
 
     @property

@@ -57,13 +57,14 @@ _PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
 class ClientCommand:
     """A client's parsed command, with its command table row and the RESP version of its reply."""
 
-    __slots__ = ("_words", "proto", "request", "row")
+    __slots__ = ("_keys", "_words", "proto", "request", "row")
 
     def __init__(self, request: bytes, proto: int) -> None:
         self.request = request
         self.proto = proto
         self.row: Command = COMMANDS_BY_NAME[split_request(request)[0].lower()]
         self._words: list[bytes] = []
+        self._keys: list[bytes] = []
 
     @property
     def words(self) -> list[bytes]:
@@ -74,8 +75,9 @@ class ClientCommand:
     @property
     def keys(self) -> list[bytes]:
         """The command's keys, or an empty list if it has the wrong number of arguments."""
-        row, words = self.row, self.words
-        return [words[at] for at in row.key_positions(words)] if row.accepts(len(words)) else []
+        if not self._keys and self.row.accepts(len(words := self.words)):
+            self._keys = [words[at] for at in self.row.key_positions(words)]
+        return self._keys.copy()
 
 
 def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | None:

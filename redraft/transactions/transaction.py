@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import error
@@ -25,12 +25,17 @@ from redraft.transactions.outcomes import Failed, Refused, Then, WatchedKeyChang
 from redraft.transactions.plan import ClientCommand, Plan, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
 
+if TYPE_CHECKING:
+    from redraft.transactions.delegation import Delegation
+
 READ_TRIES: Final = 6
 """The number of optimistic attempts for a read divided among groups, which needs no log entry."""
 WRITE_TRIES: Final = 2
 """The number of optimistic attempts for a write divided among groups, and for DBSIZE and KEYS."""
 WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
+TURN_TRIES: Final = 3
+"""The number of optimistic attempts on a workspace at the leader of all its groups."""
 QUICK_TRIES_MAX: Final = 3
 """The number of locking attempts that are retried immediately.  Later retries wait for the next tick."""
 _KIND: Final = attrgetter("row.kind")
@@ -84,10 +89,6 @@ class Retries:
         """Whether the immediate retries are used up, so that the next attempt waits for a tick."""
         return self.conflicts > self.optimistic_tries + QUICK_TRIES_MAX
 
-    def skip_optimistic_tries(self) -> None:
-        """Make the next attempt queue for its locks, because an optimistic attempt would probably fail."""
-        self.conflicts = max(self.conflicts, self.optimistic_tries)
-
     def ran(self, duration_ms: float) -> None:
         """Record the time that an attempt spent running commands.
 
@@ -128,8 +129,26 @@ class Transaction(Retries):
     """A single command or a MULTI block whose keys are in several groups."""
 
     __slots__ = (
-        "absent", "branches", "commands", "counted", "indexes", "is_batched", "is_early", "is_keyspace_read",
-        "is_stuck", "is_wanted", "plan", "size", "slot_map", "start", "then", "watched", "writes",
+        "absent",
+        "branches",
+        "commands",
+        "counted",
+        "delegation",
+        "has_fallback",
+        "indexes",
+        "is_batched",
+        "is_early",
+        "is_keyspace_read",
+        "is_stuck",
+        "is_wanted",
+        "plan",
+        "size",
+        "slot_map",
+        "start",
+        "stays_divided",
+        "then",
+        "watched",
+        "writes",
     )  # fmt: skip
 
     author = 0
@@ -167,6 +186,12 @@ class Transaction(Retries):
         """Whether the next attempt may share a batch with other clients' transactions."""
         self.is_stuck: bool | None = None
         """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
+        self.delegation: Delegation | None = None
+        """The order with which another node has sent the transaction, or None if the client is local."""
+        self.has_fallback = False
+        """Whether the transaction stands for a divided write, which runs instead if it is refused."""
+        self.stays_divided = False
+        """Whether this is such a divided write."""
         self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()
@@ -182,6 +207,10 @@ class Transaction(Retries):
     def make_plan(self) -> Plan | None:
         """Divide the commands among groups by `slot_map`, or return None if they can't be divided."""
         return make_plan(self.commands, self.slot_map)
+
+    def as_commands(self) -> tuple[Sequence[ClientCommand], Then]:
+        """Return the commands for a workspace, and the callback for their outcome."""
+        return self.commands, self.then
 
     def by_client(self) -> Sequence[Transaction]:
         """Return one transaction per client, to be answered in this one's place.

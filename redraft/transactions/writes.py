@@ -3,7 +3,7 @@
 Short writes from many clients share one transaction if they watch no keys.  Each client or bundle has its own
 branch in such a batch.  One locked key must not fail the whole batch, so groups leave out the branches whose
 keys are locked, and those clients individually join the next batch.  A write that has used up its optimistic
-attempts, or whose keys another write recently waited for, joins a batch that waits for its locks.  After
+attempts goes to its keys' leader.  If that fails too, it joins a batch that waits for its locks.  After
 LOCK_WAIT_MS_MAX, that batch separates the writes whose own keys are locked from the rest, so that a long-held
 lock delays only the writes that need it.
 
@@ -23,9 +23,11 @@ from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
@@ -43,7 +45,7 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import SHORT_WRITES, ClientCommand, Plan
+from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, ClientCommand, Plan
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, Transaction, WatchedKey
 
@@ -55,6 +57,7 @@ _SEEING_ELEMENTS: Final = frozenset(
 """The names of the commands that may see or remove an element for which a client is blocked."""
 _ON_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups)
 _WRITING_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups and "write" in row.flags)
+_SHORT: Final = SHORT_WRITES | LIGHT_READS
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -109,8 +112,6 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
         return write.absent, frozenset(write.branches), write.has_priority
     node, plan = steps.node, write.plan
     assert plan is not None
-    if steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, plan.by_group.values()))):
-        write.skip_optimistic_tries()
     if write.watched or not (plan.proto and plan.names <= SHORT_WRITES):
         return None
     is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
@@ -119,6 +120,21 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
     if write.waits_for_locks:
         return quorums, is_awaited, write.has_priority, write.is_stuck
     return quorums, is_awaited
+
+
+def is_contended(steps: Steps, write: Transaction) -> bool:
+    """Return whether a divided write is short, and should go to the leader because others want its keys."""
+    plan = write.plan
+    assert plan is not None
+    keys = chain.from_iterable(map(_KEYS, write.branches.values()))
+    if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
+        return False
+    if not (plan.proto and plan.names <= _SHORT and steps.node.semantics >= RELEASE_0_5):
+        return False
+    if write.waits_for_locks:
+        steps.contended.add(keys)
+        return True
+    return bool(steps.contended.among(keys))
 
 
 def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:

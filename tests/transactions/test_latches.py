@@ -198,7 +198,7 @@ def test_write_does_not_share_the_long_wait_of_its_batch(site, locked):
 
     holder.node.scheduler.spawn(lock)
     site.run(100)
-    coordinator.lock_waits.note_busy([b"a", b"{a}free"])
+    coordinator.steps.contended.add([b"a", b"{a}free"])
     for client in stuck:  # the first has a batch of its own
         client.post("MSET", "a", 1, "b", 1)
     free.post("MSET", "{a}free", 1, "{b}free", 1)

@@ -9,9 +9,6 @@ isn't full therefore waits:
 
 The batches of all queues are then sent in one turn, and share packets, syncs and wake-ups on every node.
 
-A leader similarly waits for the batches of several nodes (`ReturningNodes`), which tend to arrive close
-together.  If it proposed the first batch immediately, the others would wait for two commits.
-
 A lone client never waits for itself, a full batch never waits, and no batch waits for a slow queue.  This
 module knows neither what a batch contains nor where it goes.
 
@@ -40,15 +37,12 @@ ANSWER_MS_MAX: Final = 8.0
 RETURN_MS_PER_CLIENT: Final = 0.02
 """The approximate time that a client takes to send its next request after receiving a reply."""
 RETURN_MS_MAX: Final = 2.0
-COMMIT_MS_MIN: Final = 1.0
-"""If entries commit faster than this, a leader doesn't wait for more batches: timers are too coarse."""
-EXPECTED_MS: Final = 50.0
-"""How long after answering other nodes a leader still expects their next batches."""
-SKIPS_MAX: Final = 256
-"""The most entries that a leader proposes without waiting for other nodes, after such a wait times out.
-
-The number doubles with each timeout, up to this limit.
-"""
+SPACING_MS_MIN: Final = 0.5
+"""The shortest time between small batches in flight, which is about the CPU time that each one takes."""
+BATCHES_PER_ROUND: Final = 6
+"""How many small batches may overlap.  A request waits for at most this fraction of a round."""
+SAMPLES: Final = 256
+"""The length of a round is the shortest of the last 256 to 512, since a busy CPU lengthens the others."""
 
 
 class BatchWindow:
@@ -88,7 +82,7 @@ class BatchWindow:
         if self.waiting and not self._unanswered:
             self.retry_soon()
 
-    def _expects_clients(self, now_ms: float) -> bool:
+    def expects_clients(self, now_ms: float) -> bool:
         """Return whether to keep waiting for answered clients, as they are not yet late or keep arriving."""
         keep_coming, self._keep_coming = self._keep_coming, False
         if self._returning > 0 and (keep_coming or now_ms < self._clients_due_ms):
@@ -102,7 +96,7 @@ class BatchWindow:
         """Decide what the next batches wait for, and schedule a retry of the delayed queues."""
         if self._unanswered and self._sent_clients >= CLIENTS_MIN and now_ms < self._answers_due_ms:
             self.waits_for = "answers"
-        elif self._expects_clients(now_ms):
+        elif self.expects_clients(now_ms):
             self.waits_for = "clients"
             self.retry_soon()
         else:
@@ -187,53 +181,27 @@ class BatchDelay:
         self.answered(0)
 
 
-class ReturningNodes:
-    """Delays a leader's next entry until the nodes that it just answered, itself included, send again.
+class RoundTime:
+    """Measures how long the network and the disks take to answer a group's batches.
 
-    The entry waits as long as the previous entry took to commit, since that is what a node loses by missing
-    it, but at most `ANSWER_MS_MAX`.  A flush calls `retry` when that time is up.
+    If a round takes little more than CPU time, one small batch is in flight, and requests that arrive
+    meanwhile share the next.  If it is mostly waiting, batches overlap.
     """
 
-    __slots__ = (
-        "_answered_ms", "_backoff", "_retry", "_skips", "_timers", "_until_ms", "commit_ms", "missing",
-    )  # fmt: skip
+    __slots__ = ("_count", "_recent_ms", "ms", "spacing_ms")
 
-    def __init__(self, timers: Timers, retry: Action) -> None:
-        self._timers = timers
-        self._retry = retry
-        self.commit_ms = 0.0
-        """How long the last entry took to commit."""
-        self.missing: set[int] = set()
-        """The nodes whose next batch is expected.  The caller removes a node when its batch arrives."""
-        self._answered_ms = 0.0
-        self._until_ms = math.inf
-        self._backoff = self._skips = 0
+    def __init__(self) -> None:
+        self.ms = 0.0
+        self.spacing_ms = math.inf
+        """How long after one small batch the next may be sent, or infinity if it must await the answer."""
+        self._recent_ms = math.inf
+        self._count = 0
 
-    def answered(self, node: int, now_ms: float) -> None:
-        """Expect another batch from a node whose batch of `CLIENTS_MIN` or more commands was answered."""
-        if self.commit_ms >= COMMIT_MS_MIN and not self._skips:
-            self.missing.add(node)
-            self._answered_ms = now_ms
-
-    def are_expected(self, now_ms: float) -> bool:
-        """Return whether the next entry should keep waiting for the batches of the `missing` nodes."""
-        if self._until_ms == math.inf:
-            if now_ms - self._answered_ms > EXPECTED_MS:
-                self.missing.clear()
-                return False
-            self._until_ms = now_ms + min(self.commit_ms, ANSWER_MS_MAX)
-        if now_ms < self._until_ms:
-            self._timers.start(self._retry, self._until_ms)
-            return True
-        self.missing.clear()
-        self._until_ms = math.inf
-        self._skips = self._backoff = min(2 * self._backoff + 1, SKIPS_MAX)
-        return False
-
-    def proposed(self) -> None:
-        """Record that an entry was proposed, which ends any wait and reduces the backoff."""
-        if self._skips:
-            self._skips -= 1
-        elif self._until_ms < math.inf:
-            self._until_ms, self._backoff = math.inf, self._backoff * 3 // 4
-            self._timers.cancel(self._retry)
+    def add(self, sample_ms: float) -> None:
+        if sample_ms < self._recent_ms:  # noqa: PLR1730 - saves a call
+            self._recent_ms = sample_ms
+        if sample_ms < self.ms or not self._count % SAMPLES:
+            self.ms, self._recent_ms, self._count = self._recent_ms, math.inf, 0
+            spacing_ms = self.ms / BATCHES_PER_ROUND
+            self.spacing_ms = spacing_ms if spacing_ms >= SPACING_MS_MIN else math.inf
+        self._count += 1

@@ -125,7 +125,9 @@ class GroupGateway(GroupQueues):
             return
         replica, reads = self.replica, self.read_queue
         if replica is not None and route[0] == self._services.context.node_id:
-            if (self.proposals.pending or replica.batches) and not self.writes.propose(replica):
+            turns = self.writes.turns
+            has_writes = self.proposals.pending or replica.batches or turns.waiting or turns.is_taken
+            if has_writes and not self.writes.propose(replica):
                 return
             if reads.pending or reads.followers:
                 self.reads.confirm(replica)
@@ -155,6 +157,15 @@ class GroupGateway(GroupQueues):
         link_id = services.links.link_id(leader) if leader else 0
         return (leader, term, link_id) if link_id else None
 
+    def can_delegate(self) -> bool:
+        """Return whether another node leads the group, and the group has a session for this node."""
+        route = self.find_route()
+        if route is None or route[0] == self._services.context.node_id or not self.proposals.is_registered:
+            return False
+        if route != self.route:
+            self._work.touch(self)
+        return route == self.route
+
     def _change_route(self, route: Route | None) -> None:
         self.route = route
         self.expiry.reset()
@@ -170,7 +181,7 @@ class GroupGateway(GroupQueues):
         while replica.proposed and replica.proposed[0][0] <= replica.raft.commit_index:
             waited_ms = services.context.now_ms() - replica.proposed.popleft()[1]
             services.context.measurements.commit_times.add(int(waited_ms * 1000))
-            self.writes.returning.commit_ms = waited_ms
+            self.writes.round.add(waited_ms)
         applier = replica.applier
         if replica.is_stalled or (self.prefetch is not None and self.prefetch.delays_apply):
             return False
@@ -188,6 +199,7 @@ class GroupGateway(GroupQueues):
             elif (
                 self.proposals.pending
                 or replica.batches
+                or self.writes.turns.waiting
                 or reads.pending
                 or reads.followers
                 or self.expiry.writes_proposed.waiters

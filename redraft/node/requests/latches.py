@@ -3,7 +3,7 @@
 A transaction over several groups latches its keys on this node before it reads or locks them.  Other local
 requests on a latched key wait here, which costs neither a round trip nor a log entry:
 
-    writes              until COMMIT is sent, and then follow it in the same entry
+    writes              until COMMIT is sent, and then follow it in the same entry, also if they are a peer's
     reads               until COMMIT is answered
     other transactions  until COMMIT is answered, in arrival order, so the keys are unlocked in between
 
@@ -14,7 +14,7 @@ local read or workspace needs the keys.
 
 A latch only orders requests.  Safety, and fairness to other nodes, come from the groups' locks.
 
-A latch lasts at most LATCHED_MS_MAX plus one tick, and a request waits for at most one latch.  This module
+A latch lasts at most `patience_ms` plus one tick, and a request waits for at most one latch.  This module
 doesn't know what a transaction does.
 """
 
@@ -29,12 +29,15 @@ from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.runtime.scheduler import Event, Scheduler, wait
 from redraft.node.runtime.timers import Timers
 from redraft.replica.request import Request
+from redraft.replica.state.group_transactions import MARK
 
 LATCHED_MS_MAX: Final = 40.0
 """How long a transaction may hold up other local requests on its keys.
 
 After that it is presumed stuck, and the waiting requests go to their groups, which report the cause.
 """
+LATCHED_ROUNDS: Final = 4
+"""The rounds of replication that a latch may last in addition."""
 COMMIT_DELAY_MS_MAX: Final = 2.0
 """The longest time that a COMMIT waits for a write with which it can share a log entry."""
 PAUSE_MS_MAX: Final = 200.0
@@ -77,6 +80,8 @@ class Latches:
         self.next_write: Event[None] = Event()
         """The event that transactions wait for while they delay their COMMIT until the next write."""
         self._pause_ms = self.paused_until_ms = 0.0
+        self.round_ms = 0.0
+        """The length of a round in the slowest group that has recently had requests."""
 
     def wait_for_write(self) -> None:
         """Block the task until just before the node's next write, for at most COMMIT_DELAY_MS_MAX."""
@@ -112,6 +117,24 @@ class Latches:
         latch.requests.append(request)
         return True
 
+    def after_commit(self, batch: bytes, resume: Callable[[], None]) -> bool:
+        """Delay a peer's batch like a local write.  Return False if it needn't wait."""
+        if not self.by_key or MARK in batch:
+            return False
+        latch = self.holder(batch[:SEARCHED_BYTES_MAX].split(b"\r\n"))
+        if latch is None:
+            return False
+        self.send_commits(with_write=True)
+        if latch.is_ending or not latch.keys:
+            resume()
+        else:
+            latch.batches.append(resume)
+        return True
+
+    def patience_ms(self) -> float:
+        """Return how long a transaction may hold up other requests, given the rounds that it needs."""
+        return LATCHED_MS_MAX + LATCHED_ROUNDS * self.round_ms
+
     def withdraw(self, request: Request) -> bool:
         """Remove a request that is waiting for a latch, and return whether it was found."""
         for latch in set(self.by_key.values()):
@@ -141,7 +164,16 @@ class Latch(Event[None]):
     The object can be reused after `release`.
     """
 
-    __slots__ = ("_latches", "_scheduler", "_timer", "is_ending", "is_uncontended", "keys", "requests")
+    __slots__ = (
+        "_latches",
+        "_scheduler",
+        "_timer",
+        "batches",
+        "is_ending",
+        "is_uncontended",
+        "keys",
+        "requests",
+    )
 
     def __init__(self, latches: Latches, scheduler: Scheduler) -> None:
         super().__init__()
@@ -149,6 +181,8 @@ class Latch(Event[None]):
         self._scheduler = scheduler
         self.keys: set[bytes] = set()
         self.requests: list[Request] = []
+        self.batches: list[Callable[[], None]] = []
+        """The callbacks that resume the waiting batches of peers."""
         self.is_ending = False
         """Whether the transaction's COMMIT has been sent."""
         self.is_uncontended = False
@@ -158,7 +192,7 @@ class Latch(Event[None]):
     @property
     def is_unwanted(self) -> bool:
         """Whether nothing is waiting for the transaction's keys, so they can stay locked a little longer."""
-        return self.is_uncontended and not (self.requests or self.waiters)
+        return self.is_uncontended and not (self.requests or self.batches or self.waiters)
 
     def acquire(self, keys: Collection[bytes], *, follows_commit: bool = False) -> None:
         """Latch keys, first waiting for this node's earlier transactions on them.
@@ -167,7 +201,7 @@ class Latch(Event[None]):
         the reply to the earlier transaction's COMMIT.
         """
         latches, now_ms = self._latches, self._scheduler.now_ms
-        until_ms = now_ms() + LATCHED_MS_MAX
+        until_ms = now_ms() + latches.patience_ms()
         while latches.by_key and (holder := latches.holder(keys)) is not None and now_ms() < until_ms:
             if latches.next_write.waiters:
                 latches.send_commits(with_write=follows_commit)
@@ -182,7 +216,7 @@ class Latch(Event[None]):
         """Latch whichever of these keys are free, without waiting."""
         free = set(keys).difference(self._latches.by_key)
         if free and not self._timer:
-            self._timer = self._scheduler.call_later(self.release, LATCHED_MS_MAX)
+            self._timer = self._scheduler.call_later(self.release, self._latches.patience_ms())
             self.is_ending = self.is_uncontended = False
         self.keys |= free
         self._latches.by_key.update(dict.fromkeys(free, self))
@@ -206,6 +240,8 @@ class Latch(Event[None]):
             for request in requests:
                 if request.write:
                     self._latches.send(request)
+        while self.batches:
+            self.batches.pop(0)()
         if self.waiters and self.is_uncontended:
             self.notify()
 
@@ -220,5 +256,7 @@ class Latch(Event[None]):
         requests, self.requests = self.requests, []
         for request in requests:
             self._latches.send(request)
+        while self.batches:
+            self.batches.pop(0)()
         if self.waiters:
             self.notify()

@@ -88,6 +88,9 @@ class RequestRouter:
         """Fail requests that have waited too long.  A sweep per tick is cheaper than a timer for each."""
         self._room = 0
         work = self._work
+        if work.unanswered:
+            rounds_ms = (self._gateways[gateway.group_id].writes.round.ms for gateway in work.unanswered)
+            self.latches.round_ms = min(max(rounds_ms), self._context.config.heartbeat_ms)
         # Copy the set, because a reply may trigger a new request to another gateway.
         for gateway in list(work.unanswered):
             if gateway.idle and not gateway.proposals.owes_acknowledgement:

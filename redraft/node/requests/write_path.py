@@ -14,22 +14,27 @@ from math import inf
 from typing import Final
 
 from redraft.commands.reply import REFUSED
-from redraft.node.requests.batch_delay import CLIENTS_MIN, BatchDelay, BatchWindow, ReturningNodes
+from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
 from redraft.node.requests.peer_replies import sendable
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.thrifty import Thrifty
-from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
+from redraft.node.requests.turns import Turns
+from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch, ForwardStatus
 from redraft.raft.core import Raft
 from redraft.replica.apply import BatchResult
 from redraft.replica.proposals import FENCED, MISCONF, InflightBatch
 from redraft.replica.replica import SMALL_ENTRY_BYTES, Replica
-from redraft.replica.request import count_connections
+from redraft.replica.request import Request, count_connections
 from redraft.replica.request_batch import batch_identity, uses_reserve
+from redraft.replica.state.receipts import UNDECIDED
 from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
 EAGER_DIVISOR: Final = 4
 """Writes are sent without waiting for earlier replies once they fill 1/4 of a maximum-size entry."""
+
+Delays = Callable[[bytes, Callable[[], None]], bool]
+"""A function that returns whether a peer's batch must wait, and if so runs the callback afterward."""
 
 
 class WritePath:
@@ -47,7 +52,9 @@ class WritePath:
         self._step_aside = step_aside
         self.proposals = gateway.proposals
         self.delay = BatchDelay(window, partial(node.work.touch, gateway))
-        self.returning = ReturningNodes(node.work.timers, partial(node.work.touch, gateway))
+        self.turns = Turns(gateway, node.work)
+        self.round = RoundTime()
+        self._sent_ms = 0.0
         self._thrifty = Thrifty(
             node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas
         )
@@ -57,10 +64,12 @@ class WritePath:
     def propose(self, replica: Replica) -> bool:
         """Turn waiting writes into log entries.  Return False if a full disk forces a leadership transfer."""
         proposals, config, raft = self.proposals, self._node.context.config, replica.raft
+        if self.turns.waiting and not self.turns.grant():
+            return True
+        if ends_turn := self.turns.is_taken:
+            self._end_turn(replica)
         while (proposals.pending or replica.batches) and self._may_propose(replica):
-            if self.returning.missing and self._expects_nodes(replica):
-                break
-            if not self._is_gathered(alone=bool(replica.batches)):
+            if not (ends_turn or self._is_gathered(alone=bool(replica.batches))):
                 break
             if replica.wait_queue is not None and proposals.pending_bytes < config.entry_bytes_max:
                 replica.wake_ahead([request.data for request in proposals.pending])
@@ -79,7 +88,6 @@ class WritePath:
                 replica.enqueue(batch.data)
             if not replica.batches:
                 break
-            self.returning.proposed()
             heartbeat = self._node.heartbeat
             deny_oom = heartbeat.is_any_over_memory(replica.group.voters)
             replica.propose(
@@ -90,15 +98,24 @@ class WritePath:
                 self._node.health.request_memory,
             )
             raft.defer(self._thrifty.spare(raft) if raft.own_match_index >= raft.commit_index else ())
-            replica.proposed.append((raft.log.last_index, self._node.context.now_ms()))
+            self._sent_ms = self._node.context.now_ms()
+            replica.proposed.append((raft.log.last_index, self._sent_ms))
         return True
+
+    def _end_turn(self, replica: Replica) -> None:
+        """Put the writes of the task that has had its turn ahead of all others."""
+        self.turns.is_taken, proposals = False, self.proposals
+        for request in [each for each in proposals.pending if each.goes_first]:
+            if self._node.health.has_room(2 * len(request.data)) and proposals.withdraw(request):
+                batch = proposals.batch_of([request], self._node.context.request_clock.now_ms())
+                batch.sends += 1
+                replica.enqueue(batch.data)
+                replica.batches.rotate()
 
     def _may_propose(self, replica: Replica) -> bool:
         """Return whether the leader may propose another entry now.
 
-        Only one small entry is in flight at a time, so that writes arriving meanwhile share the next.  Large
-        entries are pipelined.  Measured with three nodes on two cores and 50 clients, one entry in flight
-        gave 24k SET/s and four gave 20k.  With pipelines of 16, the rates were 174k and 128k.
+        Large entries are always pipelined, and small ones if the rounds are long (`RoundTime`).
         """
         if replica.delays_writes:
             return False
@@ -107,19 +124,19 @@ class WritePath:
         waiting = replica.batches_bytes + self.proposals.pending_bytes
         if waiting < SMALL_ENTRY_BYTES and replica.applier.applied_index < replica.raft.commit_index:
             return False  # Let the clients that are about to be answered join the next entry.
-        return not inflight or (
-            waiting >= config.entry_bytes_max // EAGER_DIVISOR and inflight < config.inflight_entries_max
-        )
+        if not inflight or inflight >= config.inflight_entries_max:
+            return not inflight
+        return waiting >= config.entry_bytes_max // EAGER_DIVISOR or self._may_overlap(self._sent_ms)
 
-    def _expects_nodes(self, replica: Replica) -> bool:
-        """Return whether the next entry should wait for more nodes' batches.  A large entry never waits."""
-        context, missing = self._node.context, self.returning.missing
-        if self.proposals.pending:
-            missing.discard(context.node_id)
-        waiting = replica.batches_bytes + self.proposals.pending_bytes
-        if waiting >= context.config.entry_bytes_max // EAGER_DIVISOR:
-            missing.clear()
-        return bool(missing) and self.returning.are_expected(context.now_ms())
+    def _may_overlap(self, sent_ms: float) -> bool:
+        """Return whether a small batch may follow one that is in flight.  If it will, schedule a retry."""
+        due_ms = sent_ms + self.round.spacing_ms
+        if due_ms == inf:
+            return False
+        if self._node.context.now_ms() >= due_ms:
+            return True
+        self._node.work.timers.start(self.turns.retry, due_ms)
+        return False
 
     def _send_to_spare_replicas(self) -> None:
         if self._gateway.replica is not None:
@@ -128,16 +145,36 @@ class WritePath:
 
     def forward(self, route: Route) -> None:
         """Batch the pending writes and send them to the leader on another node."""
-        proposals, config = self.proposals, self._node.context.config
-        while proposals.pending and (
-            (not proposals.inflight and self._is_gathered())
-            or (
-                proposals.pending_bytes >= config.entry_bytes_max // EAGER_DIVISOR
-                and len(proposals.inflight) < config.inflight_parts_max
-            )
-        ):
-            batch = proposals.next_batch(self._node.context.request_clock.now_ms())
-            self._send(batch, route)
+        while self.proposals.pending and self._may_forward():
+            self._sent_ms = self._node.context.now_ms()
+            self._send(self.proposals.next_batch(self._node.context.request_clock.now_ms()), route)
+
+    def _may_forward(self) -> bool:
+        proposals, config, inflight = self.proposals, self._node.context.config, 0
+        for batch in proposals.inflight.values():
+            inflight += not batch.is_recall
+        if inflight >= config.inflight_parts_max:
+            return False
+        if proposals.pending_bytes >= config.entry_bytes_max // EAGER_DIVISOR:
+            return True
+        return (not inflight or self._may_overlap(self._sent_ms)) and self._is_gathered()
+
+    def delegate(self, order: bytes, recall: Request) -> None:
+        """Send the leader jobs to run.  `recall` gets its answer, and is sent if the route changes."""
+        gateway, context = self._gateway, self._node.context
+        assert gateway.route is not None
+        recall.submitted_ms = context.request_clock.now_ms()
+        batch = self.proposals.batch_of([recall], recall.submitted_ms)
+        batch.sends, batch.is_recall = 1, True
+        message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, order)
+        self._node.links.send(gateway.route[0], gateway.group_id, message)
+        self._node.work.unanswered[gateway] = None
+
+    def admits_jobs_of(self, peer: int) -> bool:
+        """Return whether this node takes on new work, and the peer's work is from the current role epoch."""
+        context = self._node.context
+        is_fenced = context.drains_writes or self._node.links.role_epochs[peer] != context.role.epoch
+        return not (is_fenced or context.stopping)
 
     def resend(self, route: Route) -> None:
         """Resend all unanswered batches after the route to the leader has changed."""
@@ -172,6 +209,10 @@ class WritePath:
         config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
         proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms)
+        for batch in proposals.inflight.values():
+            if batch.is_undecided and route is not None:
+                batch.is_undecided = False
+                self._send(batch, route)
         if proposals.owes_acknowledgement and route is not None and not self._node.context.drains_writes:
             self._send(proposals.next_batch(now_ms), route)
 
@@ -183,54 +224,74 @@ class WritePath:
         if leads and replica is not None and replica.raft.commit_index == replica.raft.log.last_index:
             self._thrifty.quorum_answered()
         for each in results:
-            if leads and len(each.replies) >= CLIENTS_MIN:
-                self.returning.answered(each.origin, context.now_ms())
             if each.origin == context.node_id:
                 if each.incarnation == context.incarnation:
                     self._complete(each.sequence, each.replies)
             elif leads:
-                self._reply(each.origin, each.incarnation, each.sequence, _DONE, each.replies)
+                self.reply(each.origin, each.incarnation, each.sequence, _DONE, each.replies)
                 if replica is not None and REFUSED in each.replies:
                     replica.await_unlock.add(each.origin)
 
     def _complete(self, sequence: int, replies: list[bytes]) -> None:
+        batch, route = self.proposals.inflight.get(sequence), self._gateway.route
+        if batch is None:
+            return
+        if batch.is_recall and replies == UNDECIDED:
+            batch.is_undecided = True
+            return
+        # Jobs that only read are answered without a round.
+        if route and route[0] != self._node.context.node_id and not batch.is_recall:
+            self.round.add(self._node.context.request_clock.now_ms() - batch.sent_ms)
         answered = self.proposals.complete(sequence, replies)
         if self.proposals.postponed:
             self._retry_postponed()
-        if answered:
+        if answered and not batch.is_recall:
             self.delay.answered(answered)
 
     def _retry_postponed(self) -> None:
         if self.proposals.postponed and not self._node.context.clients.over_memory:
             self.proposals.retry_postponed(self._node.context.request_clock.now_ms())
 
-    def on_forward_batch(self, peer: int, message: ForwardBatch) -> None:
+    def on_forward_batch(self, peer: int, message: ForwardBatch, delays: Delays) -> None:
         """Queue a peer's batch for the log, or answer it at once if it is a duplicate or must be rejected."""
         gateway, data = self._gateway, message.batch
         replica = gateway.replica
         origin, incarnation, sequence = batch_identity(data)
         if replica is None or not replica.leads or replica.raft.transferring_to:
-            self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
+            self.reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             return
         known = replica.applier.sessions.replies_to(origin, incarnation, sequence)
         if known is not None:
-            self._reply(peer, incarnation, sequence, _DONE, known)
+            self.reply(peer, incarnation, sequence, _DONE, known)
         elif self._node.links.role_epochs[peer] < self._node.context.role.epoch and not uses_reserve(data):
-            self._reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [FENCED])
+            self.reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [FENCED])
         elif not self._node.health.has_room_for(data):
             if self._step_aside(replica.group):
-                self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
+                self.reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             else:
-                self._reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [MISCONF])
-        else:
+                self.reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [MISCONF])
+        elif not delays(data, partial(self._resume_batch, peer, message, self._node.context.role.epoch)):
             replica.enqueue(data)
-            self.returning.missing.discard(peer)
             self._thrifty.preferred = peer
             self._node.work.touch(gateway)
 
-    def _reply(
+    def _resume_batch(self, peer: int, message: ForwardBatch, epoch: int) -> None:
+        """Queue a peer's batch that has waited for a latch, behind the COMMIT that ended the wait."""
+        replica, context = self._gateway.replica, self._node.context
+        if replica is None or not replica.can_propose or epoch != context.role.epoch:
+            self.reply(peer, *batch_identity(message.batch)[1:], ForwardStatus.NOT_LEADER, [])
+            return
+        if self.proposals.pending and self._node.health.has_room(2 * self.proposals.pending_bytes):
+            batch = self.proposals.next_batch(context.request_clock.now_ms())
+            batch.sends += 1
+            replica.enqueue(batch.data)
+        replica.enqueue(message.batch)
+        self._node.work.touch(self._gateway)
+
+    def reply(
         self, peer: int, incarnation: int, sequence: int, status: ForwardStatus, replies: list[bytes]
     ) -> None:
+        """Answer a peer's batch."""
         reply = BatchReply(incarnation, sequence, status, sendable(replies))
         self._node.links.send(peer, self._gateway.group_id, reply)
 

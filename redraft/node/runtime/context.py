@@ -14,7 +14,7 @@ from redraft.node.runtime.measurements import Measurements
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
 from redraft.node.runtime.scheduler import Scheduler
-from redraft.node.transport.node_messages import Published
+from redraft.node.transport.node_messages import Delegate, Published
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
 from redraft.topology.role import ClusterRole
@@ -92,6 +92,9 @@ class Transactions(Protocol):
         """
         ...
 
+    def on_delegate(self, peer: int, group: int, message: Delegate, /) -> None:
+        """Run the jobs that a peer has sent to this node as the leader of a group."""
+
 
 class NoTransactions:
     """A placeholder for the transaction layer until it is attached to the node."""
@@ -103,6 +106,9 @@ class NoTransactions:
 
     def applied(self, _replica: Replica, /) -> Sequence[int]:
         return ()
+
+    def on_delegate(self, _peer: int, _group: int, _message: Delegate, /) -> None:
+        raise AssertionError("a node has its transaction layer before it leads a group")
 
 
 class NodeContext:

@@ -64,7 +64,7 @@ class Answer(Struct, gc=False):
 class Question(Request):
     """An internal command for one group, whose answer is passed to `then`.  `Request` has the options."""
 
-    __slots__ = ("_then", "author", "reroutes", "takes_long_replies", "uses_reserve")
+    __slots__ = ("_then", "author", "goes_first", "reroutes", "takes_long_replies", "uses_reserve")
 
     def __init__(
         self,
@@ -77,11 +77,12 @@ class Question(Request):
         author: int = 0,
         reroutes: bool = False,
         uses_reserve: bool = False,
+        goes_first: bool = False,
     ) -> None:
         # Every step of a transaction comes through here, so skip the call to Request.__init__.
         self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
         self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
-        self.takes_long_replies = False
+        self.takes_long_replies, self.goes_first = False, goes_first
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
@@ -136,10 +137,22 @@ def send_all(
     proto: int = 2,
     author: int = 0,
     reroutes: bool = False,
+    goes_first: bool = False,
 ) -> Round:
     """Send one command to each of several groups."""
     replies = Round(commands)
     for group, data in commands.items():
         then = partial(replies.take, group)
-        submit(Question(group, data, then, write=write, proto=proto, author=author, reroutes=reroutes))
+        submit(
+            Question(
+                group,
+                data,
+                then,
+                write=write,
+                proto=proto,
+                author=author,
+                reroutes=reroutes,
+                goes_first=goes_first,
+            )
+        )
     return replies

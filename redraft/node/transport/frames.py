@@ -72,6 +72,7 @@ from redraft.node.transport.node_messages import (
     BatchReply,
     BrokenLinks,
     CancelWait,
+    Delegate,
     ExpireRequest,
     ForwardBatch,
     ForwardRead,
@@ -206,6 +207,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     ProbeRequest: 0x76,
     ProbeReply: 0x77,
     BrokenLinks: 0x78,
+    Delegate: 0x79,
 }
 
 URGENT: Final = frozenset(

@@ -13,7 +13,7 @@ client:
   client has read them.  Release 0.1 doesn't know this reply, and always gets complete answers.
 
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
-ClusterRole and RoleEpoch that of 0.4, and ProbeRequest, ProbeReply and BrokenLinks that of 0.5.
+ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply and BrokenLinks that of 0.5.
 ClusterRole carries the newest cluster role that the sender knows.
 """
 
@@ -47,6 +47,15 @@ class ForwardBatch(msgspec.Struct, frozen=True, gc=False):
     """An encoded request batch (`redraft.replica.request_batch`) for the group's leader to propose."""
 
     batch: bytes
+
+
+class Delegate(msgspec.Struct, array_like=True, gc=False):
+    """Jobs for the group's leader to run and answer with a BatchReply (`transactions.delegation`)."""
+
+    incarnation: int
+    sequence: int
+    acknowledged_below: int
+    order: bytes
 
 
 class BatchReply(msgspec.Struct, frozen=True, gc=False):
@@ -185,6 +194,7 @@ class VitalsReply(msgspec.Struct, array_like=True):
 
 NodeMessage: TypeAlias = (
     ForwardBatch
+    | Delegate
     | BatchReply
     | ForwardRead
     | ReadReply

@@ -44,7 +44,7 @@ from redraft.commands.table.all_commands import (
     COMMANDS_BY_NAME,
     scan_table,
 )
-from redraft.replica.state import admission, group_reads, group_transactions
+from redraft.replica.state import admission, group_reads, group_transactions, write_sets
 from redraft.replica.state.execute_native import execute_native, native_table
 from redraft.replica.state.internal_commands import INTERNAL
 from redraft.replica.state.slot_guard import ScannedRequest, execute_guarded, requests_of
@@ -312,6 +312,10 @@ def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
     return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
 
 
+def _write_set(ctx: Context, words: list[bytes]) -> bytes:
+    return write_sets.write_set_once(ctx, words, execute_served)
+
+
 def _lookup(ctx: Context, words: list[bytes]) -> bytes:
     return group_reads.lookup(ctx, words, execute_served)
 
@@ -355,6 +359,7 @@ _INTERNAL: Final = {
     **INTERNAL,
     b"UPLOADED": replace(INTERNAL[b"UPLOADED"], handler=_uploaded),
     group_reads.NAME: replace(INTERNAL[group_reads.NAME], handler=_lookup),
+    write_sets.NAME: replace(INTERNAL[write_sets.NAME], handler=_write_set),
     group_transactions.NAME: replace(INTERNAL[group_transactions.NAME], handler=_transaction_step),
 }
 """The table of internal commands, completed with the handlers that execute nested requests."""

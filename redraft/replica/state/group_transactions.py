@@ -77,6 +77,7 @@ from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
+from redraft.replica.state import receipts
 from redraft.replica.state.shared_locks import SharedLocks
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote, locks_of
 from redraft.topology.slots import decode_slots
@@ -187,15 +188,7 @@ def execute_step(
         return OK
     transaction_id = TransactionId.decode(words[3])
     if step == b"PREPARE":
-        if len(words) > 7 and ctx.now_ms > int(words[6]):
-            return CHANGED
-        branches = _decode_branches(words[-1])
-        if ctx.deny_oom and any(map(may_grow, chain.from_iterable(map(_REQUESTS, branches)))):
-            return error(OVER_MEMORY)
-        for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
-            if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
-                check_size(ctx, on_slots[3:])
-        return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
+        return _vote(ctx, transaction_id, words, may_grow, admit)
     if step == b"COMMIT":
         return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
     if step == b"LOCK":
@@ -219,6 +212,27 @@ def execute_step(
         return _ask(ctx, transaction_id)
     assert step == b"ABORT", f"there is no step {step!r}"
     return _abort(ctx, transaction_id)
+
+
+def _vote(
+    ctx: Context, transaction_id: TransactionId, words: list[bytes], may_grow: MayGrow, admit: Admit
+) -> bytes:
+    """Execute PREPARE, beginning with the checks that don't depend on locks."""
+    transactions = ctx.keyspace.transactions
+    if len(words) > 7 and ctx.now_ms > int(words[6]):
+        return CHANGED
+    branches = _decode_branches(words[-1])
+    if ctx.deny_oom and any(map(may_grow, chain.from_iterable(map(_REQUESTS, branches)))):
+        return error(OVER_MEMORY)
+    for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
+        if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
+            check_size(ctx, on_slots[3:])
+    if not receipts.are_unused(transactions, signed := receipts.in_branches(branches)):
+        return CHANGED
+    reply = _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
+    if signed and is_yes(reply):
+        receipts.store(transactions, signed, is_decided=False)
+    return reply
 
 
 def _prepare(
@@ -397,6 +411,7 @@ def _end(ctx: Context, transaction_id: TransactionId) -> None:
     vote = ctx.keyspace.transactions.remove(transaction_id)
     if vote is not None and vote.phase is not Phase.COMMITTED:
         ctx.keyspace.keys_unlocked(vote.slots)
+        receipts.release(ctx.keyspace.transactions, receipts.in_branches(vote.branches))
 
 
 def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:

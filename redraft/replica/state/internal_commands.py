@@ -67,7 +67,6 @@ INTERNAL: Final[dict[bytes, Command]] = {
         "write",
         semantics=semantics.RELEASE_0_2,
         summary="What scripts have written",
-        handler=write_sets.write_set,
     ),
     reserved_keys.PRIORITY: _internal(
         "redraft|overtake",

@@ -1,13 +1,14 @@
 """Encodes and applies write sets: the records and members that scripts have changed in one group.
 
-    REDRAFT WRITESET index[:time] keys writes [events [expired]]   -> OK; or CHANGED, and nothing is written
+    REDRAFT WRITESET index[:time] keys writes [events [expired [receipts]]]   -> OK, or CHANGED
 
 `keys`, `writes` and `events` are MessagePack lists.  `keys` names every key that the scripts read or wrote,
 none of which may have changed after `index`.  It is empty in a cross-group transaction, whose vote has
 already checked the keys.  `expired` is the number of expired hash fields that the scripts removed.
 
 Since release 0.3, scripts that started without a linearizable read add `time`.  The write set is rejected if
-its entry's time is later.
+its entry's time is later.  Since 0.5, jobs of other nodes add `redraft.replica.state.receipts`.  A rejected
+write set changes nothing.
 
 Replicas never run Lua, so different interpreters can't make them diverge.  The common case is also
 implemented in C (`native/engine/write_sets.c`).
@@ -21,16 +22,20 @@ from typing import Final, cast
 import msgspec
 
 from redraft.base.changes import KeyEvent
+from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.resp import encode_request
 from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.context import Context
 from redraft.commands.reply import OK
+from redraft.commands.transaction import Execute
+from redraft.replica.state import receipts
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.replica.state.stored_reads import ConflictError, check_keys
 from redraft.storage.engine.value_record import collection_id, collection_size, deadline_of, with_id
 from redraft.storage.keyspace.keyspace import Keyspace
 
 NAME: Final = b"WRITESET"
+_NO_EVENTS: Final = [msgspec.msgpack.encode([]), msgspec.msgpack.encode(0)]
 
 
 class KeyWrite(msgspec.Struct, array_like=True, gc=False):
@@ -58,9 +63,12 @@ def encode_write_set(
     latest_ms: int | None = None,
     *,
     expired_fields: int = 0,
+    signed: Sequence[receipts.Receipt] = (),
 ) -> bytes:
     encode = msgspec.msgpack.encode
-    lists = (keys, writes, events, expired_fields)[: 4 if expired_fields else 3 if events else 2]
+    lists = [keys, writes, events, expired_fields, signed]
+    while len(lists) > 2 and not lists[-1]:
+        lists.pop()
     condition = b"%d" % index if latest_ms is None else b"%d:%d" % (index, latest_ms)
     return encode_request([b"REDRAFT", NAME, condition, *map(encode, lists)])
 
@@ -73,6 +81,22 @@ def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
 def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
     """Decode the writes in a REDRAFT WRITESET request."""
     return _decode_writes(words[4])
+
+
+def write_set_once(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
+    """Apply a write set together with its receipts, if it has any."""
+    if len(words) <= receipts.RECEIPTS_AT:
+        return write_set(ctx, words)
+    votes, signed = ctx.keyspace.transactions, receipts.decode(words[receipts.RECEIPTS_AT])
+    if not (ctx.is_decided or receipts.are_unused(votes, signed)):
+        return CHANGED
+    if words[5 : receipts.RECEIPTS_AT] == _NO_EVENTS and len(words[4]) <= SCRIPT_BATCH_BYTES:
+        (reply,) = execute(ctx, encode_request(words[:5]), [(1, ctx.proto)])  # C can apply this form.
+    else:
+        reply = write_set(ctx, words)
+    if reply == OK:
+        receipts.store(votes, signed, is_decided=True)
+    return reply
 
 
 def write_set(ctx: Context, words: list[bytes]) -> bytes:

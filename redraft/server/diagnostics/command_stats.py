@@ -25,7 +25,7 @@ from redraft.server.diagnostics.command_log import ClientOf, CommandLogs
 from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.shown_commands import SHOWN_BYTES_MAX, short_requests
 from redraft.server.diagnostics.traffic import TrafficMeter
-from redraft.server.protocol.folded_transactions import transactions_in
+from redraft.transactions.folded_transactions import transactions_in
 from redraft.transactions.workspace import Workspace
 
 ERROR_CODES_MAX: Final = 128

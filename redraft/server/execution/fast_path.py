@@ -71,9 +71,9 @@ from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, prof
 from redraft.server.execution.local_calls import Afterwards
 from redraft.server.execution.script_calls import make_call
 from redraft.server.ports.client_sockets import EVENTS
-from redraft.server.protocol.folded_transactions import split_requests, with_keys_named
 from redraft.server.scripts.calls import Call, Job
 from redraft.server.sessions.session import Services, Session
+from redraft.transactions.folded_transactions import split_requests, with_keys_named
 from redraft.transactions.outcomes import Outcome
 
 

@@ -16,10 +16,10 @@ from redraft.commands.reply import NULL_ARRAY, OK
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.execution import command_checks
 from redraft.server.node_commands import HANDLERS
-from redraft.server.protocol.folded_transactions import split_requests
 from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions.handler import Reply
 from redraft.server.sessions.session import Session
+from redraft.transactions.folded_transactions import split_requests
 
 
 def execute(connection: Session, request: bytes) -> bytes:

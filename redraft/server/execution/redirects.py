@@ -41,9 +41,9 @@ from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.group_transactions import KEPT_FREE_MS
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 from redraft.server.clients.pipeline import Part, fan_out, single_commands
-from redraft.server.protocol.folded_transactions import split_requests
 from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.folded_transactions import split_requests
 from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import (

@@ -17,6 +17,7 @@ from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.node_commands import HANDLERS, pubsub
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, ScriptedExec
+from redraft.server.scripts.delegated_calls import encode_caller
 from redraft.server.sessions import authentication
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.session import Session
@@ -69,6 +70,14 @@ class _Caller:
     @property
     def databases(self) -> Databases:
         return self._connection.databases
+
+    def encode(self) -> bytes:
+        connection = self._connection
+        # A tracked key must be known here before its invalidation arrives.
+        if connection.tracking is not None or connection.port is not connection.front.client_port:
+            return b""
+        databases, is_observed = connection.clients.config.databases, bool(connection.front.monitors)
+        return encode_caller(self._user, databases, self.no_touch, is_observed)
 
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
         user, connection = self._user, self._connection

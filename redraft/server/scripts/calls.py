@@ -13,6 +13,7 @@ from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.protocol.selected_database import Databases
+from redraft.transactions.delegation import Delegation
 from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.scripting.programs import NO_WRITES, Program
@@ -62,6 +63,9 @@ class Caller(Protocol):
     def databases(self) -> Databases:
         """The databases that the client's scripts may select."""
 
+    def encode(self) -> bytes:
+        """Describe the client for a leader that runs its script, or return b"" if the script must stay."""
+
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
         """Return the error text if the user may not run a command.  With `record`, add it to ACL LOG."""
 
@@ -79,10 +83,13 @@ class Caller(Protocol):
 
 
 class _Job:
-    __slots__ = ("caller", "keys", "then")
+    __slots__ = ("caller", "delegation", "keys", "then")
+    has_fallback = False
     is_wanted = None
     """Script jobs are never cancelled: a script runs even if its client has disconnected."""
     caller: Caller
+    delegation: Delegation | None
+    """The order with which another node has sent the job, or None if the client is local."""
     keys: list[bytes]
     """The keys that are known before the job runs."""
     then: Answer
@@ -99,7 +106,7 @@ class Call(_Job):
     __slots__ = ("database", "failure", "is_unavailable", "name", "program", "proto", "request", "words")
 
     def __init__(self, caller: Caller, request: bytes, proto: int, database: int = 0) -> None:
-        self.caller = caller
+        self.caller, self.delegation = caller, None
         self.database = database
         self.request = request
         self.proto = proto
@@ -149,7 +156,7 @@ class ScriptedExec(_Job):
     def __init__(
         self, caller: Caller, commands: Sequence[Call | ClientCommand], watched: Sequence[WatchedKey]
     ) -> None:
-        self.caller = caller
+        self.caller, self.delegation = caller, None
         self.commands = commands
         self.calls = [command for command in commands if isinstance(command, Call)]
         self.watched = watched

@@ -70,7 +70,7 @@ class Catalog:
             self._scripts, self._flushes = {}, flushes
         found: dict[tuple[bytes, bytes], Program | CommandError] = {}
         for call in calls:
-            if call.failure:
+            if call.failure or call.program:
                 continue
             name = call.name, call.words[1]
             if name not in found:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, partial
+from math import inf
 from typing import Final
 
 from redraft.base.databases import MARK
@@ -24,8 +25,11 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task, pause_if_due
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Caller, Job
+from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
-from redraft.transactions.optimistic import Host
+from redraft.transactions.delegation import DeclinedError
+from redraft.transactions.job_host import Host
+from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import Executed, Failed, Outcome
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.read_set import ReadSet
@@ -77,6 +81,7 @@ class ScriptHost(Host):
 
     # These attributes describe the call that is currently running.
     _caller: Caller
+    _is_delegated: bool
     _database: int
     _deny_oom: bool
     _may_write: bool
@@ -97,7 +102,9 @@ class ScriptHost(Host):
         self._node = long_scripts.node
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
-        self._script = RunningScript(long_scripts, workspace.reads)
+        self.script = RunningScript(long_scripts, workspace.reads)
+        self.costs: ScriptCosts | None = None
+        """Where to note what the calls cost, or None if no other node could run them."""
 
     @property
     def call(self) -> Callable[[int, list[bytes]], bytes]:
@@ -106,6 +113,7 @@ class ScriptHost(Host):
 
     def run(self, job: Job, now_ms: float) -> Outcome:
         """Run a script call or a transaction, and return the outcome that holds if the workspace commits."""
+        self._is_delegated = job.delegation is not None
         if isinstance(job, Call):
             return Executed([self._counted(job.failure or self.run_call(job, now_ms))])
         for call in job.calls:
@@ -128,13 +136,14 @@ class ScriptHost(Host):
 
     def run_call(self, call: Call, now_ms: float) -> bytes:
         """Run a call whose program has been resolved, and return its reply.  Workspace errors propagate."""
-        interpreter, script, program = self._interpreter, self._script, call.program
+        interpreter, script, program = self._interpreter, self.script, call.program
         assert program is not None
         if interpreter is None:
             interpreter = self._interpreter = self._interpreters.take()
             interpreter.serve(self, script.computes)
             now_ms = self._node.now_ms()
         script.begin(call, now_ms)
+        written = self._workspace.engine.written_bytes if self.costs else 0
         try:
             self._set_rules(call, program.flags)
             return interpreter.run(
@@ -143,6 +152,9 @@ class ScriptHost(Host):
         except CommandError as refused:
             return refused.reply
         finally:
+            if self.costs:
+                has_written = self._workspace.engine.written_bytes != written
+                self.costs.note(call, script.cost_ms, has_written=has_written)
             if not interpreter.is_reusable:
                 self.close()
             if script.is_long:
@@ -180,7 +192,7 @@ class ScriptHost(Host):
     def _call(self, proto: int, words: list[bytes]) -> bytes:
         """Check and execute a `redis.call` that the workspace's native shortcut has declined."""
         command = self._unchecked.get(words[0].lower())
-        self._script.checkpoint()
+        self.script.checkpoint()
         if command is None or not command.accepts(len(words)):
             command = find_row(words)
             if command is None:
@@ -221,7 +233,7 @@ class ScriptHost(Host):
             self._time = self._time or bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
             return self._time
         if command.name in _PUBLISHING:
-            self._workspace.after_commit(partial(self._caller.publish, words), sum(map(len, words)))
+            self._after_commit(partial(self._caller.publish, words), words)
         return self._caller.execute_local(words, proto)
 
     def _observe(self, command: Command, words: list[bytes]) -> None:
@@ -232,7 +244,12 @@ class ScriptHost(Host):
         is_tracked = self._caller.author and command.key_specs
         if is_tracked or self._workspace.size < SCRIPT_BATCH_BYTES // 2:
             executed = partial(self._caller.executed, words, self._database)
-            self._workspace.after_commit(executed, sum(map(len, words)))
+            self._after_commit(executed, words)
+
+    def _after_commit(self, effect: Callable[[], None], words: list[bytes]) -> None:
+        if self._is_delegated:  # The caller only collects the effect, which is committed with the results.
+            effect()
+        self._workspace.after_commit((lambda: None) if self._is_delegated else effect, sum(map(len, words)))
 
     def _objection(self, command: Command, words: list[bytes]) -> bytes | str | None:
         name = command.name
@@ -251,6 +268,10 @@ class ScriptHost(Host):
         if name in _STREAM_READS and block_timeout_ms(words) is not None:
             return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
+
+    def may_block(self) -> None:
+        """Note that the script is about to call a function of Lua that can take long and can't yield."""
+        self.script.turn_slow()
 
     def seed(self) -> int:
         """Return a 32-bit seed for the script's random number generator."""
@@ -311,6 +332,8 @@ class RunningScript:
         self._now_ms = long_scripts.node.now_ms
         self._task = current_task()
         self._reads = reads
+        self.must_be_short = False
+        """Whether the batch has jobs of other nodes, which must neither be slow nor wait for a slow job."""
         self.is_killed = False
         """Whether the script was killed.
 
@@ -322,7 +345,7 @@ class RunningScript:
         self.call = call
         self._since_ms = now_ms
         self._validate_ms: float = SCRIPT_SLICE_MS
-        self.is_long = False
+        self.is_long = self._is_slow = False
         """Whether the call was ever registered in `LongScripts`, in which case `end` must be called."""
 
     @property
@@ -333,6 +356,18 @@ class RunningScript:
     @property
     def duration_ms(self) -> float:
         return self._now_ms() - self._since_ms
+
+    @property
+    def cost_ms(self) -> float:
+        """The time for which the call has computed since it last waited, or infinity if it is slow."""
+        resumed_ms = self._task.slice_end_ms - SCRIPT_SLICE_MS
+        return inf if self._is_slow else self._now_ms() - max(self._since_ms, resumed_ms)
+
+    def turn_slow(self) -> None:
+        """Mark the call as too slow for a leader to run for others.  May raise DeclinedError."""
+        self._is_slow = True
+        if self.must_be_short:
+            raise DeclinedError
 
     def computes(self) -> None:
         """Yield from a script that is only computing, if its time slice has ended.
@@ -352,6 +387,10 @@ class RunningScript:
         duration_ms = now_ms - self._since_ms
         if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
             return  # Only a long script can have been killed.
+        if self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX:
+            self.turn_slow()
+        if self.must_be_short:
+            return  # Yielding would lose the batch's turn.
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
             if not self.is_long:
                 self.is_long = True

@@ -1,17 +1,17 @@
 """The entry point for scripts, which run in batches on a workspace (`redraft.transactions.optimistic`).
 
-Scripts share a batch if their declared keys are in the same groups.
+Scripts share a batch if their declared keys are in the same group, or in several that have the same quorums.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
@@ -19,16 +19,20 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.scripts.calls import Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
+from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, received_jobs, to_send
 from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.delegation import Delegation, Effect, SentJob
 from redraft.transactions.optimistic import Batch
 from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
+_FAILURE: Final = attrgetter("failure")
+_FUNCTION_CALLS: Final = frozenset({b"fcall", b"fcall_ro"})
 _THEN: Final = attrgetter("then")
 
 
@@ -44,6 +48,8 @@ class ScriptRunner:
         self.interpreters = Interpreters(node)
         self.catalog = Catalog(node, self.interpreters)
         self.long_scripts = LongScripts(node, busy_changed)
+        self.costs = ScriptCosts()
+        self._quorums_of = coordinator.quorums_of
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
@@ -54,20 +60,40 @@ class ScriptRunner:
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run one client's script jobs in the order given."""
-        slot_map = self.node.group_of_slot
         for job in jobs:
             job.then = then
-        self._batches.add(frozenset([slot_map[key_slot(key)] for job in jobs for key in job.keys]), jobs)
+        self._batches.add(self._queue_of([key for job in jobs for key in job.keys]), jobs)
 
     def submit_each(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run script jobs that each come from a different client, and so need no particular order."""
-        group_of = self.node.group_of_slot.__getitem__
-        by_groups: defaultdict[frozenset[int], list[Job]] = defaultdict(list)
+        by_queue: defaultdict[Hashable, list[Job]] = defaultdict(list)
         for job in jobs:
             job.then = then
-            by_groups[frozenset(map(group_of, map(key_slot, job.keys)))].append(job)
-        for groups, own in by_groups.items():
-            self._batches.add(groups, own, len(own))
+            by_queue[self._queue_of(job.keys)].append(job)
+        for queue, own in by_queue.items():
+            self._batches.add(queue, own, len(own))
+
+    def receive(self, count_receivers: CountReceivers, delegation: Delegation) -> None:
+        """Run the script jobs that another node has sent, unless they would wait behind a long script."""
+
+        def admit() -> None:
+            jobs = received_jobs(delegation, count_receivers)
+            self.catalog.resolve(calls := _calls_of(jobs))
+            if self.long_scripts.running or any(map(_FAILURE, calls)):
+                delegation.decline()
+            else:
+                queue = self._queue_of([key for job in jobs for key in job.keys])
+                self._batches.add(queue, jobs, 0, delegation.size)
+
+        self.node.scheduler.spawn(admit, may_write=True)
+
+    def _queue_of(self, keys: list[bytes]) -> Hashable:
+        groups = frozenset(map(self.node.group_of_slot.__getitem__, slots_of_keys(keys)))
+        return groups if len(groups) <= 1 else self._quorums_of(groups)
+
+
+def _calls_of(jobs: Sequence[Job]) -> list[Call]:
+    return [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
 
 
 class _ScriptBatch(Batch):
@@ -80,22 +106,45 @@ class _ScriptBatch(Batch):
         super().__init__(coordinator.steps, coordinator.count_workspace, jobs, running)
         self._runner = runner
 
-    def _prepare(self) -> None:
-        calls = [call for job in self._jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
-        self._runner.catalog.resolve(calls)
-        self.expects_writes = any(map(_MAY_WRITE, calls))
+    def run(self) -> None:
+        """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
+        self._runner.catalog.resolve(
+            [call for call in _calls_of(self._jobs) if call.name not in _FUNCTION_CALLS]
+        )
+        super().run()
+
+    def _prepare(self, jobs: list[Job]) -> None:
+        self._runner.catalog.resolve(calls := _calls_of(jobs))
+        self.expects_writes |= any(map(_MAY_WRITE, calls))
+
+    def _favors_leader(self, *, is_contended: bool) -> bool:
+        return self._runner.costs.favor_leader(_calls_of(self._jobs), is_contended=is_contended)
+
+    def _to_send(self, job: Job) -> SentJob | None:
+        self._runner.audit.pending.pop(job.caller, None)
+        return to_send(job)
+
+    def _take_effect(self, effect: Effect) -> None:
+        caller = self._jobs[effect.position].caller
+        if effect.is_message:
+            caller.publish(effect.words)
+        else:
+            caller.executed(effect.words, effect.database)
 
     def _new_host(self, workspace: Workspace) -> ScriptHost:
         for job in self._jobs if self._runner.audit.pending else ():
             # Discard the audit entries of an earlier attempt, which had no effect.
             self._runner.audit.pending.pop(job.caller, None)
-        return ScriptHost(
-            self._runner.interpreters, self._runner.long_scripts, workspace, self._is_over_memory
-        )
+        runner = self._runner
+        host = ScriptHost(runner.interpreters, runner.long_scripts, workspace, self._is_over_memory)
+        host.script.must_be_short = bool(self._delegations())
+        if set(map(self._node.leader_of, workspace.reads.views)) != {self._node.node_id}:
+            host.costs = runner.costs
+        return host
 
-    def _conflict(self, conflict: ConflictError) -> None:
+    def _conflict(self, conflict: ConflictError, read: list[bytes]) -> None:
         self._runner.conflicts += 1
-        super()._conflict(conflict)
+        super()._conflict(conflict, read)
 
     def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
         for job, outcome in zip(jobs, outcomes, strict=True) if self._runner.audit.pending else ():

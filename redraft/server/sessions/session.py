@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
@@ -354,6 +354,7 @@ class Services:
         self.role_in_force = node.role, node.drains_writes
         self.pause = ClientPause(clients, self._update_restrictions)
         self.scripts = ScriptRunner(coordinator, self._update_restrictions, clients.audit)
+        coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = lambda: True
         """A function that returns whether search is loaded.
@@ -369,6 +370,10 @@ class Services:
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
         self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
+
+    def _count_receivers(self, channel: bytes, shard: bool) -> int:
+        here = self.channels.count_receivers(channel, shard=shard)
+        return here + self.peer_subscriptions.count_receivers(channel, shard=shard)
 
     @property
     def search(self) -> Search:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import IntEnum
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -122,6 +122,14 @@ NOBODY: Final = 0
 """The node id, used by no real node, of lock queue entries that only keep transactions off some slots."""
 
 
+class Session(Protocol):
+    """The replies that a group keeps for a node, by sequence number (`redraft.replica.sessions`)."""
+
+    replies: dict[int, list[bytes]]
+
+    def acknowledge(self, below: int) -> None: ...
+
+
 class GroupVotes:
     """The votes and locks of the cross-group transactions in one group, as replicated state."""
 
@@ -137,6 +145,7 @@ class GroupVotes:
         "locked",
         "new_votes",
         "releases",
+        "session_awaiting",
         "votes",
     )
 
@@ -160,6 +169,8 @@ class GroupVotes:
         """Maps each key with a shared lock to its number of holders minus one (see `shared_locks`)."""
         self.has_ended: Callable[[int, int], bool] = lambda _origin, _incarnation: False
         """Returns whether a (node, incarnation) is known to have exited, so that its steps must not run."""
+        self.session_awaiting: Callable[[int, int, int], Session | None] = lambda *_batch: None
+        """Returns the session of a (node, incarnation) that has not acknowledged a sequence number."""
         self._locked_keys: set[bytes] = set()
         self._locked_whole: set[int] = set()
 

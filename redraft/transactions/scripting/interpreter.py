@@ -68,6 +68,9 @@ class Host(Protocol):
     def is_allowed(self, words: list[bytes]) -> bytes:
         """Return a RESP 1 or 0 for whether the script's user may execute a command, or a RESP error."""
 
+    def may_block(self) -> None:
+        """Called before a pattern is matched that could take long."""
+
     def seed(self) -> int:
         """Return 32 random bits with which to seed the script's `math.random`."""
 
@@ -95,6 +98,7 @@ class Interpreter:
         self._memory_used: Callable[[], int] = lua.get_memory_used
         self._failure: BaseException | None = None
         self._is_spoilt = False
+        self.release()
         self._scripts: set[bytes] = set()
         self._libraries: set[bytes] = set()
         callbacks: dict[bytes, Callable[..., Any]] = {
@@ -106,6 +110,7 @@ class Interpreter:
             ),
             b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - the host changes per script
             b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - the callback changes per script
+            b"may_block": lambda: self._host.may_block() if self._host else None,
             b"abort": self._abort,
             b"source": _source,
             b"sha1hex": sha1hex,

@@ -240,7 +240,7 @@ class FakeNode:
         self.reservations = Reservations(*alone)
         self.change_feed = ChangeFeed(alone[0], {}, alone[1], self)
         self.saves = Saves(alone[0], lambda: True)
-        self.quorum_size = 2
+        self.quorum_size, self.gateways = 2, {}
         self.role, self.drains_writes = ClusterRole(), False
 
     def is_group_over_memory(self, _group: int) -> bool:
@@ -307,6 +307,9 @@ class FakeNode:
 
     def script_record(self, key: bytes) -> bytes | None:
         return stored_scripts.record_of(self.stored_scripts.keyspace, key)
+
+    def turn_in(self, *_work: object) -> None:
+        return None
 
     def leader_time(self, group: int) -> tuple[int, int] | None:
         if self.led_by.get(group) != self.node_id or group not in self.replicas:

@@ -19,10 +19,10 @@ from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.replica.request import Request, deliver
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.request_slots import slots_of_request
-from redraft.server.protocol.folded_transactions import split_requests
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.topology.cluster_map import Group
 from redraft.topology.slots import decode_ranges, owner_table, ranges_of
+from redraft.transactions.folded_transactions import split_requests
 from tests.support.server.fake_node import NOW_UNIX_MS, FakeNode
 from tests.support.server.harness import Site
 

@@ -7,6 +7,9 @@ local next, pairs, rawget, rawset, setmetatable, unpack = next, pairs, rawget, r
 
 local INDEX_MAX = 2 ^ 30 - 1 -- Lua 5.1 computes indexes in a C int, without checking for overflow.
 local PATTERN_REPEATS_MAX = 5000 -- Lua's pattern matcher recurses for each quantifier, without a limit.
+local QUICK_MATCH_STEPS = 1e8 -- These take less than an election timeout.
+local NUMBER_BYTES_MAX = 24
+local CACHED_PATTERN_BYTES = 4096
 
 local function copy(library)
   local copied = {}
@@ -66,22 +69,42 @@ globals.table = sandbox.read_only(tables)
 
 local strings = copy(string)
 
-local function check(pattern)
-  if type(pattern) == "string" and #pattern > PATTERN_REPEATS_MAX then
-    if select(2, string.gsub(pattern, "[?*+-]", "")) > PATTERN_REPEATS_MAX then error("pattern too complex") end
+-- Tell the host if a match could take long.  At worst, it tries every way to divide the text among the
+-- pattern's start, quantifiers, balanced pairs and back references.
+local function weigh(text, pattern, choices)
+  local steps, length = #pattern, type(text) == "string" and #text or NUMBER_BYTES_MAX
+  for count = 1, choices + 1 do
+    steps = steps * (length + count) / count
   end
+  if steps > QUICK_MATCH_STEPS then shared.may_block = shared.host.may_block() end
+end
+
+local choices_of, cached = {}, 0
+
+local function check(text, pattern, is_plain)
+  if type(pattern) ~= "string" then return pattern end
+  if shared.may_block and #pattern <= PATTERN_REPEATS_MAX then return pattern end
+  local choices = is_plain and 0 or choices_of[pattern]
+  if not choices then
+    local _, repeats = string.gsub(pattern, "[?*+-]", "")
+    if repeats > PATTERN_REPEATS_MAX then error("pattern too complex") end
+    choices = repeats + select(2, string.gsub(pattern, "%%[b1-9]", ""))
+    if cached > CACHED_PATTERN_BYTES then choices_of, cached = {}, 0 end
+    choices_of[pattern], cached = choices, cached + #pattern
+  end
+  weigh(text, pattern, choices)
   return pattern
 end
 
 function strings.find(text, pattern, start, is_plain)
-  return string.find(text, is_plain and pattern or check(pattern), start, is_plain)
+  return string.find(text, check(text, pattern, is_plain), start, is_plain)
 end
 
-function strings.match(text, pattern, start) return string.match(text, check(pattern), start) end
+function strings.match(text, pattern, start) return string.match(text, check(text, pattern), start) end
 
-function strings.gmatch(text, pattern) return string.gmatch(text, check(pattern)) end
+function strings.gmatch(text, pattern) return string.gmatch(text, check(text, pattern)) end
 
-function strings.gsub(text, pattern, with, count) return string.gsub(text, check(pattern), with, count) end
+function strings.gsub(text, pattern, with, count) return string.gsub(text, check(text, pattern), with, count) end
 
 strings.gfind = strings.gmatch
 globals.string = sandbox.read_only(strings)

@@ -6,7 +6,7 @@ local callbacks, redis_version, valkey_version, flag_names, library, copied_byte
 local clock, open_native = os.clock, library and package.loadlib(library, "luaopen_redraft")
 python, io, os, package, require = nil
 
--- The state shared by the sandbox's files.  `resp`, `is_seeded` and `json_settings` are reset for each script.
+-- The state shared by the sandbox's files.  `shared.run` resets what belongs to one script.
 local shared = {
   host = {}, clock = clock, flag_names = flag_names, words_max = words_max, callbacks = callbacks,
   redis_version = redis_version, valkey_version = valkey_version,
@@ -101,7 +101,7 @@ function shared.run(sha, name, reply_proto, own_keys, own_arguments)
   if name and not libraries[sha][name] then return "-ERR Function not found\r\n" end
   program, proto = name and libraries[sha][name].callback or scripts[sha], reply_proto
   keys, arguments = own_keys, own_arguments
-  shared.resp, shared.is_seeded, shared.json_settings = 2, false, false
+  shared.resp, shared.is_seeded, shared.json_settings, shared.may_block = 2, false, false, false
   if not name then globals.KEYS, globals.ARGV = keys, arguments end
   local ok, result = control.run(program, name and run_function or run_script)
   globals.KEYS, globals.ARGV, keys, arguments = nil, nil, nil, nil

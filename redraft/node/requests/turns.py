@@ -1,0 +1,81 @@
+"""Turns, which let a leader order a workspace's writes with plain writes, so that they never conflict.
+
+While a task waits for its turn, its groups propose nothing new.  The task resumes once they have applied
+their entries.  If it then sends its writes without waiting, and marks them with `Request.goes_first`, they
+begin the next entry.  The plain writes that have gathered meanwhile follow in the same entry.
+
+A turn holds nothing up while its keys are locked or reserved, because only further entries can free them.
+Turns affect only speed and fairness: the groups still check what the task has read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from redraft.node.requests.pending_work import GroupQueues, PendingWork
+from redraft.node.runtime.scheduler import Event, wait
+
+
+class Turn(Event[None]):
+    """A task's place in the `Turns` of several groups."""
+
+    __slots__ = ("are_keys_free", "groups", "is_gathered")
+
+    def __init__(
+        self, groups: Sequence[Turns], are_keys_free: Callable[[], bool], is_gathered: Callable[[], bool]
+    ) -> None:
+        """`is_gathered` returns False for the short time in which more clients are about to join the task."""
+        super().__init__()
+        self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the groups have gone on, because the task has waited for something else."""
+        return not self.groups[0].is_taken
+
+    def take(self, timeout_ms: float) -> None:
+        """Wait for the turn, but for at most `timeout_ms`."""
+        for group in self.groups:
+            group.waiting.append(self)
+            group.retry()
+        try:
+            wait(self, timeout_ms)
+        finally:
+            for group in self.groups:
+                group.waiting.remove(self)
+                group.retry()
+
+
+class Turns:
+    """The tasks that wait for a turn in a group that this node leads, in arrival order."""
+
+    __slots__ = ("_gateway", "_work", "is_taken", "waiting")
+
+    def __init__(self, gateway: GroupQueues, work: PendingWork) -> None:
+        self._gateway, self._work = gateway, work
+        self.waiting: list[Turn] = []
+        self.is_taken = False
+        """Whether a task has just had its turn, so that the waiting writes must be proposed at once."""
+
+    def retry(self) -> None:
+        """Make the next flush look at the group's turns and writes again."""
+        self._work.touch(self._gateway)
+
+    def grant(self) -> bool:
+        """Run the first task whose turn has come.  Return whether the group may propose entries."""
+        turn = next((each for each in self.waiting if each.are_keys_free()), None)
+        if turn is not None and all(group._is_drained for group in turn.groups):
+            if turn.is_gathered():
+                for group in turn.groups:
+                    group.is_taken = True
+                turn.notify()
+            else:
+                self._work.timers.start_soon(self.retry)
+        return turn is None or self.is_taken
+
+    @property
+    def _is_drained(self) -> bool:
+        replica = self._gateway.replica
+        if self.is_taken or replica is None or replica.proposed:
+            return False
+        return replica.applier.applied_index == replica.raft.commit_index

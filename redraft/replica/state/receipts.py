@@ -1,0 +1,73 @@
+"""Receipts, with which jobs that a node has delegated to a leader take effect at most once.
+
+The origin gives its jobs a sequence number in its session with a group (`redraft.replica.sessions`).  The
+write set that commits them carries a *receipt*: that number and the jobs' results.  It is applied only if the
+number is unused, and stores the results as the reply to that number.
+
+An origin that loses its route to the leader *recalls* the jobs, by sending a batch with the same number and a
+command that does nothing.  If the jobs were committed, that batch is a duplicate and gets their results.
+Otherwise it uses up the number, so that they never will be.
+
+In a transaction over several groups, the vote checks the number, and its reply is UNDECIDED until the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from redraft.accel.words import split_request
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes
+
+UNDECIDED: Final = [b"!undecided\r\n"]
+"""The replies to a recall that must be repeated, because the jobs' transaction has not ended."""
+
+RECEIPTS_AT: Final = 7
+"""The position of the receipts among the words of a write set."""
+_WITH_RECEIPTS: Final = b"*%d\r\n$7\r\nREDRAFT\r\n$8\r\nWRITESET\r\n" % (RECEIPTS_AT + 1)
+
+
+class Receipt(msgspec.Struct, array_like=True, gc=False):
+    """The header of an origin's request batch, and the reply that the batch gets."""
+
+    origin: int
+    incarnation: int
+    sequence: int
+    acknowledged_below: int
+    reply: bytes = b""
+
+
+decode: Final = msgspec.msgpack.Decoder(list[Receipt]).decode
+
+
+def in_branches(branches: Sequence[Branch]) -> Sequence[Receipt]:
+    """Return the receipts of a group's part of a transaction, which end its last request."""
+    if branches and (requests := branches[-1].requests) and requests[-1].startswith(_WITH_RECEIPTS):
+        return decode(split_request(requests[-1])[RECEIPTS_AT])
+    return ()
+
+
+def are_unused(votes: GroupVotes, receipts: Sequence[Receipt]) -> bool:
+    """Return whether the origins still wait for all these sequence numbers, and none has a reply."""
+    for each in receipts:
+        session = votes.session_awaiting(each.origin, each.incarnation, each.sequence)
+        if session is None or each.sequence in session.replies:
+            return False
+    return True
+
+
+def store(votes: GroupVotes, receipts: Sequence[Receipt], *, is_decided: bool) -> None:
+    """Use up the sequence numbers, either with their replies or until the transaction ends."""
+    for each in receipts:
+        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+            session.acknowledge(each.acknowledged_below)
+            session.replies[each.sequence] = [each.reply] if is_decided else UNDECIDED
+
+
+def release(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:
+    """Make the sequence numbers of an ending transaction unused again.  COMMIT then stores the replies."""
+    for each in receipts:
+        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+            session.replies.pop(each.sequence, None)

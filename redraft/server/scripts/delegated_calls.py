@@ -1,0 +1,153 @@
+"""Decides which scripts go to the leader, and carries their callers there (`transactions.delegation`).
+
+A batch goes if one of its scripts has written before, and it is cheap or its keys are contended.  Scripts
+that only read, and those whose CPU time matters more than a round trip, thus use the cores of all nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import Final
+
+from msgspec import Struct, msgpack
+
+from redraft.base.limits import SCRIPT_SLICE_MS
+from redraft.commands.acl.permissions import User
+from redraft.commands.reply import integer
+from redraft.server.protocol.selected_database import Databases
+from redraft.server.scripts.calls import Call, Job, ScriptedExec
+from redraft.topology.users import SelectorRecord, UserRecord
+from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
+from redraft.transactions.plan import ClientCommand
+
+CHEAP_BATCH_MS: Final = 2.0
+"""The most CPU time that a batch on uncontended keys may take from the leader."""
+PROGRAMS_MAX: Final = 4096
+CALLERS_MAX: Final = 256
+
+CountReceivers = Callable[[bytes, bool], int]
+"""A function that counts the cluster's subscribers, given a channel and whether it is a shard channel."""
+
+
+class ScriptCosts:
+    """The CPU time that each script or function took when it last wrote, or ran for long, on this node."""
+
+    def __init__(self) -> None:
+        self._ms: dict[int, float] = {}
+
+    def note(self, call: Call, duration_ms: float, *, has_written: bool) -> None:
+        name = hash(call.words[1])
+        if has_written or duration_ms > SCRIPT_SLICE_MS or name in self._ms:
+            if len(self._ms) >= PROGRAMS_MAX:
+                self._ms.clear()
+            self._ms[name] = duration_ms
+
+    def favor_leader(self, calls: Sequence[Call], *, is_contended: bool) -> bool:
+        """Return whether a batch with these calls should run at the leader."""
+        names = [hash(call.words[1]) for call in calls if not call.failure]
+        known = [self._ms[name] for name in names if name in self._ms]
+        if not known:
+            return False
+        return max(known) <= SCRIPT_SLICE_MS if is_contended else sum(known) <= CHEAP_BATCH_MS
+
+
+class _SentCaller(Struct, array_like=True, frozen=True):
+    selectors: tuple[SelectorRecord, ...]
+    databases: int
+    no_touch: bool
+    is_observed: bool
+
+
+@lru_cache(maxsize=CALLERS_MAX)
+def encode_caller(user: User, databases: int, no_touch: bool, is_observed: bool) -> bytes:
+    """Describe a client for the delegate, without its user's passwords."""
+    return msgpack.encode(_SentCaller(user.record.selectors, databases, no_touch, is_observed))
+
+
+@lru_cache(maxsize=CALLERS_MAX)
+def _decode_caller(encoded: bytes) -> tuple[_SentCaller, User]:
+    sent = msgpack.decode(encoded, type=_SentCaller)
+    return sent, User(UserRecord(b"", selectors=sent.selectors))
+
+
+def to_send(job: Job) -> SentJob | None:
+    """Describe a job for the delegate, or return None if only this node can run it."""
+    caller = job.caller.encode()
+    if not caller:
+        return None
+    if isinstance(job, Call):
+        return None if job.failure else SentJob([(job.request, job.proto, job.database)], caller=caller)
+    if any(call.failure for call in job.calls):
+        return None
+    commands = [
+        (each.request, each.proto, each.database if isinstance(each, Call) else NO_SCRIPT)
+        for each in job.commands
+    ]
+    return SentJob(commands, job.watched, caller=caller)
+
+
+def received_jobs(delegation: Delegation, count_receivers: CountReceivers) -> list[Job]:
+    """Rebuild the jobs that another node has described with `to_send`."""
+    jobs: list[Job] = []
+    for position, sent in enumerate(delegation.order.jobs):
+        caller = _RemoteCaller(sent.caller, delegation, position, count_receivers)
+        commands = [
+            ClientCommand(request, proto) if database == NO_SCRIPT else Call(caller, request, proto, database)
+            for request, proto, database in sent.commands
+        ]
+        if len(commands) == 1 and isinstance(commands[0], Call) and not sent.watched:
+            jobs.append(commands[0])
+        else:
+            jobs.append(ScriptedExec(caller, commands, sent.watched))
+        jobs[-1].delegation = delegation
+    return jobs
+
+
+class _RemoteCaller:
+    """The `Caller` for another node's client.  It declines whatever needs that client's connection."""
+
+    is_on_cluster_port = is_read_only = False
+    author = 0
+
+    def __init__(
+        self, encoded: bytes, delegation: Delegation, position: int, count_receivers: CountReceivers
+    ) -> None:
+        self._delegation, self._position, self._count_receivers = delegation, position, count_receivers
+        self._sent, self._user = sent, user = _decode_caller(encoded)
+        self.permits = None if user.may_do_everything else user.permits
+        self.no_touch, self.is_observed = sent.no_touch, sent.is_observed
+        self.is_checked = sent.no_touch or sent.is_observed
+
+    @property
+    def may_debug(self) -> bool:
+        raise DeclinedError
+
+    @property
+    def databases(self) -> Databases:
+        return Databases(self._sent.databases)
+
+    def encode(self) -> bytes:
+        return b""
+
+    def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
+        if self._user.may_do_everything or self._user.check(words) is None:
+            return None
+        if record:
+            raise DeclinedError
+        return b"NOPERM"
+
+    def execute_local(self, words: list[bytes], _proto: int, /) -> bytes:
+        name = words[0].lower()
+        if not name.endswith(b"publish"):
+            raise DeclinedError
+        return integer(self._count_receivers(words[1], name == b"spublish"))
+
+    def executed(self, words: list[bytes], database: int, /) -> None:
+        self._delegation.effects.append(Effect(self._position, words, database, is_message=False))
+
+    def audit(self, _words: list[bytes], _database: int, _reply: bytes, /) -> bool:
+        raise DeclinedError
+
+    def publish(self, words: list[bytes]) -> None:
+        self._delegation.effects.append(Effect(self._position, words, 0, is_message=True))

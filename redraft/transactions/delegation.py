@@ -1,0 +1,176 @@
+"""Sends jobs to the leader of their keys, which runs them in one batch with those of all other nodes.
+
+The client's node is the *origin*.  It picks one of the jobs' groups as their *home*, and that group's leader
+is the *delegate*.  These rules keep the promises of a job that runs at its origin:
+
+1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the home's log,
+   and so either gets their results or knows that they will never run (`redraft.replica.state.receipts`).
+2. The delegate commits a delegation at most once, and the home takes part in that commit.  The commit may
+   have only the first jobs.  The origin then sends the others again, which keeps a connection's order.
+3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
+   a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
+   reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
+4. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec import Struct, msgpack
+
+from redraft.accel.words import slots_of_keys
+from redraft.commands.blocking.reserved_keys import encode_priority
+from redraft.commands.reply import OK, bulk
+from redraft.commands.semantics import RELEASE_0_5
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.questions import Answer, Question
+from redraft.node.runtime.scheduler import Event
+from redraft.node.transport.node_messages import Delegate, ForwardStatus
+from redraft.replica.state.receipts import UNDECIDED, Receipt
+from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
+from redraft.transactions.transaction import WatchedKey
+
+NO_SCRIPT: Final = -1
+_RECALL: Final = encode_priority(0)
+"""A command that does nothing and replies OK."""
+
+
+class DeclinedError(Exception):
+    """The current job can't run in a batch that has delegated jobs."""
+
+
+class SentJob(Struct, array_like=True, gc=False):
+    """A script call or a transaction on its way to the delegate."""
+
+    commands: list[tuple[bytes, int, int]]
+    """Each command's request, its RESP version, and the database in which a script begins, or NO_SCRIPT."""
+    watched: Sequence[WatchedKey] = ()
+    is_blocked_try: bool = False
+    caller: bytes = b""
+    """What scripts must know about the client (`redraft.server.scripts.delegated_calls`)."""
+
+    @property
+    def size(self) -> int:
+        size = len(self.caller)
+        for each in (*self.commands, *self.watched):
+            size += len(each[0])
+        return size
+
+
+class Order(Struct, array_like=True, gc=False):
+    """The jobs of a `Delegate` message."""
+
+    jobs: list[SentJob]
+    home_slot: int
+    contended: list[bytes]
+    has_priority: bool
+
+
+class Effect(Struct, array_like=True, gc=False):
+    """A command of the job at `position`, for the origin to publish or else to show to MONITOR."""
+
+    position: int
+    words: list[bytes]
+    database: int
+    is_message: bool
+
+
+class Results(Struct, array_like=True, gc=False):
+    """The outcomes of an order's first jobs.  The other jobs have not run, and never will."""
+
+    outcomes: Sequence[Executed | Refused | Failed | WatchedKeyChanged] = ()
+    effects: Sequence[Effect] = ()
+
+
+_decode_order: Final = msgpack.Decoder(Order).decode
+_decode_results: Final = msgpack.Decoder(Results).decode
+
+
+# ---- at the origin ----
+
+
+def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:
+    """Return a slot of the jobs' home, or None unless another node leads it and should take the jobs.
+
+    The home is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
+    hop pays only if one node leads all groups.
+    """
+    if node.semantics < RELEASE_0_5 or node.role.is_standby or node.drains_writes:
+        return None
+    slots = slots_of_keys(contended or keys)
+    by_group = dict(zip(map(node.group_of_slot.__getitem__, slots), slots, strict=True))
+    home = min(by_group)
+    if not (home and home in node.gateways and node.gateways[home].can_delegate()):
+        return None
+    if contended or len(by_group) == 1:
+        return by_group[home]
+    return by_group[home] if len(set(map(node.leader_of, by_group))) == 1 else None
+
+
+def send(node: NodeApi, order: Order) -> Event[Answer]:
+    """Send jobs to the leader of their home, which `home_slot_of` has just returned."""
+    group, answered = node.group_of_slot[order.home_slot], Event[Answer]()
+    recall = Question(group, _RECALL, answered.set, write=True, uses_reserve=True)
+    node.gateways[group].writes.delegate(msgpack.encode(order), recall)
+    return answered
+
+
+def results_in(answer: Answer, order: Order) -> Results:
+    """Decode the answer to an order.  If even the recall has timed out, that is every job's outcome."""
+    if not answer.is_done:
+        return Results([Failed(answer.reply)] * len(order.jobs))
+    return Results() if answer.reply == OK else _decode_results(answer.bulk)
+
+
+# ---- at the delegate ----
+
+
+class Delegation:
+    """An order that this node has received, and answers once."""
+
+    def __init__(self, node: NodeApi, origin: int, home: int, message: Delegate) -> None:
+        self._node = node
+        self._writes = node.gateways[home].writes
+        self._link_id = node.questions.link_id(origin)
+        self.home, self.size = home, len(message.order)
+        self.order = _decode_order(message.order)
+        self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
+        self.effects: list[Effect] = []
+        """What the jobs have published or shown in the current attempt."""
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether this node still leads the home, and the origin has neither left nor recalled the jobs."""
+        node, receipt = self._node, self.receipt
+        replica = node.replicas.get(self.home)
+        if (
+            replica is None
+            or not replica.can_propose
+            or node.group_of_slot[self.order.home_slot] != self.home
+            or node.questions.link_id(receipt.origin) != self._link_id
+        ):
+            return False
+        session = replica.applier.sessions.awaiting(receipt.origin, receipt.incarnation, receipt.sequence)
+        return session is not None and session.replies.get(receipt.sequence) in (None, UNDECIDED)
+
+    def sign(self, outcomes: Sequence[Outcome]) -> None:
+        """Put the outcomes of the first jobs into the receipt, before they are committed."""
+        self.receipt.reply = bulk(msgpack.encode(Results(outcomes, self.effects)))
+
+    def confirm(self) -> None:
+        """Tell the origin that the jobs in the receipt are committed."""
+        self._reply([self.receipt.reply])
+
+    def decline(self) -> None:
+        """Tell the origin that none of its jobs will run here."""
+        self._reply([OK])
+
+    def ask_for_recall(self) -> None:
+        """Tell the origin that only the home's log can show whether its jobs have run."""
+        self._reply(UNDECIDED)
+
+    def _reply(self, replies: list[bytes]) -> None:
+        receipt = self.receipt
+        self._writes.reply(receipt.origin, receipt.incarnation, receipt.sequence, ForwardStatus.DONE, replies)
