@@ -1,4 +1,4 @@
-"""One measurement: redis-benchmark, valkey-benchmark or wrk against one port of 127.0.0.1, always bounded.
+"""One measurement: redis-benchmark, valkey-benchmark or wrk against our own servers, always bounded.
 
 All are single-threaded here, count only whole answers, and a run in which anything was answered
 with an error is no measurement: it raises.
@@ -11,6 +11,7 @@ import io
 import json
 import subprocess
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -61,6 +62,15 @@ class Rate:
     """Of all server processes for one request; 0: not measured."""
 
 
+@dataclass(frozen=True)
+class Route:
+    """The server that a client connects to, and the words that start the client in its zone."""
+
+    port: int
+    host: str = HOST
+    launcher: tuple[str, ...] = ()
+
+
 def keyspace(size: int) -> int:
     """How many keys are loaded and asked for, by value size: as many as memory on three nodes allows."""
     return 100_000 if size <= 1_024 else 10_000
@@ -103,13 +113,31 @@ def redis_load(port: int, case: Case, requests: int) -> Rate:
     raise LoadError(f"redis-benchmark said nothing of {case}: {said}")
 
 
-def timed_load(port: int, options: Sequence[str], words: Sequence[str], seconds: int) -> Rate:
+def timed_load(to: Route | int, options: Sequence[str], words: Sequence[str], seconds: int) -> Rate:
     """Run valkey-benchmark 9 once with any commands, separated by `;`.  The rate counts each command."""
-    command = ["valkey-benchmark", "-h", HOST, "-p", str(port), "--duration", str(seconds), *options, "--csv"]
-    said = _run([*command, "--", *words], seconds + GRACE_S)
+    route = to if isinstance(to, Route) else Route(to)
+    command = [*route.launcher, "valkey-benchmark", "-h", route.host, "-p", str(route.port)]
+    said = _run([*command, "--duration", str(seconds), *options, "--csv", "--", *words], seconds + GRACE_S)
     # The first column repeats the commands without escaping their quotes.
     rps, _mean, _least, p50_ms, _p95, p99_ms, _most = map(float, said.rstrip('"\n').split('","')[-7:])
     return Rate(rps, p50_ms, p99_ms, round(rps * seconds))
+
+
+def divided_load(
+    routes: Sequence[Route], clients: int, options: Sequence[str], words: Sequence[str], seconds: int
+) -> Rate:
+    """Run `timed_load` with clients dealt out to the routes.  The latencies are those of the slowest."""
+
+    def load(number: int) -> Rate:
+        share = len(range(number, clients, len(routes)))
+        return timed_load(routes[number], [*options, "-c", str(share)], words, seconds)
+
+    with ThreadPoolExecutor(len(routes)) as pool:
+        rates = list(pool.map(load, range(min(clients, len(routes)))))
+    rps = sum(rate.rps for rate in rates)
+    return Rate(
+        rps, max(each.p50_ms for each in rates), max(each.p99_ms for each in rates), round(rps * seconds)
+    )
 
 
 def cluster_load(

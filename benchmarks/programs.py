@@ -1,7 +1,7 @@
 """`python -m benchmarks.programs`: jobs per second of six real programs, beside a durable Valkey.
 
-Each program (`benchmarks/jobs/`) has one producer and one worker with its default settings, and jobs that do
-nothing.  The producer adds one job at a time, and stays at most WINDOW jobs ahead of the worker.
+Each program (`benchmarks/jobs/`) has an instance in every zone: a producer and a worker with their default
+settings.  Jobs do nothing.  Producers add one at a time, and together stay at most WINDOW jobs ahead.
 
 Needs valkey-server, `pip install '.[benchmarks]'`, and for BullMQ `npm install --prefix tests/programs/node`.
 """
@@ -12,8 +12,9 @@ import os
 import select
 import signal
 import sys
+import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,13 +22,25 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.load import GRACE_S, LoadError, Rate
-from benchmarks.paired import PEER, Contender, Plan, chosen, plan_options, report, run_rounds, side_by_side
+from benchmarks.load import GRACE_S, LoadError, Rate, Route
+from benchmarks.paired import (
+    PEER,
+    Contender,
+    Plan,
+    chosen,
+    open_zones,
+    plan_options,
+    report,
+    run_rounds,
+    side_by_side,
+    zone_options,
+)
 from benchmarks.results import Results
 from tests.support.cluster.harness import ROOT
 from tests.support.cluster.processes import Process
 
 WINDOW: Final = 100
+POLL_S: Final = 0.1
 
 
 @dataclass(frozen=True)
@@ -37,23 +50,39 @@ class Program:
     name: str
     producer: str
     worker: str
+    key: str = ""
+    """The key that all instances use most.  `benchmarks.placement` looks for its leader."""
+    can_wait: bool = False
+    """Whether the program can send WAITAOF on the connections that it writes to."""
 
     def __str__(self) -> str:
         return self.name
 
 
 PROGRAMS: Final = (
-    Program("BullMQ", "node benchmarks/jobs/bullmq.js produce", "node benchmarks/jobs/bullmq.js work"),
+    Program(
+        "BullMQ",
+        "node benchmarks/jobs/bullmq.js produce",
+        "node benchmarks/jobs/bullmq.js work",
+        "bull:jobs:wait",
+    ),
     Program(
         "Celery",
         "python -m benchmarks.jobs.with_celery",
-        "python -m celery -A benchmarks.jobs.with_celery worker --pool solo",
+        "python -m celery -A benchmarks.jobs.with_celery worker --pool solo --hostname worker{instance}",
+        "celery",
     ),
-    Program("RQ", "python -m benchmarks.jobs.with_rq produce", "python -m benchmarks.jobs.with_rq work"),
+    Program(
+        "RQ",
+        "python -m benchmarks.jobs.with_rq produce",
+        "python -m benchmarks.jobs.with_rq work",
+        "rq:queue:default",
+    ),
     Program(
         "Dramatiq",
         "python -m benchmarks.jobs.with_dramatiq",
         "python -m dramatiq benchmarks.jobs.with_dramatiq --processes 1",
+        "dramatiq:default",
     ),
     Program(
         "taskiq",
@@ -69,53 +98,114 @@ PROGRAMS: Final = (
 
 
 class Running:
-    """A program on one system.  A byte in the pipe `orders` asks for a job; one in `done` reports it."""
+    """A program's instances on one system, each with two pipes.
 
-    def __init__(self, processes: list[Process], orders: int, done: int) -> None:
+    A byte in `orders` asks the producer for a job.  The worker reports a job in `done`, with the digit of
+    the instance that added it.
+    """
+
+    def __init__(self, processes: list[Process], orders: list[int], done: list[int]) -> None:
         self._processes, self._orders, self._done = processes, orders, done
+        self._pending = [0] * len(orders)
+        self._window = WINDOW // len(orders)
+        self._last_job_s = 0.0
+
+    def warm_up(self) -> None:
+        """Order jobs until every producer and every worker has had one."""
+        self._order(1)
+        self.drain()
+        idle, give_up_s = set(range(len(self._done))), time.perf_counter() + GRACE_S
+        while idle:
+            if time.perf_counter() > give_up_s:
+                raise self._failure(f"the workers {sorted(idle)} did no job")
+            self._order(self._window)
+            idle -= {worker for _, worker in self._collect(POLL_S)}
+
+    def count_jobs(self, seconds: float) -> tuple[list[int], list[int]]:
+        """Order jobs for so long.  Of those that ended, return how many each instance added and did."""
+        added, done = [0] * len(self._orders), [0] * len(self._done)
+        end_s = time.perf_counter() + seconds
+        while (left_s := end_s - time.perf_counter()) > 0:
+            self._order(self._window)
+            for producer, worker in self._collect(min(left_s, POLL_S)):
+                added[producer] += 1
+                done[worker] += 1
+        return added, done
+
+    def drain(self) -> int:
+        """Wait for the jobs that were ordered, and return their number."""
+        count = sum(self._pending)
+        while max(self._pending) > 0:
+            self._collect(POLL_S)
+        return count
 
     def measure(self, seconds: int) -> Rate:
         """Order jobs for so long, and wait for the last of them."""
         start = time.perf_counter()
-        ordered, finished = os.write(self._orders, bytes(WINDOW)), 0
-        while finished < ordered:
-            count = self._wait_for_jobs()
-            finished += count
-            if time.perf_counter() - start < seconds:
-                ordered += os.write(self._orders, bytes(count))
+        finished = sum(self.count_jobs(seconds)[1]) + self.drain()
         return Rate(finished / (time.perf_counter() - start), 0.0, 0.0, finished)
 
-    def _wait_for_jobs(self) -> int:
-        for _ in range(round(GRACE_S)):
-            if select.select([self._done], [], [], 1)[0]:
-                return len(os.read(self._done, WINDOW))
-            for process in self._processes:
-                process.check()
+    def _order(self, window: int) -> None:
+        for producer, pending in enumerate(self._pending):
+            if pending < window:
+                self._pending[producer] += os.write(self._orders[producer], bytes(window - pending))
+                self._last_job_s = time.perf_counter()
+
+    def _collect(self, timeout_s: float) -> list[tuple[int, int]]:
+        """Return the producer and the worker of each job that has ended."""
+        ready = select.select(self._done, [], [], timeout_s)[0]
+        jobs = [
+            (int(digit), self._done.index(pipe)) for pipe in ready for digit in os.read(pipe, WINDOW).decode()
+        ]
+        for producer, _ in jobs:
+            self._pending[producer] -= 1
+            self._last_job_s = time.perf_counter()
+        if not jobs:
+            self.check()
+            if time.perf_counter() - self._last_job_s > GRACE_S:
+                raise self._failure("no job was done")
+        return jobs
+
+    def check(self) -> None:
+        """Raise `DiedError` if a producer or a worker has exited."""
+        for process in self._processes:
+            process.check()
+
+    def _failure(self, what: str) -> LoadError:
         logs = "".join(f"\n{process.name}:\n{process.tail()}" for process in self._processes)
-        raise LoadError(f"no job was done in {GRACE_S:g} s{logs}")
+        return LoadError(f"{what} in {GRACE_S:g} s{logs}")
 
 
 @contextmanager
-def running(program: Program, system: Contender) -> Iterator[Running]:
-    """Start a program, and let it do its first jobs."""
-    directory = system.directory / program.name
-    directory.mkdir()
-    environment = os.environ | {
-        "JOBS_PORT": str(system.port(0)),
-        "JOBS_PIPES": str(directory),
-        "NODE_PATH": str(ROOT / "tests/programs/node/node_modules"),
-    }
+def running(program: Program, system: Contender, routes: Sequence[Route]) -> Iterator[Running]:
+    """Start an instance of a program for each route, and let them do their first jobs."""
+    processes, orders, done = [], [], []
     with ExitStack() as stack:
-        orders, done = (stack.enter_context(_pipe(directory / name)) for name in ("orders", "done"))
-        processes = []
-        for role, line in (("worker", program.worker), ("producer", program.producer)):
-            command = [sys.executable if word == "python" else word for word in line.split()]
-            processes.append(Process(f"{program}'s {role}", command, directory / role, environment))
-            processes[-1].start()
-            stack.callback(_kill_with_children, processes[-1])
+        for instance, route in enumerate(routes):
+            directory = Path(tempfile.mkdtemp(dir=system.directory))
+            orders.append(stack.enter_context(_pipe(directory / "orders")))
+            done.append(stack.enter_context(_pipe(directory / "done")))
+            environment = os.environ | {
+                "REDIS_URL": f"redis://{route.host}:{route.port}",
+                "JOBS_INSTANCE": str(instance),
+                "JOBS_PIPES": str(directory),
+                "JOBS_AFTER_WRITES": system.after_writes,
+                "NODE_PATH": str(ROOT / "tests/programs/node/node_modules"),
+            }
+            for role, line in (("worker", program.worker), ("producer", program.producer)):
+                if words := line.format(instance=instance).split():
+                    command = [
+                        *route.launcher,
+                        *(sys.executable if word == "python" else word for word in words),
+                    ]
+                    name = f"{program}'s {role} {instance}"
+                    processes.append(Process(name, command, directory / role, environment))
+                    processes[-1].start()
+                    stack.callback(_kill_with_children, processes[-1])
         started = Running(processes, orders, done)
-        started.measure(0)
+        started.warm_up()
         yield started
+        started.check()
 
 
 @contextmanager
@@ -137,16 +227,22 @@ def _kill_with_children(process: Process) -> None:
 
 @click.command(context_settings={"default_map": {"seconds": 2}})
 @plan_options
-def main(**options: Any) -> None:
-    """Real job queues, as ratios to a durable Valkey; loads only 127.0.0.1."""
+@zone_options
+def main(loopback: bool, rtt_ms: float, sync_ms: float, **options: Any) -> None:
+    """Real job queues, as ratios to a durable Valkey; loads only its own servers."""
     plan, results = Plan(**options), Results(PEER)
     programs = chosen(plan, PROGRAMS)
-    with side_by_side(plan) as systems:
+    with open_zones(loopback, rtt_ms, sync_ms) as zones, side_by_side(plan, zones=zones) as systems:
         for program in programs:
             with ExitStack() as stack:
-                loads = {each.name: stack.enter_context(running(program, each)).measure for each in systems}
+                loads = {}
+                for system in systems:
+                    started = stack.enter_context(running(program, system, system.routes()))
+                    started.drain()
+                    loads[system.name] = started.measure
                 run_rounds(plan, results, program, loads)
-    report(plan, results)
+    report(plan, results, zones)
+    click.echo("A Valkey with synced replicas is not measured, because these programs cannot send WAITAOF.")
 
 
 if __name__ == "__main__":

@@ -7,26 +7,29 @@ values of 64 B to 100,000 keys that exist, and each waits for its replies.
 from __future__ import annotations
 
 import shlex
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
 import click
 
-from benchmarks.load import Rate, timed_load
+from benchmarks.load import Rate, divided_load
 from benchmarks.paired import (
+    LOOPBACK,
     PEER,
     Contender,
     Plan,
     Valkey,
     chosen,
+    open_zones,
     plan_options,
     report,
     run_rounds,
     side_by_side,
+    zone_options,
 )
 from benchmarks.results import Results
-from tests.support.cluster.harness import connect
 
 KEYS: Final = 100_000
 KEY: Final = "k:__rand_int__"
@@ -41,7 +44,6 @@ ENQUEUE: Final = (
     "local id=redis.call('incr',KEYS[1]) redis.call('hset','job:'..id,'data',cjson.encode({n=id})) "
     "redis.call('lpush',KEYS[2],id) redis.call('ltrim',KEYS[2],0,999) return id"
 )
-WAIT_FOR_MAJORITY: Final = "WAITAOF 1 1 0"
 
 
 @dataclass(frozen=True)
@@ -53,15 +55,16 @@ class Workload:
     options: str = ""
     pipeline: int = 1
     writes: bool = True
+    clients: int = 50
 
     def __str__(self) -> str:
         return self.name
 
 
 EVERYDAY: Final = (
-    Workload("SET, one client", SET, "-c 1"),
-    Workload("GET, one client", GET, "-c 1", writes=False),
-    Workload("MULTI of two keys, one client", f"MULTI ; {SET} ; INCR o:__rand_int__ ; EXEC", "-c 1"),
+    Workload("SET, one client", SET, clients=1),
+    Workload("GET, one client", GET, clients=1, writes=False),
+    Workload("MULTI of two keys, one client", f"MULTI ; {SET} ; INCR o:__rand_int__ ; EXEC", clients=1),
     Workload("SET", SET),
     Workload("GET", GET, writes=False),
     Workload("SET, pipelines of 16", SET, pipeline=16),
@@ -72,7 +75,7 @@ EVERYDAY: Final = (
     Workload("GET by a restricted user", GET, USER, writes=False),
     Workload("GET by TLS", GET, "--tls --insecure", writes=False),
     Workload("SET by TLS, restricted user", SET, f"--tls --insecure {USER}"),
-    Workload("GET, a connection each", GET, "-k 0 -c 10", writes=False),
+    Workload("GET, a connection each", GET, "-k 0", clients=10, writes=False),
     Workload("MGET of 10", "MGET" + f" {KEY}" * 10, writes=False),
     Workload("MSET of 10", "MSET" + f" {KEY} __data__" * 10),
     Workload(
@@ -93,7 +96,7 @@ MORE: Final = (
     Workload(
         "reliable queue, 8 workers",
         "LPUSH pending __data__ ; BRPOPLPUSH pending working 1 ; LREM working 1 __data__",
-        "-c 8",
+        clients=8,
     ),
     Workload(
         "transfers between 10 accounts", "MULTI ; DECR a:__rand_int__ ; INCR a:__rand_int__ ; EXEC", "-r 10"
@@ -104,7 +107,7 @@ MORE: Final = (
         "HSET s:__rand_1st__ seen __rand_int__ data __data__ ; "
         "EXPIRE s:__rand_1st__ 600 ; HGETALL s:__rand_1st__",
     ),
-    Workload("lock and unlock", "SET m:__rand_1st__ owner NX PX 30000 ; DEL m:__rand_1st__", "-c 10"),
+    Workload("lock and unlock", "SET m:__rand_1st__ owner NX PX 30000 ; DEL m:__rand_1st__", clients=10),
     Workload(
         "sliding window",
         "MULTI ; ZREMRANGEBYSCORE w:__rand_1st__ 0 __rand_int__ ; "
@@ -126,20 +129,18 @@ MORE: Final = (
 def measure(system: Contender, workload: Workload, seconds: int) -> Rate:
     """Run a workload once.  If Valkey has replicas, an uncounted WAITAOF follows the writes."""
     options = ["-d", "64", "-r", str(KEYS), *workload.options.split()]
-    port = system.tls_port if "--tls" in options else system.port(0)
-    if not (isinstance(system, Valkey) and system.nodes > 1 and workload.writes):
-        return timed_load(
-            port, [*options, "-P", str(workload.pipeline)], shlex.split(workload.commands), seconds
-        )
-    words = shlex.split(" ; ".join([workload.commands] * workload.pipeline + [WAIT_FOR_MAJORITY]))
-    rate, commands = timed_load(port, options, words, seconds), words.count(";")
+    load = partial(divided_load, system.routes(tls="--tls" in options), workload.clients)
+    if not (system.after_writes and workload.writes):
+        return load([*options, "-P", str(workload.pipeline)], shlex.split(workload.commands), seconds)
+    words = shlex.split(" ; ".join([workload.commands] * workload.pipeline + [system.after_writes]))
+    rate, commands = load(options, words, seconds), words.count(";")
     return replace(rate, rps=rate.rps * commands / (commands + 1))
 
 
 def prepare(system: Contender) -> None:
     """Create the restricted user, and the keys of databases 0 and 1."""
     for database in (0, 1):
-        with connect(system.port(0), db=database) as client:
+        with system.client(db=database) as client:
             client.execute_command("ACL", "SETUSER", *USER_RULES.split())
             for first in range(0, KEYS, 1000):
                 pipeline = client.pipeline(transaction=False)
@@ -150,19 +151,30 @@ def prepare(system: Contender) -> None:
 
 @click.command()
 @plan_options
+@zone_options
 @click.option("--more", is_flag=True, help="Nine other workloads instead.")
-@click.option("--replicas", is_flag=True, help="Also Valkey with two durable replicas, and WAITAOF.")
-def main(more: bool, replicas: bool, **options: Any) -> None:
-    """Everyday workloads, as ratios to a durable Valkey; loads only 127.0.0.1."""
+@click.option(
+    "--replicas/--no-replicas",
+    default=None,
+    help="Also Valkey with two durable replicas, and WAITAOF.  This is the default in zones.",
+)
+def main(
+    more: bool, replicas: bool | None, loopback: bool, rtt_ms: float, sync_ms: float, **options: Any
+) -> None:
+    """Everyday workloads, as ratios to a durable Valkey; loads only its own servers."""
     plan, results = Plan(**options), Results(PEER)
     workloads = chosen(plan, MORE if more else EVERYDAY)
-    with side_by_side(plan, *([Valkey(plan.parent, replicas=2)] if replicas else [])) as systems:
+    with open_zones(loopback, rtt_ms, sync_ms) as zones, ExitStack() as stack:
+        if replicas is None:
+            replicas = zones is not LOOPBACK
+        peers = [Valkey(plan.parent, zones, replicas=2)] if replicas else []
+        systems = stack.enter_context(side_by_side(plan, *peers, zones=zones))
         for system in systems:
             prepare(system)
         for workload in workloads:
             loads = {system.name: partial(measure, system, workload) for system in systems}
             run_rounds(plan, results, workload, loads)
-    report(plan, results)
+    report(plan, results, zones)
 
 
 if __name__ == "__main__":

@@ -5,24 +5,26 @@ import sys
 
 from channels_redis.core import RedisChannelLayer
 
-from benchmarks.jobs.pipes import PAYLOAD, URL, done, orders
+from benchmarks.jobs.pipes import INSTANCE, PAYLOAD, URL, done, orders
 
+# Each instance has its own group, so that a message is still one job.
+ROOM, JOINED = (f"{name}{INSTANCE or ''}" for name in ("room", "joined"))
 # A full channel drops messages.
 layer = RedisChannelLayer(hosts=[{"address": URL, "socket_timeout": None}], capacity=1000)
 
 
 async def work() -> None:
     channel = await layer.new_channel()
-    await layer.group_add("room", channel)
-    await layer.send("joined", {"type": "joined"})
+    await layer.group_add(ROOM, channel)
+    await layer.send(JOINED, {"type": "joined"})
     while True:
         done((await layer.receive(channel))["payload"])
 
 
 async def produce() -> None:
-    await layer.receive("joined")
+    await layer.receive(JOINED)
     for _ in orders():
-        await layer.group_send("room", {"type": "job", "payload": PAYLOAD})
+        await layer.group_send(ROOM, {"type": "job", "payload": PAYLOAD})
 
 
 asyncio.run(work() if sys.argv[1] == "work" else produce())

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.first_write import first_write
-from benchmarks.load import WRITTEN_BYTES_MAX, Case, Rate, redis_requests
+from benchmarks.load import WRITTEN_BYTES_MAX, Case, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
 from tests.support.cluster.harness import ROOT
@@ -73,7 +73,7 @@ def test_benchmarks_pair_each_round_in_a_random_order() -> None:
 def test_benchmarks_workloads_measure_every_system(directory: Path) -> None:
     """`python -m benchmarks.workloads`, as short as it goes."""
     out = directory / "workloads.json"
-    flags = ["--rounds", "1", "--only", "SET by TLS", "--groups", "1", "--replicas"]
+    flags = ["--rounds", "1", "--only", "SET by TLS", "--groups", "1", "--replicas", "--loopback"]
     command = [sys.executable, "-m", "benchmarks.workloads", *flags, "--json", out, "--dir", directory]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -81,6 +81,30 @@ def test_benchmarks_workloads_measure_every_system(directory: Path) -> None:
     assert list(ratios) == ["Valkey", "redraft", "--groups 1", "Valkey, 2 replicas"]
     assert ratios["Valkey"] == 1
     assert min(ratios.values()) > 0
+
+
+def test_benchmarks_divide_clients_among_zones(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Rates add up, the slowest zone gives the latency, and a lone client is in the first zone."""
+    monkeypatch.setattr(
+        "benchmarks.load.timed_load", lambda to, options, *_: Rate(int(options[-1]), to.port, to.port, 0)
+    )
+    routes = [Route(1), Route(3), Route(2)]
+    assert divided_load(routes, 50, [], [], 1) == Rate(50, 3, 3, 50)
+    assert divided_load(routes, 1, [], [], 1) == Rate(1, 1, 1, 1)
+
+
+@pytest.mark.campaign
+def test_benchmarks_placement_has_work_and_delays_in_every_zone(directory: Path) -> None:
+    """Without root, it says that it uses loopback."""
+    out = directory / "placement.json"
+    flags = ["limiter", "--rtt-ms", "20", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.placement", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    rows = json.loads(out.read_text())["results"]
+    assert [(row["clients_at"], len(row["done"])) for row in rows] == [("own node", 3), ("leader", 3)]
+    # Each of the 24 clients needs at least a round trip for a write.
+    assert "uses loopback" in ended.stderr or all(row["rps"] < 24 / 0.020 for row in rows)
 
 
 @pytest.mark.campaign

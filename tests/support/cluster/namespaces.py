@@ -1,4 +1,4 @@
-"""Network namespaces for drills, and a slow link between them.  The host's own network is never touched.
+"""Network namespaces and a slow link between them.  The host's own network is never touched.
 
 They need `unshare`, `nsenter` and `ip`, and root or user namespaces.
 """
@@ -55,6 +55,20 @@ def namespace(link: str, bridge: str, host: str) -> Iterator[tuple[str, ...]]:
         yield launcher
 
 
+def divert(bridges: Mapping[str, str]) -> int:
+    """Route packets between bridges into the TUN device `slow`.  Writing them back to it delivers them."""
+    device = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"slow", IFF_TUN | IFF_NO_PI))
+    Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+    for setting in Path("/proc/sys/net/ipv4/conf").glob("*/rp_filter"):
+        setting.write_text("0")
+    ip("link set slow up")
+    for bridge, network in bridges.items():
+        ip(f"route add {network} dev slow table 1")
+        ip(f"rule add iif {bridge} lookup 1")
+    return device
+
+
 class SlowLink:
     """Delays each IP packet that is routed from one bridge to another, and drops it while `is_broken`.
 
@@ -65,15 +79,7 @@ class SlowLink:
     def __init__(self, bridges: Mapping[str, str], delay_s: float) -> None:
         self.is_broken = False
         self._delay_s = delay_s
-        self._device = os.open("/dev/net/tun", os.O_RDWR)
-        fcntl.ioctl(self._device, TUNSETIFF, struct.pack("16sH22x", b"slow", IFF_TUN | IFF_NO_PI))
-        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-        for setting in Path("/proc/sys/net/ipv4/conf").glob("*/rp_filter"):
-            setting.write_text("0")
-        ip("link set slow up")
-        for bridge, network in bridges.items():
-            ip(f"route add {network} dev slow table 1")
-            ip(f"rule add iif {bridge} lookup 1")
+        self._device = divert(bridges)
         threading.Thread(target=self._relay, daemon=True).start()
 
     def _relay(self) -> None:
