@@ -33,11 +33,12 @@ Done = Callable[[int], None]
 class RunningBatch(Generic[_Item]):
     """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
-    __slots__ = ("_clients", "_queue")
+    __slots__ = ("_clients", "_queue", "undeclared")
 
     def __init__(self, queue: _Queue[_Item]) -> None:
         self._queue = queue
         self._clients = 0
+        self.undeclared = queue.undeclared
 
     def take_waiting(self) -> list[_Item]:
         """Move the commands that are waiting in the queue into this batch, and return them."""
@@ -72,6 +73,8 @@ class _Queue(Generic[_Item]):
         self.running: RunningBatch[_Item] | None = None
         self.size = self.clients = 0
         self.items: list[_Item] = []
+        self.undeclared: list[bytes] = []
+        """Contended keys that the last batch used without naming them, as the next one probably will."""
         self.delay = BatchDelay(window, self._start_if_due)
         self.started_ms = window.now_ms()
 

@@ -1,12 +1,13 @@
 """Remembers the keys on which this node's transactions and scripts have conflicted with other clients.
 
 Work on such keys goes to their leader (`redraft.transactions.delegation`), where it takes turns with plain
-writes.  That ends the conflicts, so a key counts as contended for as long as it stays in use.
+writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a minute.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -14,6 +15,7 @@ from redraft.node.runtime.scheduler import Scheduler
 
 PERIOD_MS: Final = 500.0
 """A key is forgotten after it has been unused for one or two of these periods."""
+PERIODS_MAX: Final = 120
 KEYS_MAX: Final = 4096
 KEY_BYTES_MAX: Final = 1024
 
@@ -31,7 +33,7 @@ class ContendedKeys:
         self._keys.update(added)
         self._used.update(added)
         if was_empty and added:
-            self._scheduler.call_later(self._end_period, PERIOD_MS)
+            self._scheduler.call_later(partial(self._end_period, 1), PERIOD_MS)
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, and count them as used."""
@@ -41,7 +43,9 @@ class ContendedKeys:
         self._used |= found
         return sorted(found)
 
-    def _end_period(self) -> None:
+    def _end_period(self, number: int) -> None:
         self._keys, self._used = self._used, set()
+        if number == PERIODS_MAX:
+            self._keys.clear()
         if self._keys:
-            self._scheduler.call_later(self._end_period, PERIOD_MS)
+            self._scheduler.call_later(partial(self._end_period, number + 1), PERIOD_MS)

@@ -251,10 +251,16 @@ class Coordinator:
             commands = [ClientCommand(request, proto) for request, proto, _database in sent.commands]
             job = Transaction(self.node, self.start, commands, _in_receipt, sent.watched, order.has_priority)
             job.delegation = delegation
-            if sent.is_blocked_try and not order.has_priority:  # It must not wait for others' elements.
-                job.is_wanted = partial(self.node.reservations.is_released, job.keys)
+            if sent.is_blocked_try:
+                until_ms = self.node.now_ms() + self.node.latches.patience_ms()
+                job.is_wanted = partial(self._wants_try, delegation, job.keys, until_ms)
             jobs.append(job)
         self._queue_on_workspace(jobs, 0, delegation.size)
+
+    def _wants_try(self, delegation: Delegation, keys: list[bytes], until_ms: float) -> bool:
+        """Return whether to run the try of a peer's blocked client, which may leave if the try waits long."""
+        may_take = delegation.order.has_priority or self.node.reservations.is_released(keys)
+        return may_take and self.node.now_ms() <= until_ms and delegation.is_wanted
 
     # ---- batches ----
 

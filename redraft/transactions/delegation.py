@@ -3,10 +3,10 @@
 The client's node is the *origin*.  It picks one of the jobs' groups as their *home*, and that group's leader
 is the *delegate*.  These rules keep the promises of a job that runs at its origin:
 
-1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the home's log,
-   and so either gets their results or knows that they will never run (`redraft.replica.state.receipts`).
-2. The delegate commits a delegation at most once, and the home takes part in that commit.  The commit may
-   have only the first jobs.  The origin then sends the others again, which keeps a connection's order.
+1. A *parcel* of jobs is sent once.  If the route to the leader changes, the origin recalls it through the
+   home's log, and so gets its results or knows that it will never run (`redraft.replica.state.receipts`).
+2. The delegate commits a parcel at most once, and the home takes part in that commit.  The commit may
+   have only the first jobs.  The origin then sends the others anew, which keeps a connection's order.
 3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
    reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
@@ -91,15 +91,22 @@ _decode_results: Final = msgpack.Decoder(Results).decode
 # ---- at the origin ----
 
 
+def is_possible(node: NodeApi) -> bool:
+    """Return whether this node may delegate jobs at all."""
+    if node.change_feed.is_listening and len(node.groups) > 1:
+        return False  # A delegate answers before COMMIT, but cache invalidations must precede a reply.
+    return node.semantics >= RELEASE_0_5 and not (node.role.is_standby or node.drains_writes)
+
+
 def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:
     """Return a slot of the jobs' home, or None unless another node leads it and should take the jobs.
 
     The home is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
     hop pays only if one node leads all groups.
     """
-    if node.semantics < RELEASE_0_5 or node.role.is_standby or node.drains_writes:
+    if not (is_possible(node) and (keys or contended or len(node.groups) == 1)):
         return None
-    slots = slots_of_keys(contended or keys)
+    slots = slots_of_keys(contended or keys) or [0]
     by_group = dict(zip(map(node.group_of_slot.__getitem__, slots), slots, strict=True))
     home = min(by_group)
     if not (home and home in node.gateways and node.gateways[home].can_delegate()):

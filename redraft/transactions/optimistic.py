@@ -26,7 +26,6 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import accumulate, chain
-from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
@@ -68,8 +67,8 @@ log = logging.getLogger("redraft.transactions")
 
 _KEYS: Final = attrgetter("keys")
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
-_NO_KEYS: Final = [b""]
-"""The key that stands for those of scripts that declare none."""
+UNDECLARED_MAX: Final = 64
+"""The most keys that one conflict marks as contended although no job has declared them."""
 
 CountWorkspace = Callable[[Workspace], None]
 """A callback that adds a committed workspace to the node's statistics."""
@@ -151,10 +150,8 @@ class Batch:
         if self._stays or self._jobs[0].delegation is not None:
             return None
         keys = _keys_of(self._jobs)
-        contended = self._steps.contended.among(keys or _NO_KEYS)
-        if not (keys or contended or len(self._node.groups) == 1):
-            return None
-        slot = delegation.home_slot_of(self._node, keys or _NO_KEYS, contended)
+        contended = self._steps.contended.among(keys or self._running.undeclared)
+        slot = delegation.home_slot_of(self._node, keys, contended)
         if slot is None or not self._favors_leader(is_contended=bool(contended)):
             return None
         order, size = Order([], slot, contended, self.has_priority), 0
@@ -169,10 +166,8 @@ class Batch:
         """Have the leader run as many of the leading jobs as it can.  Return False if it has run none."""
         if (order := self._order()) is None:
             return False
-        node = self._node
-        answered = delegation.send(node, order)
-        if node.gateways[node.group_of_slot[order.home_slot]].writes.round.spacing_ms < inf:
-            self._running(0)
+        answered = delegation.send(self._node, order)
+        self._running(0)  # The leader forms the batches, and may in turn have sent jobs to this queue.
         results = delegation.results_in(answered.result(), order)
         for effect in results.effects:
             self._take_effect(effect)
@@ -186,9 +181,9 @@ class Batch:
         `read` has the keys that the last attempt wanted.  Jobs that arrive during the wait join the batch,
         which lets a queue's workers share each round of replication.
         """
-        node, keys = self._node, _keys_of(self._jobs) + read
-        contended = self._steps.contended.among(keys or _NO_KEYS) if self.expects_writes else ()
-        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys or list(contended))))
+        node, keys = self._node, _keys_of(self._jobs) + (read or self._running.undeclared)
+        contended = self._steps.contended.among(keys) if self.expects_writes else ()
+        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
         is_latched = len(groups) > 1 or bool(node.latches.by_key and node.latches.holder(keys))
         if is_latched:
             self._latch.acquire(keys)
@@ -197,17 +192,20 @@ class Batch:
             return False
         if turn is not None:
             self._retries.optimistic_tries = TURN_TRIES
+            self._latch.delays_peers, turn.give_way = is_latched, self._latch.release
             turn.take(node.latches.patience_ms())
         else:
             self._latch.take(keys)
             self._latch.settle(groups, node.has_leader)
         if self._is_open and (late := self._running.take_waiting()):
             self._jobs += late
-            if is_latched:
-                self._latch.take(_keys_of(late))
+            keys = keys + _keys_of(late)
             self._prepare(late)
             if turn is not None and turn.is_over:
                 turn.take(node.latches.patience_ms())
+        if is_latched:
+            self._latch.take(keys)
+            self._latch.delays_peers = turn is not None
         return turn is not None
 
     # ---- attempts ----
@@ -279,7 +277,10 @@ class Batch:
 
     def _conflict(self, conflict: ConflictError, read: list[bytes]) -> None:
         """Answer the jobs that won't be retried after a conflict, and wait until the next attempt is due."""
-        node, retries, keys = self._node, self._retries, _keys_of(self._jobs) or _NO_KEYS
+        node, retries, keys = self._node, self._retries, _keys_of(self._jobs)
+        if self.expects_writes and (undeclared := sorted(set(read).difference(keys))):
+            self._steps.contended.add(undeclared[:UNDECLARED_MAX])
+            self._running.undeclared[:] = self._steps.contended.among(undeclared)
         if self.expects_writes and not self._steps.contended.among(keys):
             self._steps.contended.add(keys)
             retries.optimistic_tries += not retries.conflicts
@@ -322,7 +323,7 @@ class Batch:
         return self._commit(attempt, workspace, outcomes)
 
     def _set_aside(self, position: int, failure: Exception) -> None:
-        """Remove a job that has failed.  A local job that needs much time or all keys loses its guests."""
+        """Remove a job that has failed, or other nodes' jobs if a local one needs much time or all keys."""
         if (own := self._jobs[position].delegation) is not None:
             self._hand_back([own], Delegation.decline)
         elif isinstance(failure, AbortError):
@@ -355,6 +356,8 @@ class Batch:
             self._answer(0, [outcome_of_error(failure.reply)] * len(by_origin[None]))
             return True
         self._decided = attempt.decided
+        if undeclared := self._running.undeclared:
+            undeclared[:] = filter(set(workspace.reads.wanted).__contains__, undeclared)
         self._hand_back(delegations, Delegation.confirm)
         self._count(workspace)
         for action in workspace.deferred:

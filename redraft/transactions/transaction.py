@@ -191,7 +191,7 @@ class Transaction(Retries):
         self.has_fallback = False
         """Whether the transaction stands for a divided write, which runs instead if it is refused."""
         self.stays_divided = False
-        """Whether this is such a divided write."""
+        """Whether this write was refused on a workspace, and must not be tried there again."""
         self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()

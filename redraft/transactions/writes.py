@@ -27,13 +27,13 @@ from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
+from redraft.transactions import delegation
 from redraft.transactions.batches import Done, RunningBatch
 from redraft.transactions.commit import Commit, Replies, Steps
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
@@ -129,7 +129,7 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     keys = chain.from_iterable(map(_KEYS, write.branches.values()))
     if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
         return False
-    if not (plan.proto and plan.names <= _SHORT and steps.node.semantics >= RELEASE_0_5):
+    if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):
         return False
     if write.waits_for_locks:
         steps.contended.add(keys)

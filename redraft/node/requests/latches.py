@@ -3,7 +3,7 @@
 A transaction over several groups latches its keys on this node before it reads or locks them.  Other local
 requests on a latched key wait here, which costs neither a round trip nor a log entry:
 
-    writes              until COMMIT is sent, and then follow it in the same entry, also if they are a peer's
+    writes              until COMMIT is sent, and then follow it in the same entry, as do peers' during a turn
     reads               until COMMIT is answered
     other transactions  until COMMIT is answered, in arrival order, so the keys are unlocked in between
 
@@ -29,7 +29,6 @@ from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.runtime.scheduler import Event, Scheduler, wait
 from redraft.node.runtime.timers import Timers
 from redraft.replica.request import Request
-from redraft.replica.state.group_transactions import MARK
 
 LATCHED_MS_MAX: Final = 40.0
 """How long a transaction may hold up other local requests on its keys.
@@ -119,13 +118,12 @@ class Latches:
 
     def after_commit(self, batch: bytes, resume: Callable[[], None]) -> bool:
         """Delay a peer's batch like a local write.  Return False if it needn't wait."""
-        if not self.by_key or MARK in batch:
+        if not self.by_key or _INTERNAL in batch:  # The parts of uploads and migrations must stay in order.
             return False
         latch = self.holder(batch[:SEARCHED_BYTES_MAX].split(b"\r\n"))
-        if latch is None:
+        if latch is None or not latch.delays_peers:
             return False
-        self.send_commits(with_write=True)
-        if latch.is_ending or not latch.keys:
+        if latch.is_ending:
             resume()
         else:
             latch.batches.append(resume)
@@ -169,6 +167,7 @@ class Latch(Event[None]):
         "_scheduler",
         "_timer",
         "batches",
+        "delays_peers",
         "is_ending",
         "is_uncontended",
         "keys",
@@ -181,6 +180,8 @@ class Latch(Event[None]):
         self._scheduler = scheduler
         self.keys: set[bytes] = set()
         self.requests: list[Request] = []
+        self.delays_peers = False
+        """Whether peers' writes wait too, which is safe if the transaction needs nothing from those peers."""
         self.batches: list[Callable[[], None]] = []
         """The callbacks that resume the waiting batches of peers."""
         self.is_ending = False
@@ -250,7 +251,7 @@ class Latch(Event[None]):
         if not self._timer:
             return
         self._scheduler.cancel_timer(self._timer)
-        self._timer = 0
+        self._timer, self.delays_peers = 0, False
         deque(map(self._latches.by_key.pop, self.keys), maxlen=0)
         self.keys.clear()
         requests, self.requests = self.requests, []

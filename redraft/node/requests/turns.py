@@ -1,4 +1,4 @@
-"""Turns, which let a leader order a workspace's writes with plain writes, so that they never conflict.
+"""Turns, which let a leader order a workspace's writes with plain writes, so that they don't conflict.
 
 While a task waits for its turn, its groups propose nothing new.  The task resumes once they have applied
 their entries.  If it then sends its writes without waiting, and marks them with `Request.goes_first`, they
@@ -19,7 +19,7 @@ from redraft.node.runtime.scheduler import Event, wait
 class Turn(Event[None]):
     """A task's place in the `Turns` of several groups."""
 
-    __slots__ = ("are_keys_free", "groups", "is_gathered")
+    __slots__ = ("are_keys_free", "give_way", "groups", "is_gathered", "was_free")
 
     def __init__(
         self, groups: Sequence[Turns], are_keys_free: Callable[[], bool], is_gathered: Callable[[], bool]
@@ -27,6 +27,18 @@ class Turn(Event[None]):
         """`is_gathered` returns False for the short time in which more clients are about to join the task."""
         super().__init__()
         self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
+        self.was_free = True
+        self.give_way: Callable[[], None] = lambda: None
+        """Called when the keys turn out to be locked or reserved, to let their holder's requests pass."""
+
+    def is_ready(self) -> bool:
+        """Return whether the keys are free, and let all groups go on if that has just ended."""
+        was_free, self.was_free = self.was_free, self.are_keys_free()
+        if was_free and not self.was_free:
+            self.give_way()
+            for group in self.groups:
+                group.retry()
+        return self.was_free
 
     @property
     def is_over(self) -> bool:
@@ -63,7 +75,7 @@ class Turns:
 
     def grant(self) -> bool:
         """Run the first task whose turn has come.  Return whether the group may propose entries."""
-        turn = next((each for each in self.waiting if each.are_keys_free()), None)
+        turn = next(filter(Turn.is_ready, self.waiting.copy()), None)
         if turn is not None and all(group._is_drained for group in turn.groups):
             if turn.is_gathered():
                 for group in turn.groups:

@@ -105,6 +105,8 @@ class WritePath:
     def _end_turn(self, replica: Replica) -> None:
         """Put the writes of the task that has had its turn ahead of all others."""
         self.turns.is_taken, proposals = False, self.proposals
+        if self._node.context.drains_writes:
+            proposals.fence()
         for request in [each for each in proposals.pending if each.goes_first]:
             if self._node.health.has_room(2 * len(request.data)) and proposals.withdraw(request):
                 batch = proposals.batch_of([request], self._node.context.request_clock.now_ms())
@@ -281,7 +283,8 @@ class WritePath:
         if replica is None or not replica.can_propose or epoch != context.role.epoch:
             self.reply(peer, *batch_identity(message.batch)[1:], ForwardStatus.NOT_LEADER, [])
             return
-        if self.proposals.pending and self._node.health.has_room(2 * self.proposals.pending_bytes):
+        may_batch = self.proposals.pending and not (self.turns.is_taken or context.drains_writes)
+        if may_batch and self._node.health.has_room(2 * self.proposals.pending_bytes):
             batch = self.proposals.next_batch(context.request_clock.now_ms())
             batch.sends += 1
             replica.enqueue(batch.data)

@@ -317,6 +317,7 @@ def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], exe
         return vote.reply
     _end(ctx, transaction_id)  # Unlock before executing, because SCAN and SORT check for locks themselves.
     reply = _execute_branches(ctx, runs_of(vote.branches, left_out), vote, execute)
+    receipts.close(transactions, receipts.in_branches(vote.branches))
     committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
     transactions.set(transaction_id, committed)
     transactions.commits += 1

@@ -19,6 +19,8 @@ from typing import Final
 import msgspec
 
 from redraft.accel.words import split_request
+from redraft.base.resp import error
+from redraft.commands.errors import NO_QUORUM
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes
 
 UNDECIDED: Final = [b"!undecided\r\n"]
@@ -71,3 +73,10 @@ def release(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:
     for each in receipts:
         if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
             session.replies.pop(each.sequence, None)
+
+
+def close(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:
+    """Keep committed jobs from running again, even if an operator has skipped their write set here."""
+    for each in receipts:
+        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+            session.replies.setdefault(each.sequence, [error(NO_QUORUM)])

@@ -73,8 +73,10 @@ class _Caller:
 
     def encode(self) -> bytes:
         connection = self._connection
+        if self.is_read_only or self.is_on_cluster_port:
+            return b""
         # A tracked key must be known here before its invalidation arrives.
-        if connection.tracking is not None or connection.port is not connection.front.client_port:
+        if connection.tracking is not None:
             return b""
         databases, is_observed = connection.clients.config.databases, bool(connection.front.monitors)
         return encode_caller(self._user, databases, self.no_touch, is_observed)

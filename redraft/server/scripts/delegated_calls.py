@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from itertools import count
 from typing import Final
 
 from msgspec import Struct, msgpack
@@ -23,6 +24,8 @@ from redraft.transactions.plan import ClientCommand
 
 CHEAP_BATCH_MS: Final = 2.0
 """The most CPU time that a batch on uncontended keys may take from the leader."""
+MEASURED_EVERY: Final = 256
+"""One in this many batches on uncontended keys stays at its node, which measures its scripts again."""
 PROGRAMS_MAX: Final = 4096
 CALLERS_MAX: Final = 256
 
@@ -35,6 +38,7 @@ class ScriptCosts:
 
     def __init__(self) -> None:
         self._ms: dict[int, float] = {}
+        self._batches = count(1)
 
     def note(self, call: Call, duration_ms: float, *, has_written: bool) -> None:
         name = hash(call.words[1])
@@ -49,7 +53,9 @@ class ScriptCosts:
         known = [self._ms[name] for name in names if name in self._ms]
         if not known:
             return False
-        return max(known) <= SCRIPT_SLICE_MS if is_contended else sum(known) <= CHEAP_BATCH_MS
+        if is_contended:
+            return max(known) <= SCRIPT_SLICE_MS
+        return sum(known) <= CHEAP_BATCH_MS and next(self._batches) % MEASURED_EVERY != 0
 
 
 class _SentCaller(Struct, array_like=True, frozen=True):

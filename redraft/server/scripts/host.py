@@ -345,7 +345,8 @@ class RunningScript:
         self.call = call
         self._since_ms = now_ms
         self._validate_ms: float = SCRIPT_SLICE_MS
-        self.is_long = self._is_slow = False
+        self._is_slow = False
+        self.is_long = False
         """Whether the call was ever registered in `LongScripts`, in which case `end` must be called."""
 
     @property

@@ -7,7 +7,7 @@ local next, pairs, rawget, rawset, setmetatable, unpack = next, pairs, rawget, r
 
 local INDEX_MAX = 2 ^ 30 - 1 -- Lua 5.1 computes indexes in a C int, without checking for overflow.
 local PATTERN_REPEATS_MAX = 5000 -- Lua's pattern matcher recurses for each quantifier, without a limit.
-local QUICK_MATCH_STEPS = 1e8 -- These take less than an election timeout.
+local QUICK_MATCH_STEPS = 2e8 -- These take less than a second.
 local NUMBER_BYTES_MAX = 24
 local CACHED_PATTERN_BYTES = 4096
 
@@ -73,10 +73,16 @@ local strings = copy(string)
 -- pattern's start, quantifiers, balanced pairs and back references.
 local function weigh(text, pattern, choices)
   local steps, length = #pattern, type(text) == "string" and #text or NUMBER_BYTES_MAX
-  for count = 1, choices + 1 do
+  for count = 1, choices do
     steps = steps * (length + count) / count
   end
   if steps > QUICK_MATCH_STEPS then shared.may_block = shared.host.may_block() end
+end
+
+local function count_choices(pattern)
+  local _, scans = string.gsub(pattern, "%%[b1-9]", "")
+  local bare = string.gsub(string.gsub(pattern, "%%.", "x"), "%[[^][]+%]", "x")
+  return scans + select(2, string.gsub(bare, "[?*+-]", "")) + (string.sub(pattern, 1, 1) == "^" and 0 or 1)
 end
 
 local choices_of, cached = {}, 0
@@ -84,11 +90,10 @@ local choices_of, cached = {}, 0
 local function check(text, pattern, is_plain)
   if type(pattern) ~= "string" then return pattern end
   if shared.may_block and #pattern <= PATTERN_REPEATS_MAX then return pattern end
-  local choices = is_plain and 0 or choices_of[pattern]
+  local choices = is_plain and 1 or choices_of[pattern]
   if not choices then
-    local _, repeats = string.gsub(pattern, "[?*+-]", "")
-    if repeats > PATTERN_REPEATS_MAX then error("pattern too complex") end
-    choices = repeats + select(2, string.gsub(pattern, "%%[b1-9]", ""))
+    if select(2, string.gsub(pattern, "[?*+-]", "")) > PATTERN_REPEATS_MAX then error("pattern too complex") end
+    choices = count_choices(pattern)
     if cached > CACHED_PATTERN_BYTES then choices_of, cached = {}, 0 end
     choices_of[pattern], cached = choices, cached + #pattern
   end
