@@ -23,14 +23,15 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import OK
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.questions import send_all
+from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit, Steps
+from redraft.transactions.commit import Branches, Commit, Steps
 from redraft.transactions.delegation import Delegation
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.step_results import Result, result_of
 from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
 
@@ -118,7 +119,7 @@ class Attempt:
             if commit.may_answer_early:
                 self.decided = commit
             else:
-                _check(reply for replies in commit.commit().values() for reply in replies)
+                _check(Answer(reply) for replies in commit.commit().values() for reply in replies)
 
     def _store(
         self,
@@ -137,14 +138,14 @@ class Attempt:
             requests[group] = encode_write_set(
                 view.index, checked[group], own, events, latest_ms, expired_fields=expired, signed=signed
             )
-        replies = send_all(
+        answers = send_all(
             self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_turn
         )
         if requests:
             self.on_sent()
         if self._latch.keys:
             self._latch.end()
-        _check(replies.result().values())
+        _check(answers.result().values())
 
 
 def _confirm(reads: ReadSet) -> None:
@@ -154,11 +155,11 @@ def _confirm(reads: ReadSet) -> None:
         raise UnconfirmedError from None
 
 
-def _check(replies: Iterable[bytes]) -> None:
-    for reply in replies:
-        if reply.startswith(b"-") and not reply.startswith(NOT_UPGRADED):
-            raise AbortError(reply)
-        if reply != OK:
+def _check(answers: Iterable[Answer]) -> None:
+    for answer in answers:
+        if answer.has_error() and result_of(answer) is not Result.NOT_UPGRADED:
+            raise AbortError(answer.reply)
+        if answer.reply != OK:
             raise ConflictError
 
 

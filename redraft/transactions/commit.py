@@ -34,11 +34,9 @@ from redraft.commands.errors import (
     KEYS_KEPT_LOCKED,
     NO_LEADER,
     NO_QUORUM,
-    REPLIES_TOO_LARGE,
     SLOT_UNSERVED,
     locked_for_group,
 )
-from redraft.commands.reply import REFUSED
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
@@ -48,18 +46,12 @@ from redraft.replica import local_reads
 from redraft.replica.proposals import FENCED, MISCONF
 from redraft.replica.state.group_transactions import (
     ALL,
-    CHANGED,
     LOCKED,
     NAME,
-    NO,
-    RESERVED,
     SOME,
-    UNMET,
     WRITES,
-    YES,
     decode_replies,
     encode_branches,
-    is_yes,
     left_out_by,
 )
 from redraft.replica.state.prediction import is_worth_predicting
@@ -69,10 +61,17 @@ from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
 from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.step_results import (
+    LOST,
+    NOT_FORWARDED,
+    Result,
+    StepAnswer,
+    decode_steps,
+    groups_with,
+    other_than,
+)
 from redraft.transactions.transaction import LockedError, ReservedError, Retries
 
-NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
-"""The error that means a group executed a step, but the reply was too large to forward."""
 FORGET_MS: Final = 100.0
 """The interval at which a coordinator tells groups to forget its finished transactions."""
 VOTE_APPLIED_MS_MAX: Final = 1.0
@@ -81,10 +80,7 @@ VOTE_APPLIED_MS_MAX: Final = 1.0
 A leader sends the coordinator its commit index together with the vote, so the wait is normally short.
 """
 _ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
-NOT_UPGRADED: Final = b"-ERR unknown subcommand"
-"""The error from a group whose leader doesn't know yet that all nodes support cross-group transactions."""
-_LOST: Final = (b"-TIMEOUT", NOT_FORWARDED)
-"""The error prefixes that mean a step's reply was lost, although the group may have executed the step."""
+_WORTH_WAITING: Final = (Result.REFUSED, Result.NOT_UPGRADED)
 
 Branches = Mapping[int, Sequence[Branch]]
 """Maps each group to its parts of a transaction, with one branch per client."""
@@ -140,15 +136,15 @@ class Steps:
     def send_all(
         self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False, goes_first: bool = False
     ) -> Round:
-        """Send each group its step in parallel, and return a `Round` that collects the replies."""
-        replies = Round(steps)
+        """Send each group its step in parallel, and return a `Round` that collects the answers."""
+        answers = Round(steps)
         for group, words in steps.items():
-            self.send(group, words, partial(replies.take, group), has_priority, goes_first)
-        return replies
+            self.send(group, words, partial(answers.take, group), has_priority, goes_first)
+        return answers
 
-    def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
-        """Send one step to all of `groups`, wait, and return each group's reply."""
-        return self.send_all(dict.fromkeys(groups, words)).result()
+    def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, StepAnswer]:
+        """Send one step to all of `groups`, wait, and return each group's answer."""
+        return decode_steps(self.send_all(dict.fromkeys(groups, words)).result())
 
     def forget(self, groups: Iterable[int], *transactions: bytes) -> None:
         """Queue FORGET for finished transactions whose votes no node will ask for again."""
@@ -201,15 +197,14 @@ class Commit:
         self._begin(branches, in_order=True)
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
-        replies = self._ask_in_order(
+        answers = self._ask_in_order(
             {group: [b"LOCK", self._word, encode_branches(own)] for group, own in branches.items()}
         )
-        refused = {group: reply for group, reply in replies.items() if not reply.startswith(b"$")}
-        if refused:
-            self._leased += [group for group, reply in refused.items() if reply.startswith((NO, *_LOST))]
+        if refused := other_than(answers, Result.REPLIES):
+            self._leased += groups_with(refused, Result.NO, *LOST)
             self.release()
             self._raise(refused)
-        return {group: decode_replies(reply) for group, reply in replies.items()}
+        return {group: decode_replies(answer.reply) for group, answer in answers.items()}
 
     def unlock(self) -> None:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
@@ -218,9 +213,8 @@ class Commit:
             self.vote({})
             self.commit()
             return
-        replies = self._steps.ask_all(self._leased, b"UNLOCK", self._word)
-        self._leased = [group for group, reply in replies.items() if reply != YES]
-        refused = {group: replies[group] for group in self._leased}
+        refused = other_than(self._steps.ask_all(self._leased, b"UNLOCK", self._word), Result.YES)
+        self._leased = list(refused)
         self.release()
         if refused:
             self._raise(refused)
@@ -288,9 +282,9 @@ class Commit:
         votes = self._ask_in_order(steps) if in_order else self._ask(steps)
         if self._keeper is not None:
             self._keeper.cancel()
-        if not all(map(is_yes, votes.values())):
+        if other_than(votes, Result.YES):
             self._settle(votes)
-        self._left_out = left_out_by(votes.values())
+        self._left_out = left_out_by([vote.reply for vote in votes.values()])
         self._latch.is_uncontended = self.may_answer_early and not (
             self.goes_first
             or self._node.change_feed.is_recording
@@ -298,25 +292,25 @@ class Commit:
         )
         return set(map(int, self._left_out))
 
-    def _settle(self, votes: dict[int, bytes]) -> None:
+    def _settle(self, votes: dict[int, StepAnswer]) -> None:
         """Ask groups for votes whose replies were lost.  Abort and raise unless all votes turn out yes."""
         was_lost = False
         while True:
-            refused = {group: vote for group, vote in votes.items() if not is_yes(vote)}
-            lost = [group for group, vote in refused.items() if vote.startswith(_LOST)]
+            refused = other_than(votes, Result.YES)
+            lost = groups_with(refused, *LOST)
             if len(lost) < len(refused) or len(votes) < len(self._branches):
                 self._end_aborted(votes.keys() - refused.keys() | set(lost))
-                if NO in refused.values() and not (lost or was_lost):  # No PREPARE is still in flight.
+                if groups_with(refused, Result.NO) and not (lost or was_lost):  # No PREPARE is in flight.
                     self._steps.forget(self._branches, self._word)
-                self._raise({group: refused[group] for group in refused.keys() - lost} or refused)
+                self._raise(other_than(refused, *LOST) or refused)
             if not lost:
                 return
             self._wait_for_groups(pauses=was_lost)
             was_lost = True
             answers = self._steps.ask_all(lost, b"ASK", self._word)
-            votes |= {group: answer for group, answer in answers.items() if is_yes(answer)}
+            votes |= {group: answer for group, answer in answers.items() if answer.result is Result.YES}
             # REFUSED means that the group no longer exists, so it holds no yes vote.
-            if not {NO, REFUSED}.isdisjoint(answers.values()):
+            if groups_with(answers, Result.NO, Result.REFUSED):
                 self._end_aborted(votes)
                 # The outcome is unknown: recovery may have committed and forgotten the transaction meanwhile.
                 raise AbortError(error(NO_QUORUM))
@@ -373,20 +367,20 @@ class Commit:
     def commit(self) -> Replies:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
         step = (b"COMMIT", self._word, *self._left_out)
-        answers = self._steps.send_all(dict.fromkeys(self._branches, step))
+        sent = self._steps.send_all(dict.fromkeys(self._branches, step))
         self._latch.end()
-        replies = answers.result()
+        answers = decode_steps(sent.result())
         self._latch.release()
-        while lost := [
-            group for group, each in replies.items() if each[:1] == b"-" and each != NOT_FORWARDED
-        ]:
+        while pending := groups_with(answers, Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED):
             self._wait_for_groups(pauses=True)
-            replies |= self._steps.ask_all(lost, *step)
+            answers |= self._steps.ask_all(pending, *step)
         self._steps.forget(self._branches, self._word)
         self._steps.active.remove(self._id)
-        if not all([reply.startswith(b"$") for reply in replies.values()]):  # noqa: C419 - faster
-            raise AbortError(NOT_FORWARDED if NOT_FORWARDED in replies.values() else error(NO_QUORUM))
-        return {group: decode_replies(reply) for group, reply in replies.items()}
+        if other_than(answers, Result.REPLIES):
+            raise AbortError(
+                NOT_FORWARDED if groups_with(answers, Result.NOT_FORWARDED) else error(NO_QUORUM)
+            )
+        return {group: decode_replies(answer.reply) for group, answer in answers.items()}
 
     def _wait_for_groups(self, *, pauses: bool) -> None:
         """Optionally pause before resending a step.  After the request timeout, raise AbortError instead.
@@ -417,8 +411,8 @@ class Commit:
         if len(branches) > 1 and any(own[0].whole_slots for own in branches.values()):
             # Check every quorum with a read before locking all keys, because a leader doesn't notice
             # immediately that it has lost its quorum.
-            replies = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
-            if failed := {group: each for group, each in replies.items() if each[:1] != b"$"}:
+            answers = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
+            if failed := other_than(decode_steps(answers), Result.REPLIES):
                 self._raise(failed)
         self._steps.active.add(self._id)
 
@@ -437,26 +431,26 @@ class Commit:
                 return error(locked_for_group(stalled_by))
         return None
 
-    def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
-        return self._steps.send_all(steps, self._retries.has_priority, self.goes_first).result()
+    def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, StepAnswer]:
+        return decode_steps(self._steps.send_all(steps, self._retries.has_priority, self.goes_first).result())
 
-    def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
+    def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, StepAnswer]:
         """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""
-        replies: dict[int, bytes] = {}
+        answers: dict[int, StepAnswer] = {}
         until_ms = self.until_ms
         for group in sorted(steps):
-            replies |= self._ask({group: steps[group]})
-            while replies[group].startswith((REFUSED, NOT_UPGRADED)) and self._wait_for_turn(group, until_ms):
-                replies |= self._ask({group: steps[group]})
-            if not replies[group].startswith((b"$", b"+YES")):
+            answers |= self._ask({group: steps[group]})
+            while answers[group].result in _WORTH_WAITING and self._wait_for_turn(group, until_ms):
+                answers |= self._ask({group: steps[group]})
+            if answers[group].result not in (Result.REPLIES, Result.YES):
                 break
             self._claimed.discard(group)
             self.locked.add(group)
             if not self._is_voting:
                 self._leased.append(group)
-            if len(replies) == 1:
+            if len(answers) == 1:
                 until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
-        return replies
+        return answers
 
     def _wait_for_turn(self, group: int, until_ms: float) -> bool:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
@@ -487,17 +481,16 @@ class Commit:
         self._steps.active.remove(self._id)
         self._latch.release()
 
-    def _raise(self, refused: Mapping[int, bytes]) -> NoReturn:
+    def _raise(self, refused: Mapping[int, StepAnswer]) -> NoReturn:
         """Raise the exception that matches the groups' refusals.  Errors take precedence over conflicts."""
-        replies = [refused[group] for group in sorted(refused)]
-        for reply in replies:
-            if reply.startswith(b"-TIMEOUT"):
+        for _group, answer in sorted(refused.items()):
+            if answer.result is Result.UNKNOWN:
                 raise LockedError(error(NO_LEADER))
-            if reply.startswith(b"-") and not reply.startswith(NOT_UPGRADED):
-                raise AbortError(reply)
-        if CHANGED in replies or UNMET in replies:
+            if answer.result in (Result.NOT_EXECUTED, Result.NOT_FORWARDED):
+                raise AbortError(answer.reply)
+        if groups_with(refused, Result.CONFLICT):
             raise ConflictError
-        if RESERVED in replies:
+        if groups_with(refused, Result.RESERVED):
             raise ReservedError
         group = min(refused)
         locks = locks_of(self._branches[group])

@@ -53,8 +53,8 @@ class Lulls:
         for group in sorted(groups):  # Transactions also queue in order of group id, so there is no deadlock.
             steps.lock_waits.wait_for_turn(group, name, slots_in(groups[group]), None, shares=False)
         asked_ms = node.now_ms()
-        replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
-        indexes = {group: decode_answer(each).index for group, each in replies.items() if each[:1] == b"$"}
+        answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
+        indexes = {group: decode_answer(each.reply).index for group, each in answers.items() if each.is_bulk}
         arrival_ms = node.now_ms() + (node.now_ms() - asked_ms)
         for reader in readers:
             reader.begun.set(indexes)

@@ -276,13 +276,13 @@ class ReadSet:
                 raise AbortError(self._failures.get(group, error(SLOT_UNSERVED)))
             requests[group] = encode_fetch(views[group].index if group in views else NOW, query)
         found = []
-        for group, reply in send_all(self._node.submit, requests).result().items():
-            if reply.startswith(b"-"):
-                self._failures[group] = reply
-                raise AbortError(reply)
-            if not reply.startswith(b"$"):
+        for group, fetched in send_all(self._node.submit, requests).result().items():
+            if fetched.has_error():
+                self._failures[group] = fetched.reply
+                raise AbortError(fetched.reply)
+            if not fetched.is_bulk:
                 raise ConflictError
-            answer = decode_answer(reply)
+            answer = decode_answer(fetched.reply)
             if group not in views:
                 self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms)
             elif (

@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Final, cast
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
-from redraft.commands.reply import NULL_ARRAY, REFUSED
+from redraft.commands.reply import NULL_ARRAY
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import send_all
+from redraft.node.runtime.questions import Answer, Status, send_all
 from redraft.replica.request import TRYAGAIN
 from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
@@ -62,22 +62,23 @@ def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: 
         group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), requests[group], own)
         for group, own in keys.items()
     }
-    replies = send_all(node.submit, lookups, proto=plan.proto).result().values()
+    answers = send_all(node.submit, lookups, proto=plan.proto).result()
     done(sum([each.clients for each in batch]))
-    failures = [reply for reply in replies if not reply.startswith(b"$")]
+    failures = [answer for answer in answers.values() if not answer.is_bulk]
     if not failures:
-        _answer(count, batch, requests, dict(zip(keys, map(decode_found, replies), strict=True)))
+        _answer(count, batch, requests, {group: decode_found(each.reply) for group, each in answers.items()})
         return
     # An unavailable group fails the clients that need it.  If the group is gone, or the error may concern
     # only one command, each client retries alone.
     for client in [client for each in batch for client in each.by_client()]:
         if (
-            failures[0].startswith((REFUSED, *LIMIT_CODES))
+            failures[0].status is Status.MOVED
+            or failures[0].has_error(LIMIT_CODES)
             or keys.keys() != cast("Plan", client.plan).by_group.keys()
         ):
             client.start_alone()
         else:
-            client.then(outcome_of_error(failures[0]))
+            client.then(outcome_of_error(failures[0].reply))
 
 
 def _answer(
@@ -133,12 +134,12 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
         )
         for group in plan.by_group
     }
-    replies = send_all(steps.node.submit, requests, reroutes=True).result()
-    transaction.counted |= {group for group, reply in replies.items() if reply not in NULL_ARRAY}
-    if any(reply in NULL_ARRAY for reply in replies.values()):
+    answers = send_all(steps.node.submit, requests, reroutes=True).result()
+    transaction.counted |= {group for group, answer in answers.items() if answer.reply not in NULL_ARRAY}
+    if any(answer.reply in NULL_ARRAY for answer in answers.values()):
         raise ConflictError
     return Executed(
-        plan.merge({group: plan.split_exec(group, replies[group]) for group in _checked(replies)})
+        plan.merge({group: plan.split_exec(group, reply) for group, reply in _checked(answers).items()})
     )
 
 
@@ -148,10 +149,12 @@ def _indexes(node: NodeApi, transaction: Transaction, keys: Mapping[int, list[by
     if all(indexes.values()) and not transaction.conflicts % 2:
         return indexes
     requests = {group: encode_request([b"WATCH", *own]) for group, own in keys.items()}
-    replies = send_all(node.submit, requests, reroutes=True).result()
-    if node.group_of_slot is not transaction.slot_map or TRYAGAIN in replies.values():
+    answers = send_all(node.submit, requests, reroutes=True).result()
+    if node.group_of_slot is not transaction.slot_map or any(
+        each.reply == TRYAGAIN for each in answers.values()
+    ):
         raise ConflictError  # Slots have migrated, so the indexes may belong to other groups.
-    return {group: int(reply[1:-2]) for group, reply in _checked(replies).items()}
+    return {group: int(reply[1:-2]) for group, reply in _checked(answers).items()}
 
 
 def read_locked(steps: Steps, transaction: Transaction) -> Executed:
@@ -198,8 +201,8 @@ def _confirm(commits: Mapping[int, int], known: Mapping[int, int]) -> None:
         raise ConflictError
 
 
-def _checked(replies: dict[int, bytes]) -> dict[int, bytes]:
-    for reply in replies.values():
-        if reply.startswith(b"-"):
-            raise AbortError(reply)
-    return replies
+def _checked(answers: Mapping[int, Answer]) -> dict[int, bytes]:
+    for answer in answers.values():
+        if answer.has_error():
+            raise AbortError(answer.reply)
+    return {group: answer.reply for group, answer in answers.items()}

@@ -13,12 +13,11 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final
 
-from redraft.commands.reply import REFUSED
-from redraft.node.runtime.questions import Answer
 from redraft.replica.replica import Replica
-from redraft.replica.state.group_transactions import NO, is_yes, left_out_by
+from redraft.replica.state.group_transactions import NO, left_out_by
 from redraft.storage.keyspace.group_votes import CLAIM_MS, NOBODY, Claim, Phase, TransactionId, Vote
-from redraft.transactions.commit import NOT_FORWARDED, Steps
+from redraft.transactions.commit import Steps
+from redraft.transactions.step_results import Result, StepAnswer, groups_with, other_than
 
 ABANDONED_MS: Final = 1000.0
 """How long a transaction whose coordinator is silent may make no progress before it is recovered."""
@@ -106,23 +105,19 @@ class Recovery:
         steps, word = self._steps, transaction_id.encode()
         if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
             steps.ask_all([group], b"ASK", word)
-        elif NO in (votes := self._votes(word, vote.groups)):
+        elif groups_with(votes := self._votes(word, vote.groups), Result.NO):
             steps.ask_all(vote.groups, b"ABORT", word)
-        elif all(map(is_yes, votes)):  # If some votes are still unknown, a later search retries the recovery.
-            replies = steps.ask_all(vote.groups, b"COMMIT", word, *left_out_by(votes)).values()
-            if vote.phase is Phase.COMMITTED and all(map(_is_executed, replies)):
+        elif not other_than(votes, Result.YES):  # If some votes are still unknown, a later search retries.
+            left_out = left_out_by(each.reply for each in votes.values())
+            answers = steps.ask_all(vote.groups, b"COMMIT", word, *left_out)
+            pending = other_than(answers, Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
+            if vote.phase is Phase.COMMITTED and not pending:
                 # FORGET waits for a later pass than the first COMMIT, since the coordinator may want the
                 # replies.
                 steps.forget(vote.groups, word)
         self.active.remove(transaction_id)
 
-    def _votes(self, word: bytes, groups: list[int]) -> set[bytes]:
-        replies = self._steps.ask_all(groups, b"ASK", word)
-        return {
-            NO if reply == REFUSED and self._node.is_gone(group) else reply
-            for group, reply in replies.items()
-        }
-
-
-def _is_executed(reply: bytes) -> bool:
-    return reply == NOT_FORWARDED or Answer(reply).is_done
+    def _votes(self, word: bytes, groups: list[int]) -> dict[int, StepAnswer]:
+        votes = self._steps.ask_all(groups, b"ASK", word)
+        gone = filter(self._node.is_gone, groups_with(votes, Result.REFUSED))
+        return votes | dict.fromkeys(gone, StepAnswer(Result.NO, NO))

@@ -109,7 +109,6 @@ def _send_read(node: NodeApi, words: list[bytes]) -> Event[Answer]:
 
 
 def _reply(sent: Event[Answer]) -> bytes:
-    reply = sent.result().reply
-    if reply.startswith(b"-"):
-        raise GroupError.of(reply)
-    return reply
+    if (answer := sent.result()).has_error():
+        raise GroupError.of(answer.reply)
+    return answer.reply

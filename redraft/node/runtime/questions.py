@@ -45,15 +45,24 @@ class Answer(Struct, gc=False):
         return self.reply[0] not in b"-!"
 
     @property
+    def is_bulk(self) -> bool:
+        """Whether the command has succeeded and returned a bulk string."""
+        return self.reply[:1] == b"$"
+
+    def has_error(self, code: bytes | tuple[bytes, ...] = b"-") -> bool:
+        """Return whether the reply is an error, or one with a `code` such as -OOM.  A refusal is no error."""
+        return self.reply.startswith(code)
+
+    @property
     def status(self) -> Status:
         """The command's outcome, as derived from its reply."""
         if self.is_done:
             return Status.DONE
         if self.reply == REFUSED:
             return Status.MOVED
-        if self.reply.startswith(NOT_EXECUTED):
+        if self.has_error(NOT_EXECUTED):
             return Status.UNAVAILABLE
-        return Status.UNKNOWN if self.reply.startswith(b"-TIMEOUT") else Status.FAILED
+        return Status.UNKNOWN if self.has_error(b"-TIMEOUT") else Status.FAILED
 
     @property
     def bulk(self) -> bytes:
@@ -111,18 +120,21 @@ def ask(submit: Submit, group: int, data: bytes, *, write: bool) -> Answer:
     return send(submit, group, data, write=write).result()
 
 
-class Round(Event[dict[int, bytes]]):
-    """An event that collects one reply from each of several groups, and is set when all have arrived."""
+_UNANSWERED = Answer(b"")
+
+
+class Round(Event[dict[int, Answer]]):
+    """An event that collects one answer from each of several groups, and is set when all have arrived."""
 
     __slots__ = ("_missing",)
 
     def __init__(self, groups: Iterable[int]) -> None:
-        self.value = dict.fromkeys(groups, b"")
+        self.value = dict.fromkeys(groups, _UNANSWERED)
         self._missing = len(self.value)
         self.is_set, self.waiters = not self._missing, {}
 
     def take(self, group: int, answer: Answer) -> None:
-        self.value[group] = answer.reply
+        self.value[group] = answer
         self._missing -= 1
         if not self._missing:
             self.is_set = True
@@ -140,9 +152,9 @@ def send_all(
     goes_first: bool = False,
 ) -> Round:
     """Send one command to each of several groups."""
-    replies = Round(commands)
+    answers = Round(commands)
     for group, data in commands.items():
-        then = partial(replies.take, group)
+        then = partial(answers.take, group)
         submit(
             Question(
                 group,
@@ -155,4 +167,4 @@ def send_all(
                 goes_first=goes_first,
             )
         )
-    return replies
+    return answers

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
-from redraft.commands.reply import REFUSED, bulk
-from redraft.node.runtime.questions import Answer, Question, Round
+from redraft.commands.reply import bulk
+from redraft.node.runtime.questions import Answer, Question, Round, Status
 from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
 from redraft.search.cluster.group_query import TOO_SLOW, WAIT_MS, answer
@@ -60,9 +60,9 @@ class _Answers(Round):
     def take(self, group: int, answer: Answer) -> None:
         try:
             if self.waiters:
-                self._need(len(answer.reply) + sum(map(len, self.value.values())))
+                self._need(len(answer.reply) + sum(len(each.reply) for each in self.value.values()))
         except CommandError as failure:
-            self.set({group: failure.reply})
+            self.set({group: Answer(failure.reply)})
         if not self.is_set:
             super().take(group, answer)
 
@@ -127,14 +127,14 @@ class Groups:
                 answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)
             if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
                 break
-            for reply in answers.value.values():
-                if reply[:1] == b"-":
-                    raise CommandError.of(reply)
-            if REFUSED in answers.value.values():
+            for each in answers.value.values():
+                if each.has_error():
+                    raise CommandError.of(each.reply)
+            if any(each.status is Status.MOVED for each in answers.value.values()):
                 reason = error(SLOT_MIGRATING)
                 sleep()
                 continue
-            replies = {group: _decode_reply(reply) for group, reply in answers.value.items()}
+            replies = {group: _decode_reply(answer.reply) for group, answer in answers.value.items()}
             self._known |= {group: reply.applied_index for group, reply in replies.items()}
             if all(reply.found or reply.figures for reply in replies.values()):
                 return list(replies.values())
@@ -166,9 +166,9 @@ class Groups:
         node = self._node
 
         def take(answered: Answer) -> None:
-            if answered.reply.startswith(b"-CLUSTERDOWN") and node.has_leader(group):
+            if answered.has_error(b"-CLUSTERDOWN") and node.has_leader(group):
                 answered = Answer(error(TOO_SLOW))  # A forwarded read has timed out.
-            if answered.reply.startswith(b"-TRYAGAIN") and answers.waiters and node.now_ms() < until_ms:
+            if answered.has_error(b"-TRYAGAIN") and answers.waiters and node.now_ms() < until_ms:
                 node.scheduler.call_later(partial(self._send_to, group, request, until_ms, answers))
             else:
                 answers.take(group, answered)

@@ -216,7 +216,7 @@ class BlockedClient(LightTask):
         """
 
         def then(keys: list[bytes], answer: Answer) -> None:
-            if answer.reply.startswith(b"$") and not any(decode_answer(answer.reply).found):
+            if answer.is_bulk and not any(decode_answer(answer.reply).found):
                 self._unchecked.difference_update(keys)
 
         for group, place in list(self._registered.items()) if self._node.semantics >= RELEASE_0_2 else ():

@@ -87,10 +87,10 @@ def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
 
 def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
     """Return each group's log index and clock, using linearizable reads.  May raise CommandError."""
-    replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
-    if failure := next((reply for reply in replies.values() if not reply.startswith(b"$")), None):
-        raise CommandError.of(failure) if failure.startswith(b"-") else CommandError(_CHANGED)
-    return {group: decode_answer(each) for group, each in replies.items()}
+    answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
+    if failure := next((answer for answer in answers.values() if not answer.is_bulk), None):
+        raise CommandError.of(failure.reply) if failure.has_error() else CommandError(_CHANGED)
+    return {group: decode_answer(each.reply) for group, each in answers.items()}
 
 
 @in_task

@@ -32,6 +32,7 @@ from redraft.transactions import attempt, reads
 from redraft.transactions.commit import Branches, Commit
 from redraft.transactions.plan import Plan
 from redraft.transactions.recovery import Recovery
+from redraft.transactions.step_results import Result, StepAnswer, groups_with
 
 
 @mutation("a group that is asked before it has voted votes no, for good")
@@ -93,10 +94,9 @@ def locked_slots_read() -> Iterator[None]:
 def lost_vote_counted_as_no() -> Iterator[None]:
     ask = Commit._ask
 
-    def ask_once(commit: Commit, steps: Any) -> dict[int, bytes]:
-        return {
-            group: NO if vote.startswith(b"-TIMEOUT") else vote for group, vote in ask(commit, steps).items()
-        }
+    def ask_once(commit: Commit, steps: Any) -> dict[int, StepAnswer]:
+        votes = ask(commit, steps)
+        return votes | dict.fromkeys(groups_with(votes, Result.UNKNOWN), StepAnswer(Result.NO, NO))
 
     with replaced(Commit, _ask=ask_once):
         yield
@@ -106,11 +106,11 @@ def lost_vote_counted_as_no() -> Iterator[None]:
 def answered_before_votes() -> Iterator[None]:
     ask = Commit._ask
 
-    def ask_first(commit: Commit, steps: Any) -> dict[int, bytes]:
+    def ask_first(commit: Commit, steps: Any) -> dict[int, StepAnswer]:
         if not commit._is_voting:
             return ask(commit, steps)
         commit._steps.send_all(steps)
-        return dict.fromkeys(steps, YES)
+        return dict.fromkeys(steps, StepAnswer(Result.YES, YES))
 
     class EarlyCommit(Commit):
         _ask = ask_first
@@ -216,7 +216,7 @@ def locks_begin_after_the_batch() -> Iterator[None]:
 
 @mutation("only the votes end a transaction, never a timer")
 def timer_unlocks() -> Iterator[None]:
-    with replaced(Recovery, _votes=lambda *_: {NO}):
+    with replaced(Recovery, _votes=lambda *_: {1: StepAnswer(Result.NO, NO)}):
         yield
 
 

@@ -1,0 +1,87 @@
+"""Decodes a group's answer to a transaction step, so that the commit protocol never looks at raw replies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Final
+
+from msgspec import Struct
+
+from redraft.base.resp import error
+from redraft.commands.errors import REPLIES_TOO_LARGE
+from redraft.commands.reply import REFUSED
+from redraft.node.runtime.questions import Answer, Status
+from redraft.replica.state.group_transactions import CHANGED, NO, RESERVED, UNMET, YES, is_yes
+
+NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
+
+
+class Result(Enum):
+    """What a group did with a step.  `redraft.replica.state.group_transactions` lists each step's replies."""
+
+    YES = auto()
+    NO = auto()
+    REPLIES = auto()
+    """The group executed the step's requests, and returned their replies."""
+    DONE = auto()
+    """The group executed the step and has nothing to report, as for COMMIT of a forgotten transaction."""
+    CONFLICT = auto()
+    """A watched key has changed, or a key exists that must be absent."""
+    RESERVED = auto()
+    """A key is reserved for a blocked client."""
+    REFUSED = auto()
+    """The keys are locked, their slots have moved, or the group is gone."""
+    NOT_UPGRADED = auto()
+    """The group's leader doesn't know yet that all nodes support cross-group transactions."""
+    NOT_EXECUTED = auto()
+    """The step failed with an error, and has no effect now or later."""
+    NOT_FORWARDED = auto()
+    """The group executed the step, but its reply was too large to forward."""
+    UNKNOWN = auto()
+    """No quorum answered in time.  The step may have been executed, or may still be."""
+
+
+LOST: Final = (Result.UNKNOWN, Result.NOT_FORWARDED)
+"""The results that hide the group's reply.  The group may have locked the keys or voted yes."""
+
+_RESULTS: Final = {
+    YES: Result.YES,
+    NO: Result.NO,
+    CHANGED: Result.CONFLICT,
+    UNMET: Result.CONFLICT,
+    RESERVED: Result.RESERVED,
+    REFUSED: Result.REFUSED,
+    NOT_FORWARDED: Result.NOT_FORWARDED,
+}
+
+
+class StepAnswer(Struct, gc=False):
+    """A step's result, with the reply that holds its payload or its error for the clients."""
+
+    result: Result
+    reply: bytes
+
+
+def result_of(answer: Answer) -> Result:
+    if answer.is_bulk:
+        return Result.REPLIES
+    if (result := _RESULTS.get(answer.reply)) is not None:
+        return result
+    if answer.is_done:
+        return Result.YES if is_yes(answer.reply) else Result.DONE
+    if answer.status is Status.UNKNOWN:
+        return Result.UNKNOWN
+    return Result.NOT_UPGRADED if answer.has_error(b"-ERR unknown subcommand") else Result.NOT_EXECUTED
+
+
+def decode_steps(answers: Mapping[int, Answer]) -> dict[int, StepAnswer]:
+    return {group: StepAnswer(result_of(answer), answer.reply) for group, answer in answers.items()}
+
+
+def groups_with(answers: Mapping[int, StepAnswer], *results: Result) -> list[int]:
+    return [group for group, answer in answers.items() if answer.result in results]
+
+
+def other_than(answers: Mapping[int, StepAnswer], *results: Result) -> dict[int, StepAnswer]:
+    return {group: answer for group, answer in answers.items() if answer.result not in results}
