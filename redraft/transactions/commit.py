@@ -25,6 +25,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from itertools import count
 from typing import Final, NoReturn
@@ -165,6 +166,33 @@ class Steps:
             self.forget([group], *transactions)
 
 
+class CommitPhase(Enum):
+    """How far an attempt has come, as its coordinator sees it."""
+
+    NEW = auto()
+    LOCKING = auto()
+    LOCKED = auto()
+    VOTING = auto()
+    DECIDED = auto()
+    """All groups have voted yes, so ABORT must never be sent."""
+    COMMITTING = auto()
+    COMMITTED = auto()
+    ABORTED = auto()
+    """The attempt has given up its locks without sending COMMIT.  A read-only attempt also ends here."""
+    ABANDONED = auto()
+    """The attempt has timed out, and the groups' leaders finish the transaction."""
+
+
+_NEXT_PHASES: Final = {
+    CommitPhase.NEW: (CommitPhase.LOCKING, CommitPhase.VOTING),
+    CommitPhase.LOCKING: (CommitPhase.LOCKED, CommitPhase.ABORTED),
+    CommitPhase.LOCKED: (CommitPhase.VOTING, CommitPhase.ABORTED),
+    CommitPhase.VOTING: (CommitPhase.DECIDED, CommitPhase.ABORTED, CommitPhase.ABANDONED),
+    CommitPhase.DECIDED: (CommitPhase.COMMITTING,),
+    CommitPhase.COMMITTING: (CommitPhase.COMMITTED, CommitPhase.ABANDONED),
+}
+
+
 class Commit:
     """One attempt at an atomic commit across groups.  Its methods block, so it must be used in a task."""
 
@@ -182,7 +210,7 @@ class Commit:
         """The groups in whose lock queues this attempt may still have a place."""
         self._keeper: Task | None = None
         """The task that renews the lock leases, or None if there are none or it has given them up."""
-        self._is_voting = False
+        self._phase = CommitPhase.NEW
         self.goes_first = False
         """Whether PREPARE is sent during a turn (`redraft.node.requests.turns`)."""
         self.until_ms = math.inf
@@ -190,11 +218,20 @@ class Commit:
         self.locked: set[int] = set()
         """The groups that have granted their locks so far, when the attempt locks them one by one."""
 
+    def _enter(self, phase: CommitPhase) -> None:
+        assert phase in _NEXT_PHASES.get(self._phase, ()), f"{phase} can't follow {self._phase}"
+        self._phase = phase
+
+    @property
+    def _is_voting(self) -> bool:
+        return self._phase is CommitPhase.VOTING
+
     # ---- locks without a vote ----
 
     def lock(self, branches: Branches) -> Replies:
         """Lock the keys of read-only branches, waiting if necessary, and return the branches' replies."""
         self._begin(branches, in_order=True)
+        self._enter(CommitPhase.LOCKING)
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
         answers = self._ask_in_order(
@@ -204,10 +241,12 @@ class Commit:
             self._leased += groups_with(refused, Result.NO, *LOST)
             self.release()
             self._raise(refused)
+        self._enter(CommitPhase.LOCKED)
         return {group: decode_replies(answer.reply) for group, answer in answers.items()}
 
     def unlock(self) -> None:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
+        assert self._phase is CommitPhase.LOCKED
         # Older releases lack UNLOCK, so only a vote can confirm the locks.
         if self._node.semantics < RELEASE_0_3:
             self.vote({})
@@ -222,7 +261,7 @@ class Commit:
     def release(self) -> None:
         """Abort an attempt that has not asked for votes.  Do nothing if the attempt has already ended."""
         if self._id in self._steps.active:
-            assert not self._is_voting
+            assert self._phase in (CommitPhase.LOCKING, CommitPhase.LOCKED)
             self._end_aborted(())
             # A group whose leader ended the lease has recorded a no vote, which must be forgotten.
             self._steps.forget(self._leased, self._word)
@@ -262,7 +301,7 @@ class Commit:
         elif self._keeper is None:
             self.release()
             raise LockedError(error(NO_LEADER))
-        self._is_voting = True
+        self._enter(CommitPhase.VOTING)
         if not self._latch.keys:
             self._latch_keys(branches)
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
@@ -284,6 +323,7 @@ class Commit:
             self._keeper.cancel()
         if other_than(votes, Result.YES):
             self._settle(votes)
+        self._enter(CommitPhase.DECIDED)
         self._left_out = left_out_by([vote.reply for vote in votes.values()])
         self._latch.is_uncontended = self.may_answer_early and not (
             self.goes_first
@@ -329,6 +369,7 @@ class Commit:
 
     def predict(self) -> Replies | None:
         """Return the replies that COMMIT will give, or None if they are uncertain or can't be sent yet."""
+        assert self._phase is CommitPhase.DECIDED
         node, voted, replies = self._node, self._steps.lock_waits.voted, {}
         if not (
             node.semantics >= RELEASE_0_4
@@ -366,6 +407,7 @@ class Commit:
 
     def commit(self) -> Replies:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
+        self._enter(CommitPhase.COMMITTING)
         step = (b"COMMIT", self._word, *self._left_out)
         sent = self._steps.send_all(dict.fromkeys(self._branches, step))
         self._latch.end()
@@ -374,6 +416,7 @@ class Commit:
         while pending := groups_with(answers, Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED):
             self._wait_for_groups(pauses=True)
             answers |= self._steps.ask_all(pending, *step)
+        self._enter(CommitPhase.COMMITTED)
         self._steps.forget(self._branches, self._word)
         self._steps.active.remove(self._id)
         if other_than(answers, Result.REPLIES):
@@ -388,6 +431,7 @@ class Commit:
         The groups' leaders then finish the transaction.
         """
         if self._retries.waited_ms > self._node.config.request_timeout_ms:
+            self._enter(CommitPhase.ABANDONED)
             self._steps.active.remove(self._id)
             raise AbortError(error(NO_QUORUM))
         if pauses:
@@ -475,6 +519,7 @@ class Commit:
             self._steps.send(group, [b"ABORT", self._word])
 
     def _end_aborted(self, groups: Iterable[int]) -> None:
+        self._enter(CommitPhase.ABORTED)
         if self._keeper is not None:
             self._keeper.cancel()
         self._abort(self._claimed.union(self._leased, groups))
