@@ -177,10 +177,14 @@ static PyObject *notable_replies(PyObject *Py_UNUSED(module), PyObject *const *a
     PyObject *positions = allocated(PyList_New(0));
     for (Py_ssize_t i = 0, count = PyList_Size(replies); i < count; i++) {
         PyObject *reply = PyList_GetItem(replies, i);
-        const char *data = reply ? PyBytes_AsString(reply) : NULL;
+        if (!reply) break;
+        /* A reply that isn't bytes is a LongReply. */
+        bool is_bytes = PyBytes_CheckExact(reply) || PyBytes_Check(reply);
+        PyObject *head = is_bytes ? Py_NewRef(reply) : PyObject_GetAttrString(reply, "head");
+        const char *data = head ? PyBytes_AsString(head) : NULL;
+        bool is_error = data && data[0] == '-';
+        Py_XDECREF(head);
         if (!data) break;
-        bool is_error = data[0] == '-';
-        /* A LongReply reports a greater length than the bytes object itself holds. */
         Py_ssize_t size = PyBytes_CheckExact(reply) ? Py_SIZE(reply) : PyObject_Size(reply);
         if (size < 0) break;
         if (is_error || (size_min >= 0 && size >= size_min)) append_object(positions, allocated(PyLong_FromSsize_t(i)));

@@ -3,6 +3,7 @@ from typing import Any
 
 from redraft.accel.key_indexes import PythonKeyIndexes
 from redraft.accel.multiplexer import Permit
+from redraft.base.long_reply import Reply
 
 KeyIndexes = PythonKeyIndexes
 
@@ -180,11 +181,11 @@ class Table:
         runs: Iterable[tuple[int, int]],
         limits: bytes,
         observed: Container[int] | None,
-        resume: Callable[[Any, bytes, int, tuple[int, int, bytes]], bytes],
-        handler: Callable[[int, int, list[bytes]], bytes | None],
+        resume: Callable[[Any, bytes, int, tuple[int, int, bytes]], Reply],
+        handler: Callable[[int, int, list[bytes]], Reply | None],
         checks_slots: bool,
         /,
-    ) -> tuple[list[bytes], int]:
+    ) -> tuple[list[Reply], int]:
         """Execute requests.  Return the replies, and the offset at which `handler` stopped the batch or -1.
 
         `handler` is called with (position, protocol, words) for each request that C declines, and stops the

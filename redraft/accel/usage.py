@@ -17,6 +17,7 @@ from zlib import crc32
 
 from redraft.accel.native import NATIVE
 from redraft.accel.twins.scan import key_slot, words_and_keys
+from redraft.base.long_reply import Reply, head_of
 
 CELL_BYTES: Final = 8
 COUNTER_MAX: Final = 255
@@ -80,9 +81,13 @@ def uses_by_group_python(uses: bytes, group_of_slot: list[int]) -> dict[int, byt
     return found
 
 
-def notable_replies_python(replies: list[bytes], size_min: int, /) -> list[int]:
+def notable_replies_python(replies: Sequence[Reply], size_min: int, /) -> list[int]:
     """Return the indexes of error replies, and of replies with at least `size_min` bytes if that is >= 0."""
-    return [at for at, reply in enumerate(replies) if reply.startswith(b"-") or 0 <= size_min <= len(reply)]
+    return [
+        at
+        for at, reply in enumerate(replies)
+        if head_of(reply).startswith(b"-") or 0 <= size_min <= len(reply)
+    ]
 
 
 def record_uses_python(table: bytearray, uses: bytes, slots: bytes, rules: Rules, seed: int) -> int:

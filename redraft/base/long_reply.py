@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Self
+from typing import Self, cast, final
 
 from redraft.base.limits import KIB, UNCOPIED_BYTES
 
@@ -11,19 +11,21 @@ Piece = bytes | memoryview
 JOINED_BYTES = 256 * KIB
 """Short parts of a reply are joined into chunks of this size, which the allocator can supply cheaply."""
 HEAD_BYTES = 64
-"""The number of leading bytes copied into a LongReply's own value if its first chunk would be empty."""
+"""The number of leading bytes copied into a LongReply's head if its first chunk would be empty."""
 
 
-class LongReply(bytes):
+@final
+class LongReply:
     """A reply whose chunks are sent one by one instead of being concatenated.
 
-    The bytes value is only the first chunk, although `len` reports the total length.  Functions such as
-    `bytes.join` therefore see only the beginning, so call `whole` or `pieces_of` first.
+    Like bytes, it has a length.  Anything else needs `whole`, `head_of` or `pieces_of`.
     """
 
-    rest: Sequence[Piece]
-    """The chunks of the reply after the first."""
-    length: int
+    __slots__ = ("head", "length", "rest")
+
+    def __init__(self, head: Piece, rest: Sequence[Piece]) -> None:
+        self.head, self.rest = bytes(head), rest
+        self.length = len(head) + sum(map(len, rest))
 
     @classmethod
     def of(cls, first: Piece, rest: Sequence[Piece]) -> Self:
@@ -31,25 +33,43 @@ class LongReply(bytes):
         while not first and rest:
             view = memoryview(rest[0])
             first, rest = view[:HEAD_BYTES], [*filter(None, [view[HEAD_BYTES:]]), *rest[1:]]
-        reply = cls(first)
-        reply.rest = rest
-        reply.length = len(first) + sum(map(len, rest))
-        return reply
+        return cls(first, rest)
 
     def __len__(self) -> int:
         return self.length
 
     def whole(self) -> bytes:
         """Concatenate the chunks into ordinary bytes."""
-        return b"".join((self, *self.rest))
+        return b"".join((self.head, *self.rest))
 
 
-def whole(reply: bytes) -> bytes:
+Reply = bytes | LongReply
+
+
+def whole(reply: Reply) -> bytes:
     """Return a reply as contiguous bytes, joining the chunks of a LongReply."""
     return reply.whole() if type(reply) is LongReply else reply
 
 
-def pieces_of(parts: Iterable[bytes]) -> list[Piece]:
+def all_whole(replies: list[Reply]) -> list[bytes]:
+    """Return the replies as bytes.  If none is long, this is the same list, and costs no call per reply."""
+    return list(map(whole, replies)) if LongReply in map(type, replies) else cast("list[bytes]", replies)
+
+
+def head_of(reply: Reply) -> bytes:
+    """Return the first chunk of a LongReply, which shows its RESP type, or all of any other reply."""
+    return reply.head if type(reply) is LongReply else reply
+
+
+def join_replies(replies: Sequence[Reply]) -> bytes:
+    """Concatenate replies.  A LongReply is rare, so it is cheaper to fail on one than to look for it."""
+    try:
+        return b"".join(replies)  # type: ignore[arg-type]
+    except TypeError:
+        return b"".join(map(whole, replies))
+
+
+def pieces_of(parts: Iterable[Reply]) -> list[Piece]:
     """Turn replies, or the parts of one, into chunks to send: join short parts and leave long ones uncopied.
 
     The first chunk is always short, and may be empty.
@@ -59,7 +79,7 @@ def pieces_of(parts: Iterable[bytes]) -> list[Piece]:
     size = 0
     for part in parts:
         if type(part) is LongReply:
-            pieces += (b"".join((*short, part)), *part.rest)
+            pieces += (b"".join((*short, part.head)), *part.rest)
         elif len(part) >= UNCOPIED_BYTES:
             pieces += (b"".join(short), part) if short or not pieces else (part,)
         else:

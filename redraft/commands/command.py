@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.costs import UNKNOWN, Cost
 from redraft.commands.errors import unknown_subcommand, wrong_arity
@@ -31,7 +32,7 @@ ALL_BUT_LAST = (1, -2, 1)
 
 Words = list[bytes]
 """A request: [name, argument, ...]."""
-Handler = Callable[["Context", list[bytes]], bytes]
+Handler = Callable[["Context", list[bytes]], Reply]
 """A function that executes a request, given a context and [name, argument, ...], and returns the reply."""
 EventFinder = Callable[[Sequence[bytes], Iterable[bytes]], list[KeyEvent]]
 """A function of (request, written keys) that returns the keyspace notifications in Redis's order."""

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, REQUEST_STEPS_MAX
-from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX
@@ -162,7 +162,7 @@ class Context:
         """Convert a time on the group's clock to Unix time, for a reply."""
         return time_ms - self.clock_offset_ms
 
-    def join_reply(self, parts: Iterable[bytes]) -> bytes:
+    def join_reply(self, parts: Iterable[Reply]) -> Reply:
         """Join fragments into a reply, without copying large fragments if a `LongReply` is allowed."""
         first, *rest = pieces_of(parts)
         reply = LongReply.of(first, rest)

@@ -24,12 +24,12 @@ from contextlib import contextmanager
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_REPLIES_BYTES_MAX
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import Reply, join_replies
 from redraft.commands import semantics
 from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
 from redraft.commands.reply import NULL_ARRAY, array, array_head, bulk, integer
 
-Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[bytes]]
+Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[Reply]]
 """A function that executes raw requests and returns their replies, like `execute_served`."""
 
 Segment = tuple[int, int, bytes]
@@ -71,7 +71,7 @@ def watched_keys(words: Sequence[bytes]) -> Sequence[bytes]:
     return words[_segments_end(words) + 1 :: 2]
 
 
-def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
+def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
     """Execute an internal EXEC request, calling `execute` for each run of queued commands."""
     proto = ctx.proto
     watched = watched_of(words)
@@ -87,14 +87,14 @@ def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> b
             answers.append(execute(ctx, requests, [(count, segment_proto)]))
     ctx.proto, ctx.reply_bytes_left = proto, left
     if len(answers) != 1:
-        return array([bulk(b"".join(map(whole, replies))) for replies in answers])
+        return array([bulk(join_replies(replies)) for replies in answers])
     (replies,) = answers
     return _joined(ctx, array_head(len(replies)), replies)
 
 
 def resume_transaction(
     ctx: Context, begun: bytes, counted_bytes: int, rest: Segment, execute: Execute
-) -> bytes:
+) -> Reply:
     """Finish a transaction that was started in C (`native/engine/transactions.c`), and return its reply.
 
     `begun` is the reply so far, of which `counted_bytes` count toward the reply size limit.
@@ -113,10 +113,10 @@ def replies_bytes_max(ctx: Context) -> int:
     return bytes_max if is_limited else REPLY_BYTES_UNLIMITED
 
 
-def _joined(ctx: Context, head: bytes, replies: list[bytes]) -> bytes:
+def _joined(ctx: Context, head: bytes, replies: list[Reply]) -> Reply:
     if sum(map(len, replies)) > LARGE_REPLY_BYTES:
         return ctx.join_reply([head, *replies])
-    return b"".join((head, *replies))
+    return join_replies((head, *replies))
 
 
 @contextmanager

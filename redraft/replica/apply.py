@@ -22,6 +22,7 @@ import msgspec
 
 from redraft.accel.scan import scan_args
 from redraft.base.limits import APPLY_SLICE_BYTES, ENTRY_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.base.plurals import counted
 from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
@@ -67,7 +68,7 @@ class BatchResult(msgspec.Struct, frozen=True, gc=False):
     origin: int
     incarnation: int
     sequence: int
-    replies: list[bytes]
+    replies: list[Reply]
 
 
 class Applier:
@@ -254,7 +255,7 @@ class Applier:
         *,
         reply_bytes_max: int = REPLIES_BYTES_MAX,
         in_pieces: bool = False,
-    ) -> list[bytes]:
+    ) -> list[Reply]:
         """Execute read commands on the applied state, and return their replies.
 
         Raises ExpiredKeyError if a command finds an expired key.  Once the replies exceed `reply_bytes_max`,
@@ -355,7 +356,7 @@ class Applier:
         if context.bugs:
             self._log_bugs(f"entry {self.applied_index + 1}")
 
-    def _execute(self, batch: RequestBatch) -> list[bytes]:
+    def _execute(self, batch: RequestBatch) -> list[Reply]:
         """Execute a request batch of the current entry, and return one reply per command."""
         context = self._context
         if context.semantics < semantics.RELEASE_0_2:
@@ -368,11 +369,11 @@ class Applier:
             replies = execute_batch(context, batch.commands, batch.marks)
         return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
 
-    def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[bytes]:
+    def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[Reply]:
         """Execute a batch one connection at a time, to record which connection changed which keys."""
         (commands, spans), index = scan_args(batch.commands), self.keyspace.index
         ends = [0, *(spans[2 * words - 1] + 2 for words in accumulate(commands[2::3]))]
-        replies: list[bytes] = []
+        replies: list[Reply] = []
         changes.end_change(index)
         for position, (count, proto) in enumerate(batch.marks):
             data = batch.commands[ends[len(replies)] : ends[len(replies) + count]]

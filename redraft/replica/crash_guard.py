@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
 from redraft.commands.context import Context
@@ -83,7 +84,7 @@ class RequestFilter:
     """
 
     def __init__(
-        self, witness: Witness, skipped: Collection[int], inner: Callable[..., bytes] | None
+        self, witness: Witness, skipped: Collection[int], inner: Callable[..., Reply] | None
     ) -> None:
         """Wrap `inner`, the keyspace's previous interceptor, if there was one."""
         self._witness = witness
@@ -92,7 +93,7 @@ class RequestFilter:
         self._count = 0
         self._running: Suspect | None = None
 
-    def __call__(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+    def __call__(self, ctx: Context, command: Command, words: list[bytes]) -> Reply:
         """Execute a top-level request, or a command nested in the running request."""
         outer, name = self._running, command.name.decode().upper().replace("|", " ")
         if outer is None:

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.errors import DISK_FULL, NO_LEADER, NO_QUORUM, ROLE_CHANGED
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
@@ -160,7 +161,7 @@ class Proposals:
         self._next_sequence += 1
         return batch
 
-    def complete(self, sequence: int, replies: list[bytes]) -> int:
+    def complete(self, sequence: int, replies: list[Reply]) -> int:
         """Deliver a batch's replies to its requests, and return the number of connections in the batch.
 
         A duplicate answer is ignored, and returns 0.

@@ -13,9 +13,10 @@ The group treats it as one connection.  If any of its commands needs more than a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
-from redraft.base.long_reply import LongReply, whole
+from redraft.base.long_reply import LongReply, Reply, head_of, whole
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.command import CommandKind
@@ -45,7 +46,10 @@ class Request:
     """Whether commands that the group refuses are redirected.  Otherwise their reply is REFUSED."""
 
     takes_long_replies = False
-    """Whether the request accepts a large reply in chunks, as a `redraft.base.long_reply.LongReply`."""
+    """Whether the request accepts a large reply in chunks, as a `redraft.base.long_reply.LongReply`.
+
+    Such a request must declare that `complete` and `complete_part` take a `Sequence[Reply]`.
+    """
 
     uses_reserve = False
     """Whether the request is logged even on a full disk or while the cluster changes its role.
@@ -134,25 +138,25 @@ Refuse = Callable[[Request, list[bytes]], None]
 """A callback that takes over a request whose replies end in REFUSED, and eventually completes it."""
 
 
-def postpone_rest(replies: list[bytes], marks: Iterable[tuple[int, int]]) -> list[bytes]:
+def postpone_rest(replies: list[Reply], marks: Iterable[tuple[int, int]]) -> list[Reply]:
     """Pad replies with POSTPONED for each unexecuted command.  `marks` gives the command counts."""
     return replies + [POSTPONED] * (sum(count for count, _proto in marks) - len(replies))
 
 
-def deliver(requests: Iterable[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
+def deliver(requests: Iterable[Request], replies: list[Reply], refuse: Refuse) -> list[Request]:
     """Hand each request its replies, and return the requests that were postponed entirely.
 
     Once a group refuses or postpones a command, it does the same with the connection's later commands, so
-    checking a request's last reply is enough.
+    checking a request's last reply is enough.  Use `deliver_any` if a reply may be a `LongReply`.
     """
     at = 0
     untouched: list[Request] = []
     for request in requests:
         end = at + request.count
-        own = replies[at:end]
+        own: list[Any] = replies[at:end]  # These are bytes, unless the request `takes_long_replies`.
         at = end
         last = own[-1]
-        if last[0] == PLACEHOLDER:
+        if head_of(last)[0] == PLACEHOLDER:
             if request.is_bundle:
                 untouched += _deliver_split(request.split(), own, refuse)
                 continue
@@ -171,7 +175,7 @@ def deliver(requests: Iterable[Request], replies: list[bytes], refuse: Refuse) -
     return untouched
 
 
-def deliver_any(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
+def deliver_any(requests: list[Request], replies: list[Reply], refuse: Refuse) -> list[Request]:
     """Hand each request its replies like `deliver`, but also accept `LongReply` objects."""
     if LongReply in map(type, replies):
         # The list is copied because the session's reply cache may refer to it.
@@ -180,7 +184,7 @@ def deliver_any(requests: list[Request], replies: list[bytes], refuse: Refuse) -
     return deliver(requests, replies, refuse)
 
 
-def join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None:
+def join_long_replies(requests: Iterable[Request], replies: list[Reply]) -> None:
     """Convert each `LongReply` to bytes in place, except the last reply of a request that can stream it."""
     begin = 0
     for request in requests:
@@ -195,7 +199,7 @@ def join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None
         begin = end
 
 
-def _deliver_split(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
+def _deliver_split(requests: list[Request], replies: list[Reply], refuse: Refuse) -> list[Request]:
     """Deliver a bundle's replies to the requests that it was split into.
 
     After refusing one command, the group refuses the rest of the bundle unseen.  The later connections need

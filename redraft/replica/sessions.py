@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import Reply, whole
 from redraft.replica.request_batch import RequestBatch
 from redraft.storage.snapshot.format import SessionState
 
@@ -27,7 +27,7 @@ class Session:
 
     incarnation: int
     acknowledged_below: int = 1
-    replies: dict[int, list[bytes]] = field(default_factory=dict)
+    replies: dict[int, list[Reply]] = field(default_factory=dict)
 
     def whole_replies(self) -> dict[int, list[bytes]]:
         """Return a copy of the cached replies, with each `LongReply` joined into bytes."""
@@ -68,7 +68,7 @@ class Sessions:
             session.acknowledge(batch.acknowledged_below)
         return session if batch.sequence >= session.acknowledged_below else None
 
-    def replies_to(self, origin: int, incarnation: int, sequence: int) -> list[bytes] | None:
+    def replies_to(self, origin: int, incarnation: int, sequence: int) -> list[Reply] | None:
         """Return the replies to a batch, if it was executed and they are still kept."""
         session = self._by_origin.get(origin)
         if session is None or session.incarnation != incarnation:
@@ -107,7 +107,7 @@ class Sessions:
         session = self._by_origin.get(state.origin)
         if session is None:
             session = self._by_origin[state.origin] = Session(state.incarnation, state.acknowledged_below)
-        session.replies.update(state.replies)
+        session.replies.update({sequence: [*replies] for sequence, replies in state.replies.items()})
 
     def __len__(self) -> int:
         return len(self._by_origin)

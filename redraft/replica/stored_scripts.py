@@ -13,6 +13,7 @@ import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import EVALUATED_SCRIPTS_BYTES_MAX, LOADED_SCRIPTS_BYTES_MAX
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, ONE
@@ -109,4 +110,4 @@ def _change_hash(
 
 
 def _execute(ctx: Context, *words: bytes) -> bytes:
-    return execute_batch(ctx, encode_request(words), [(1, 2)])[0]
+    return whole(execute_batch(ctx, encode_request(words), [(1, 2)])[0])

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.long_reply import Reply
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.raft.log_view import LogView
 from redraft.replica import stored_scripts
@@ -94,7 +95,7 @@ class TopologyApplier(Applier):
             changes.append(decode_change(payload(record)))
         self._topology = patched(decode_topology(whole), changes)
 
-    def _execute(self, batch: RequestBatch) -> list[bytes]:
+    def _execute(self, batch: RequestBatch) -> list[Reply]:
         return [self._carry_out(encoded) for encoded in decode_requests(batch.commands)]
 
     def _carry_out(self, encoded: bytes) -> bytes:

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec import msgpack
 
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Task
@@ -38,7 +39,7 @@ class IndexCatalog(VersionedHash[Definition]):
         with suppress(CommandError):
             self.current()
 
-    def using(self, name: bytes, reply_for: Callable[[Definition], bytes]) -> bytes | None:
+    def using(self, name: bytes, reply_for: Callable[[Definition], Reply]) -> Reply | None:
         """Return `reply_for` applied to an index's current definition, or None if there is no such index.
 
         The reply is computed optimistically from the cached definition while the catalog's version is being
@@ -52,7 +53,7 @@ class IndexCatalog(VersionedHash[Definition]):
         return _reply_or_error(reply_for, definition) if definition else None
 
 
-def _reply_or_error(reply_for: Callable[[Definition], bytes], definition: Definition) -> bytes:
+def _reply_or_error(reply_for: Callable[[Definition], Reply], definition: Definition) -> Reply:
     try:
         return reply_for(definition)
     except CommandError as failure:

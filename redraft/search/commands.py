@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.json.paths.path import parse_path
@@ -63,18 +64,18 @@ class Search:
         tags = dict.fromkeys(bulk(hit.key) for hits in blocks(found.hits, self.groups.pause) for hit in hits)
         return b"".join([set_head(proto, len(tags)), *tags])
 
-    def search(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
+    def search(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.SEARCH."""
         command, now_ms = SearchCommand(definition, words, self.groups.pause), self._coordinator.node.now_ms
         until_ms = now_ms() + (command.options.timeout_ms or QUERY_TIMEOUT_MS)
 
-        def run(need: Callable[[int], None]) -> bytes:
+        def run(need: Callable[[int], None]) -> Reply:
             found = self.groups.select(definition, command.selection(), max(1, until_ms - now_ms()), need)
             return command.reply(found, proto, self.groups.pause, need)
 
         return self._memory.run(run, until_ms)
 
-    def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
+    def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.AGGREGATE."""
         plan, now_ms = Plan(definition, words, self.groups.pause), self._coordinator.node.now_ms
         until_ms = now_ms() + (plan.options.timeout_ms or QUERY_TIMEOUT_MS)
@@ -84,7 +85,7 @@ class Search:
             if now_ms() > until_ms:
                 raise CommandError(TOO_SLOW)
 
-        def run(need: Callable[[int], None]) -> bytes:
+        def run(need: Callable[[int], None]) -> Reply:
             page = aggregate(
                 plan,
                 lambda selection: self.groups.select(
@@ -97,7 +98,7 @@ class Search:
 
         return self._memory.run(run, until_ms)
 
-    def cursor_reply(self, page: bytes, proto: int) -> bytes:
+    def cursor_reply(self, page: bytes, proto: int) -> Reply:
         """Return the reply to FT.CURSOR READ, given the encoded page from the node that owns the cursor."""
         return encode_page(msgpack.decode(page, type=Page), proto, self.groups.pause)
 

@@ -180,4 +180,6 @@ class Delegation:
 
     def _reply(self, replies: list[bytes]) -> None:
         receipt = self.receipt
-        self._writes.reply(receipt.origin, receipt.incarnation, receipt.sequence, ForwardStatus.DONE, replies)
+        self._writes.reply(
+            receipt.origin, receipt.incarnation, receipt.sequence, ForwardStatus.DONE, [*replies]
+        )

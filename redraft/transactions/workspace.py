@@ -25,6 +25,7 @@ from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
 from redraft.base.limits import REQUEST_STEPS_MAX, TRANSACTION_BYTES_MAX
+from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.command import Command, CommandKind
@@ -259,7 +260,7 @@ class Workspace:
         keyspace.journal.clear()
         if keyspace.dropped:
             keyspace.free_dropped()
-        return reply
+        return whole(reply)
 
     def _take_events(self, recorder: ChangeObserver) -> None:
         for event in recorder.take_events():

@@ -31,7 +31,7 @@ BOTH = pytest.mark.parametrize(
 
 
 class InPieces(bytes):
-    """Like a LongReply."""
+    """Not exactly bytes, so that it is treated like a LongReply."""
 
 
 def with_small_limits(kind: type[Multiplexer], one_group: bool = False) -> Multiplexer:

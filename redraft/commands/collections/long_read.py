@@ -13,14 +13,14 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Final
 
 from redraft.base.limits import LARGE_REPLY_BYTES, SLICE_MEMBERS
-from redraft.base.long_reply import LongReply, Piece
+from redraft.base.long_reply import LongReply, Piece, Reply
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED, encode_pieces
 from redraft.storage.engine.interface import Bounds
 
-Slices = Generator[None, None, bytes]
+Slices = Generator[None, None, Reply]
 """A generator that does a bounded amount of work between yields and finally returns the reply."""
 
 Encode = Callable[[list[bytes], list[bytes]], Sequence[bytes]]
@@ -41,13 +41,13 @@ class LongRead(bytes):
         return LONG_READ_LENGTH
 
 
-def long_read(ctx: Context, slices: Slices) -> bytes:
+def long_read(ctx: Context, slices: Slices) -> Reply:
     """Run the first slice of a read, and return the reply, or a `LongRead` if more slices are needed."""
     ctx.long_replies += 1
     try:
         next(slices)
     except StopIteration as end:
-        reply: bytes = end.value
+        reply: Reply = end.value
         return reply
     read = LongRead(POSTPONED)
     read.slices = slices
@@ -98,7 +98,7 @@ def read_slices(
 
 def count_range(
     ctx: Context, key: bytes, collection: Collection, bounds: Bounds, reply: Callable[[int], bytes]
-) -> bytes | None:
+) -> Reply | None:
     """Start counting a range of members in slices, or return None if the caller should count directly.
 
     A disk engine has to read the members to count them.
@@ -109,7 +109,7 @@ def count_range(
     return long_read(ctx, read_slices(reader, lambda _names, _values: (), reply))
 
 
-def reply_of(head: bytes, pieces: Sequence[Piece]) -> bytes:
+def reply_of(head: bytes, pieces: Sequence[Piece]) -> Reply:
     """Combine a header and fragments into a reply, concatenating them only if the result is small."""
     if len(head) + sum(map(len, pieces)) <= LARGE_REPLY_BYTES:
         return head + b"".join(pieces)

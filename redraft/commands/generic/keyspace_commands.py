@@ -21,6 +21,7 @@ from redraft.accel.glob import matching_texts
 from redraft.accel.words import slots_of_keys
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.base.limits import LONG_READ_MEMBERS
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.long_read import long_read
@@ -115,7 +116,7 @@ def _is_wanted(ctx: Context, slot: int, key: bytes, type_wanted: bytes | None) -
     return is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
 
 
-def slots(ctx: Context, args: list[bytes]) -> bytes:
+def slots(ctx: Context, args: list[bytes]) -> Reply:
     """REDRAFT SLOTS slots command [argument ...]: execute a command for the given slots only.
 
     `redraft.replica.state.slot_guard` has already checked that the group serves all these slots.
@@ -135,7 +136,7 @@ def slots(ctx: Context, args: list[bytes]) -> bytes:
         ctx.requested_slots = None
 
 
-def keys(ctx: Context, args: list[bytes]) -> bytes:
+def keys(ctx: Context, args: list[bytes]) -> Reply:
     """KEYS pattern."""
     database, args = split_database(args)
     expire_all(ctx.keyspace)
@@ -240,7 +241,7 @@ def slot_stats(ctx: Context, _args: list[bytes]) -> bytes:
     return bulk_array([b"".join(figures)])
 
 
-_HANDLERS: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {
+_HANDLERS: Final[dict[bytes, Callable[[Context, list[bytes]], Reply]]] = {
     COMMITS: commits,
     SLOT_STATS: slot_stats,
     b"dbsize": dbsize,

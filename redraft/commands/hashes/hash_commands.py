@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from redraft.base.limits import LONG_READ_MEMBERS
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
@@ -149,7 +150,7 @@ def hexists(ctx: Context, args: list[bytes]) -> bytes:
     return integer(collection is not None and collection.get(args[2]) is not None)
 
 
-def hlen(ctx: Context, args: list[bytes]) -> bytes:
+def hlen(ctx: Context, args: list[bytes]) -> Reply:
     """HLEN key."""
     collection = find_hash(ctx, args[1])
     if collection is None:
@@ -178,7 +179,7 @@ def _find_to_read(ctx: Context, key: bytes) -> Fields | None:
     return collection
 
 
-def hgetall(ctx: Context, args: list[bytes]) -> bytes:
+def hgetall(ctx: Context, args: list[bytes]) -> Reply:
     """HGETALL key."""
     collection = _find_to_read(ctx, args[1])
     if collection is not None and ctx.allows_long_reads and collection.is_long():
@@ -194,7 +195,7 @@ def _mapping_pieces(names: list[bytes], values: list[bytes]) -> Sequence[bytes]:
     return encode_pieces(parts, (NAME_HASH_BYTES, 0))
 
 
-def hkeys(ctx: Context, args: list[bytes]) -> bytes:
+def hkeys(ctx: Context, args: list[bytes]) -> Reply:
     """HKEYS key."""
     collection = _find_to_read(ctx, args[1])
     if collection is not None and ctx.allows_long_reads and collection.is_long():
@@ -203,7 +204,7 @@ def hkeys(ctx: Context, args: list[bytes]) -> bytes:
     return bulk_array(*collection.names()) if collection is not None else bulk_array(())
 
 
-def hvals(ctx: Context, args: list[bytes]) -> bytes:
+def hvals(ctx: Context, args: list[bytes]) -> Reply:
     """HVALS key."""
     collection = _find_to_read(ctx, args[1])
     if collection is not None and ctx.allows_long_reads and collection.is_long():

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.limits import JSON_INDENTED_BYTES_MAX, LONG_READ_BYTES, LONG_READ_MEMBERS
-from redraft.base.long_reply import JOINED_BYTES
+from redraft.base.long_reply import JOINED_BYTES, Reply
 from redraft.base.resp import CommandError
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
 from redraft.commands.collections.member_reader import MemberReader
@@ -41,7 +41,7 @@ _INDENT_STEPS: Final = 6
 """The number of work steps charged for indenting one object or array."""
 
 
-def get(ctx: Context, args: list[bytes], work: Work) -> bytes:
+def get(ctx: Context, args: list[bytes], work: Work) -> Reply:
     """JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path ...]."""
     layout, expansion, words = _options(ctx, args)
     document = Document.find(ctx, args[1], work)

@@ -14,6 +14,7 @@ from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from redraft.base.limits import JSON_STEPS_MAX
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.command import Handler
 from redraft.commands.context import Context
@@ -31,7 +32,7 @@ NO_PATH: Final = b"ERR Path does not exist"
 EXPECTED: Final = b"WRONGTYPE wrong type of path value - expected %b"
 
 T = TypeVar("T")
-MeteredHandler = Callable[[Context, list[bytes], Work], bytes]
+MeteredHandler = Callable[[Context, list[bytes], Work], Reply]
 
 
 class Kind(NamedTuple):
@@ -70,7 +71,7 @@ def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:
     Removing one value must work on a full node, so only the limits on a document bound its memory.
     """
 
-    def execute(ctx: Context, args: list[bytes]) -> bytes:
+    def execute(ctx: Context, args: list[bytes]) -> Reply:
         budget = ctx.keyspace.budget
         steps = JSON_STEPS_MAX
         if ctx.semantics < RELEASE_0_4:

@@ -11,6 +11,7 @@ from typing import Final
 
 from redraft.base.databases import name_of
 from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.long_read import long_read, read_slices, value_pieces
@@ -119,7 +120,7 @@ def llen(ctx: Context, args: list[bytes]) -> bytes:
     return integer(elements.size) if elements is not None else ZERO
 
 
-def lrange(ctx: Context, args: list[bytes]) -> bytes:
+def lrange(ctx: Context, args: list[bytes]) -> Reply:
     """LRANGE key start stop."""
     first, last = map(arguments.integer, args[2:])
     elements = find_list(ctx, args[1])

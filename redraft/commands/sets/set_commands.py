@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.long_read import long_read, name_pieces, read_slices
@@ -108,7 +109,7 @@ def scard(ctx: Context, args: list[bytes]) -> bytes:
     return integer(collection.size) if collection is not None else ZERO
 
 
-def smembers(ctx: Context, args: list[bytes]) -> bytes:
+def smembers(ctx: Context, args: list[bytes]) -> Reply:
     """SMEMBERS key."""
     collection = find_set(ctx, args[1])
     if collection is None:

@@ -13,6 +13,7 @@ from itertools import compress, repeat
 from operator import attrgetter, is_not, not_
 from typing import Final, NamedTuple
 
+from redraft.base.long_reply import Reply
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, hashed_name
 from redraft.commands.collections.long_read import Slices, long_read, name_pieces, reply_of
@@ -256,7 +257,7 @@ def _store(ctx: Context, args: list[bytes], combine: Combine) -> bytes:
     return integer(len(names))
 
 
-def _reply(ctx: Context, keys: list[bytes], combine: Combine, find_slices: FindSlices) -> bytes:
+def _reply(ctx: Context, keys: list[bytes], combine: Combine, find_slices: FindSlices) -> Reply:
     sets: list[Collection | None] = [find_set(ctx, key) for key in keys]
     if ctx.allows_long_reads and any(found is not None and found.is_long() for found in sets):
         sources = [
@@ -267,17 +268,17 @@ def _reply(ctx: Context, keys: list[bytes], combine: Combine, find_slices: FindS
     return bulk_members(ctx.proto, _combine(ctx, sets, combine), NAME_HASH_BYTES)
 
 
-def sinter(ctx: Context, args: list[bytes]) -> bytes:
+def sinter(ctx: Context, args: list[bytes]) -> Reply:
     """SINTER key [key ...]."""
     return _reply(ctx, args[1:], intersection, _intersection_slices)
 
 
-def sunion(ctx: Context, args: list[bytes]) -> bytes:
+def sunion(ctx: Context, args: list[bytes]) -> Reply:
     """SUNION key [key ...]."""
     return _reply(ctx, args[1:], union, _union_slices)
 
 
-def sdiff(ctx: Context, args: list[bytes]) -> bytes:
+def sdiff(ctx: Context, args: list[bytes]) -> Reply:
     """SDIFF key [key ...]."""
     return _reply(ctx, args[1:], difference, _difference_slices)
 

@@ -17,6 +17,7 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.accel.doubles import encode_scored
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.long_read import (
@@ -221,7 +222,7 @@ def _parse_ends(request: RangeRequest, first: bytes, last: bytes) -> None:
 _RANGE_TYPES: Final = {b"byscore": RangeType.SCORE, b"bylex": RangeType.LEX}
 
 
-def zrange(ctx: Context, args: list[bytes], by: RangeType | None = None, *, reverse: bool = False) -> bytes:
+def zrange(ctx: Context, args: list[bytes], by: RangeType | None = None, *, reverse: bool = False) -> Reply:
     """ZRANGE key min max [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and its older forms."""
     request = _parse(args[2:], by, reverse=reverse)
     zset = find(ctx, args[1])
@@ -264,21 +265,21 @@ def zrangestore(ctx: Context, args: list[bytes]) -> bytes:
 # ---- counting and removing ----
 
 
-def zcount(ctx: Context, args: list[bytes]) -> bytes:
+def zcount(ctx: Context, args: list[bytes]) -> Reply:
     """ZCOUNT key min max."""
     bounds = score_bounds(args[2], args[3])
     zset = find(ctx, args[1])
     return _count(ctx, args[1], zset, bounds) if zset is not None and bounds != _EMPTY else ZERO
 
 
-def _count(ctx: Context, key: bytes, zset: SortedSet, names: Bounds) -> bytes:
+def _count(ctx: Context, key: bytes, zset: SortedSet, names: Bounds) -> Reply:
     low, high = names
     if high is not None and high <= low:
         return ZERO
     return count_range(ctx, key, zset, names, integer) or integer(zset.count_between(low, high))
 
 
-def zlexcount(ctx: Context, args: list[bytes]) -> bytes:
+def zlexcount(ctx: Context, args: list[bytes]) -> Reply:
     """ZLEXCOUNT key min max."""
     bounds = lex_bounds(args[2], args[3])
     zset = find(ctx, args[1])

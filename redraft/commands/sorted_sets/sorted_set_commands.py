@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from redraft.accel.doubles import encode_scored
 from redraft.base.databases import name_of
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.collection import TOGETHER_MIN, Collection, hashed_name
@@ -280,7 +281,7 @@ def zmscore(ctx: Context, args: list[bytes]) -> bytes:
     ])  # fmt: skip
 
 
-def zrank(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+def zrank(ctx: Context, args: list[bytes], *, reverse: bool) -> Reply:
     """ZRANK|ZREVRANK key member [WITHSCORE]."""
     if len(args) > 4:
         raise CommandError(wrong_arity(args[0].lower()))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from redraft.base.changes import KeyEvent
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.long_read import is_long_range, long_read, read_slices
@@ -148,17 +149,17 @@ def xlen(ctx: Context, args: list[bytes]) -> bytes:
     return integer(stream.length) if stream is not None else ZERO
 
 
-def xrange(ctx: Context, args: list[bytes]) -> bytes:
+def xrange(ctx: Context, args: list[bytes]) -> Reply:
     """XRANGE key start end [COUNT count]."""
     return _range(ctx, args, args[2], args[3], reverse=False)
 
 
-def xrevrange(ctx: Context, args: list[bytes]) -> bytes:
+def xrevrange(ctx: Context, args: list[bytes]) -> Reply:
     """XREVRANGE key end start [COUNT count]."""
     return _range(ctx, args, args[3], args[2], reverse=True)
 
 
-def _range(ctx: Context, args: list[bytes], start_text: bytes, end_text: bytes, *, reverse: bool) -> bytes:
+def _range(ctx: Context, args: list[bytes], start_text: bytes, end_text: bytes, *, reverse: bool) -> Reply:
     start, end = stream_id.parse_start(start_text), stream_id.parse_end(end_text)
     limit = None
     for _, argument in arguments.options(args[4:], b"count"):

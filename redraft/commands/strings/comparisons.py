@@ -11,6 +11,7 @@ from typing import Final
 from xxhash import xxh3_64
 
 from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.collections.long_read import Slices, long_read
 from redraft.commands.collections.member_reader import MemberReader
@@ -56,7 +57,7 @@ def _digest_of(string: StringValue) -> bytes:
     return state.hexdigest().encode()
 
 
-def digest(ctx: Context, args: list[bytes]) -> bytes:
+def digest(ctx: Context, args: list[bytes]) -> Reply:
     """DIGEST key."""
     found = find_value(ctx, args[1])
     if found is None:

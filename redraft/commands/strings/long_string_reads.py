@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from typing import NamedTuple, cast
 
 from redraft.base.limits import LONG_READ_BYTES, REPEATED_BYTES_MAX
-from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import error
 from redraft.commands.collections.key_reader import KeyReader
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
@@ -33,7 +33,7 @@ class StringRange(NamedTuple):
     end: int
 
 
-def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
+def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> Reply:
     """Build a reply from encoded fragments and unread string ranges, in slices if the ranges are large."""
     ranges = [part for part in parts if isinstance(part, StringRange)]
     if ctx.allows_long_reads and sum(part.end - part.start for part in ranges) > LONG_READ_BYTES:
@@ -75,7 +75,7 @@ def _joined(replies: list[bytes]) -> list[bytes]:
     return cast("list[bytes]", pieces_of(replies))
 
 
-def _read_now(part: bytes | StringRange) -> bytes:
+def _read_now(part: bytes | StringRange) -> Reply:
     if isinstance(part, StringRange):
         pieces = part.string.pieces(part.start, part.end)
         return LongReply.of(b"$%d\r\n" % (part.end - part.start), [*pieces, b"\r\n"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double, semantics
 from redraft.commands.arguments import INT32_MAX, INT64_MAX, INT64_MIN
@@ -51,19 +52,19 @@ def find_string(ctx: Context, key: bytes, bytes_max: int = VALUE_BYTES_MAX) -> t
     return (found.record, found.read(0, min(len(found), bytes_max + 1))) if found is not None else None
 
 
-def get(ctx: Context, args: list[bytes]) -> bytes:
+def get(ctx: Context, args: list[bytes]) -> Reply:
     """GET key."""
     found = find_value(ctx, args[1])
     return NIL[ctx.proto] if found is None else _reply_with(ctx, args[1], found)
 
 
-def _reply_with(ctx: Context, key: bytes, string: StringValue) -> bytes:
+def _reply_with(ctx: Context, key: bytes, string: StringValue) -> Reply:
     if isinstance(string, LongString):
         return read_strings(ctx, [StringRange(key, string, 0, len(string))])
     return string.reply()
 
 
-def set_(ctx: Context, args: list[bytes]) -> bytes:
+def set_(ctx: Context, args: list[bytes]) -> Reply:
     """SET key value [NX|XX|IFEQ|IFNE value|IFDEQ|IFDNE digest] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]."""
     key, body = args[1], body_of_value(args[2])
     keyspace, slot = ctx.keyspace, ctx.slot_of(key)
@@ -112,21 +113,21 @@ def setex(ctx: Context, args: list[bytes], unit: bytes) -> bytes:
     return OK
 
 
-def getset(ctx: Context, args: list[bytes]) -> bytes:
+def getset(ctx: Context, args: list[bytes]) -> Reply:
     """GETSET key value."""
     reply = get(ctx, args)
     ctx.keyspace.put(ctx.slot_of(args[1]), args[1], body_of_value(args[2]))
     return reply
 
 
-def getdel(ctx: Context, args: list[bytes]) -> bytes:
+def getdel(ctx: Context, args: list[bytes]) -> Reply:
     """GETDEL key."""
     reply = get(ctx, args)
     ctx.keyspace.remove(ctx.slot_of(args[1]), args[1])
     return reply
 
 
-def getex(ctx: Context, args: list[bytes]) -> bytes:
+def getex(ctx: Context, args: list[bytes]) -> Reply:
     """GETEX key [EX|PX|EXAT|PXAT time|PERSIST]."""
     options = set_options.parse(args[2:], set_options.OF_GETEX)
     found = find_value(ctx, args[1])
@@ -190,7 +191,7 @@ def check_setrange(words: Sequence[memoryview]) -> None:
         raise CommandError(TOO_LONG)
 
 
-def getrange(ctx: Context, args: list[bytes]) -> bytes:
+def getrange(ctx: Context, args: list[bytes]) -> Reply:
     """GETRANGE key start end, and SUBSTR."""
     start, end = arguments.integer(args[2]), arguments.integer(args[3])
     found = find_value(ctx, args[1])
@@ -261,7 +262,7 @@ def decimal_body(text: bytes) -> bytes:
     return computed_body(text) if b"." not in text else string_body(text)
 
 
-def mget(ctx: Context, args: list[bytes]) -> bytes:
+def mget(ctx: Context, args: list[bytes]) -> Reply:
     """MGET key [key ...]: null for keys of other types."""
     if has_many_keys(args) and (read := read_many_keys(ctx, args[1:], read_values)) is not None:
         return read

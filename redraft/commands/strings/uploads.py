@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, error
 from redraft.commands.command import Command
 from redraft.commands.context import Context
@@ -31,7 +32,7 @@ _PREFIX: Final = b"\0redraft upload "
 UPLOAD_MS: Final = 600_000
 """The time to live of an unfinished upload.  A new part renews it once half of it has passed."""
 
-Execute = Callable[[Context, list[bytes]], bytes]
+Execute = Callable[[Context, list[bytes]], Reply]
 """A function that executes one command, and undoes its writes if it fails."""
 
 
@@ -94,13 +95,13 @@ def encode_uploaded(slot: int, uploads: list[Upload], words: list[bytes]) -> lis
     return [b"REDRAFT", b"UPLOADED", b"%d" % slot, b"%d" % len(uploads), *fields, *words]
 
 
-def uploaded(ctx: Context, args: list[bytes], execute: Execute, rows: Mapping[bytes, Command]) -> bytes:
+def uploaded(ctx: Context, args: list[bytes], execute: Execute, rows: Mapping[bytes, Command]) -> Reply:
     """REDRAFT UPLOADED slot count { position name length } [word ...]."""
     ctx.slot = int(args[2])
     end = 4 + 3 * int(args[3])
     uploads = [Upload(int(args[at]), args[at + 1], int(args[at + 2])) for at in range(4, end, 3)]
     words = args[end:]
-    reply = OK
+    reply: Reply = OK
     if words:
         try:
             is_whole = _insert(ctx, uploads, words, rows[words[0].lower()])

@@ -17,10 +17,11 @@ from typing import Final, NamedTuple, cast
 
 from redraft.accel.scan import key_slot, scan_buffer_args
 from redraft.base.limits import KIB, MIB
+from redraft.base.long_reply import Reply
 from redraft.base.resp import encode_request, error
 from redraft.commands import semantics
 from redraft.commands.errors import UPLOAD_LOST
-from redraft.commands.reply import OK, REFUSED
+from redraft.commands.reply import OK, POSTPONED, REFUSED
 from redraft.commands.strings.uploads import Upload, encode_uploaded, upload_name
 from redraft.commands.table.all_commands import COMMANDS, ids_of
 from redraft.node.runtime.context import NodeContext
@@ -55,6 +56,22 @@ class _LongCommand(NamedTuple):
     slot: int
     arguments: Sequence[tuple[int, int]]
     """The start and end offset of each argument in the request."""
+
+
+class _ClientWrite(Request):
+    """Commands that are executed in place of a client's request, and whose replies are passed on to it."""
+
+    reroutes = False
+
+    def __init__(self, request: Request, commands: bytes, count: int) -> None:
+        super().__init__(request.group, commands, count, request.proto, write=True)
+        self.takes_long_replies = request.takes_long_replies
+        self.answered: Event[Sequence[Reply]] = Event()
+
+    def complete(self, replies: Sequence[Reply]) -> None:
+        self.answered.set(replies)
+
+    complete_part = complete
 
 
 class LargeWrites:
@@ -99,19 +116,17 @@ class LargeWrites:
             replies += [REFUSED] * (request.count - len(replies))
         elif isinstance(data, bytearray):
             self._context.scheduler.spawn(_free, data)
-        if len(replies) < request.count:
-            request.complete_part(replies)
-        else:
-            deliver((request,), replies, self._context.refused)
+        replies += [POSTPONED] * (request.count - len(replies))
+        deliver((request,), replies, self._context.refused)
 
-    def _upload_and_execute(self, request: Request, command: _LongCommand) -> bytes:
+    def _upload_and_execute(self, request: Request, command: _LongCommand) -> Reply:
         words, uploads = [], []
         for position, (start, end) in enumerate(command.arguments):
             is_long = position >= FIRST_VALUE and end - start >= ARGUMENT_BYTES_MIN
             words.append(b"" if is_long else bytes(request.data[start:end]))
             if is_long:
                 uploads.append(Upload(position, self.new_name(), end - start))
-        reply = self._upload(request, command, uploads)
+        reply: Reply = self._upload(request, command, uploads)
         if reply == OK:
             (reply,) = self._execute(
                 request, encode_request(encode_uploaded(command.slot, uploads, words)), 1
@@ -135,13 +150,11 @@ class LargeWrites:
         answers = [each.result() for each in unanswered]
         return next((answer.reply for answer in answers if not answer.is_done), OK)
 
-    def _execute(self, request: Request, commands: bytes, count: int) -> list[bytes]:
+    def _execute(self, request: Request, commands: bytes, count: int) -> list[Reply]:
         """Execute commands for a request's client.  Execution may stop early if the replies are large."""
-        answered: Event[Answer] = Event()
-        question = Question(request.group, commands, answered.set, write=True, proto=request.proto)
-        question.count, question.takes_long_replies = count, request.takes_long_replies
-        self._submit(question)
-        return list(answered.result().replies)
+        own = _ClientWrite(request, commands, count)
+        self._submit(own)
+        return list(own.answered.result())
 
 
 def _parts(data: bytes, command: _LongCommand, uploads: list[Upload]) -> Iterator[bytes]:

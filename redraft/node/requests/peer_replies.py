@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX, PEER_REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import POSTPONED, REFUSED
@@ -35,7 +37,7 @@ class ForwardedRead(Request):
         self._links = links
         self._peer = peer
         self._request_id = message.request_id
-        self._replies: list[bytes] = []
+        self._replies: list[Reply] = []
         """The replies collected so far for a peer of release 0.1, which can't handle a partial answer."""
         self._queue.from_peers += 1
 
@@ -45,16 +47,16 @@ class ForwardedRead(Request):
         links, peer = self._links, self._peer
         return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= RELEASE_0_2
 
-    def complete(self, replies: list[bytes]) -> None:
+    def complete(self, replies: Sequence[Reply]) -> None:
         """Send the replies to the peer that forwarded the reads."""
         self._queue.from_peers -= 1
-        reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable(self._replies + replies))
+        reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable([*self._replies, *replies]))
         self._links.send(self._peer, self.group, reply)
 
-    def complete_part(self, replies: list[bytes]) -> None:
+    def complete_part(self, replies: Sequence[Reply]) -> None:
         """Send the replies so far and postpone the rest, or keep collecting for a peer of release 0.1."""
         if self._links.semantics(self._peer) >= RELEASE_0_2:
-            self.complete(replies + [POSTPONED] * (self.count - len(replies)))
+            self.complete([*replies] + [POSTPONED] * (self.count - len(replies)))
             return
         self._replies += replies
         self.leave_out(len(replies))
@@ -75,7 +77,7 @@ def postpone_backed_up(requests: list[Request]) -> list[Request]:
     return ready
 
 
-def sendable(replies: list[bytes]) -> list[bytes]:
+def sendable(replies: list[Reply]) -> list[Reply]:
     """Return the replies, replacing each with an error once their total size exceeds one frame.
 
     Only a forwarded pipeline with several maximum-size values reaches the limit.  The markers of unexecuted
@@ -83,7 +85,7 @@ def sendable(replies: list[bytes]) -> list[bytes]:
     """
     if sum(map(len, replies)) <= FORWARDED_REPLY_BYTES_MAX:
         return replies
-    sent: list[bytes] = []
+    sent: list[Reply] = []
     left = FORWARDED_REPLY_BYTES_MAX
     for reply in replies:
         left -= len(reply)

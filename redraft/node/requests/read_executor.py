@@ -37,6 +37,7 @@ from redraft.base.limits import (
     SLICES_MS,
     SLICES_PER_TURN,
 )
+from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
@@ -201,7 +202,7 @@ class ReadExecutor:
             self._line_up(self._untried, read, untouched)
         return None
 
-    def _drop_large(self, read: Read, replies: list[bytes]) -> None:
+    def _drop_large(self, read: Read, replies: list[Reply]) -> None:
         """Discard the replies of a trial run that exceeded its size limit, and requeue the reads."""
         if (long_read := _long_read_in(replies)) is not None:
             long_read.slices.close()
@@ -211,7 +212,7 @@ class ReadExecutor:
             read.is_large = True
             self._line_up(self._large, read, read.requests)
 
-    def _deliver_long(self, read: Read, replies: list[bytes]) -> LongRead | None:
+    def _deliver_long(self, read: Read, replies: list[Reply]) -> LongRead | None:
         """Deliver replies that may be in pieces, and return a read that must still be built in slices.
 
         Such a read is returned only if it is its request's first command.  Otherwise its connection resubmits
@@ -378,5 +379,5 @@ class ReadExecutor:
         return isinstance(read.requests[0], ForwardedRead) or not self._context.clients.over_memory
 
 
-def _long_read_in(replies: Iterable[bytes]) -> LongRead | None:
+def _long_read_in(replies: Iterable[Reply]) -> LongRead | None:
     return next((reply for reply in replies if type(reply) is LongRead), None)

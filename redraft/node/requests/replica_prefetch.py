@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from redraft.base.limits import MIB, REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.commands.collections.long_read import Slices
 from redraft.node.requests.prefetcher import JOBS_MAX, Prefetch, Prefetcher
 from redraft.node.runtime.questions import Submit
@@ -82,8 +83,8 @@ class ReplicaPrefetch:
     # ---- reads ----
 
     def read(
-        self, execute: Callable[[], list[bytes]], requests: bytes, bytes_max: int, *, may_wait: bool
-    ) -> list[bytes]:
+        self, execute: Callable[[], list[Reply]], requests: bytes, bytes_max: int, *, may_wait: bool
+    ) -> list[Reply]:
         """Execute reads with up to `bytes_max` of replies.
 
         Raises NotCachedError instead of blocking on the disk, unless `may_wait` is set.

@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from redraft.base.long_reply import Reply, whole
 from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
 from redraft.node.requests.peer_replies import sendable
@@ -234,7 +235,7 @@ class WritePath:
                 if replica is not None and REFUSED in each.replies:
                     replica.await_unlock.add(each.origin)
 
-    def _complete(self, sequence: int, replies: list[bytes]) -> None:
+    def _complete(self, sequence: int, replies: list[Reply]) -> None:
         batch, route = self.proposals.inflight.get(sequence), self._gateway.route
         if batch is None:
             return
@@ -292,7 +293,7 @@ class WritePath:
         self._node.work.touch(self._gateway)
 
     def reply(
-        self, peer: int, incarnation: int, sequence: int, status: ForwardStatus, replies: list[bytes]
+        self, peer: int, incarnation: int, sequence: int, status: ForwardStatus, replies: list[Reply]
     ) -> None:
         """Answer a peer's batch."""
         reply = BatchReply(incarnation, sequence, status, sendable(replies))
@@ -305,7 +306,7 @@ class WritePath:
         if message.status == _DONE:
             self._complete(message.sequence, message.replies)
         elif message.status == ForwardStatus.REFUSED:
-            self.proposals.refuse(message.sequence, message.replies[0])
+            self.proposals.refuse(message.sequence, whole(message.replies[0]))
         elif (
             message.sequence in self.proposals.inflight
             and (route := self._gateway.route)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from functools import partial
 
@@ -36,8 +36,6 @@ class Answer(Struct, gc=False):
     """A group's reply to an internal command."""
 
     reply: bytes
-    replies: Sequence[bytes] = ()
-    """The replies to all executed commands, for a request that contained several."""
 
     @property
     def is_done(self) -> bool:
@@ -73,7 +71,7 @@ class Answer(Struct, gc=False):
 class Question(Request):
     """An internal command for one group, whose answer is passed to `then`.  `Request` has the options."""
 
-    __slots__ = ("_then", "author", "goes_first", "reroutes", "takes_long_replies", "uses_reserve")
+    __slots__ = ("_then", "author", "goes_first", "reroutes", "uses_reserve")
 
     def __init__(
         self,
@@ -91,16 +89,16 @@ class Question(Request):
         # Every step of a transaction comes through here, so skip the call to Request.__init__.
         self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
         self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
-        self.takes_long_replies, self.goes_first = False, goes_first
+        self.goes_first = goes_first
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
         """Answer with the last reply.  An earlier reply usually belongs to the `give_priority` prefix."""
-        self._then(Answer(replies[-1], replies))
+        self._then(Answer(replies[-1]))
 
-    def complete_part(self, replies: list[bytes]) -> None:
+    def complete_part(self, replies: list[bytes]) -> None:  # noqa: ARG002 - an override
         """Report that the last command was not executed, because earlier replies are large."""
-        self._then(Answer(TRYAGAIN, replies))
+        self._then(Answer(TRYAGAIN))
 
 
 def topology_question(command: Command, then: Callable[[bytes], object]) -> Question:

@@ -49,7 +49,7 @@ from msgspec.structs import astuple
 
 from redraft.accel.frames import configure
 from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
-from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, join_replies, pieces_of, whole
 from redraft.node.transport.client_messages import ClientMessage, PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import CrashMessage, Decision, SetAside
 from redraft.node.transport.keyspace_messages import (
@@ -348,16 +348,16 @@ def _encode_packed(message: KeyspaceMessage) -> _Encoded:
     return _PACKED[type(message)], 0, (msgspec.msgpack.encode(message),)
 
 
-def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[Buffer]]:
+def _encode_replies(replies: list[Reply]) -> tuple[int, Sequence[Buffer]]:
     count = len(replies)
     if count > 1 and 0 < len(replies[0]) <= LARGE_REPLY_BYTES and replies.count(replies[0]) == count:
         # Identical replies are common, as in a pipeline of SETs.
-        return SAME, (_COUNT.pack(count), replies[0])
+        return SAME, (_COUNT.pack(count), whole(replies[0]))
     lengths = array("I", map(len, replies))
     is_large = sum(lengths) > LARGE_REPLY_BYTES and max(lengths) > LARGE_REPLY_BYTES
     if sys.byteorder == "big":
         lengths.byteswap()
-    pieces = pieces_of(replies) if is_large else (b"".join(replies),)
+    pieces = pieces_of(replies) if is_large else (join_replies(replies),)
     return 0, (_COUNT.pack(count), lengths.tobytes(), *pieces)
 
 
@@ -453,7 +453,7 @@ def _decode_packed(
         raise FrameError(f"a frame is malformed: {error}") from None
 
 
-def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes]:
+def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[Reply]:
     (count,) = _COUNT.unpack_from(buffer, at)
     at += _COUNT.size
     if flags & SAME:
@@ -472,7 +472,7 @@ def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes
     return [_reply_in(buffer[low:high]) for low, high in pairwise(edges)]
 
 
-def _reply_in(view: memoryview) -> bytes:
+def _reply_in(view: memoryview) -> Reply:
     """Extract a reply from a frame.  A long reply refers to the frame's memory instead of copying it."""
     if len(view) <= LONG_READ_BYTES:
         return bytes(view)

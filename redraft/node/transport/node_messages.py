@@ -26,6 +26,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from redraft.base.limits import GROUP_ID_MAX
+from redraft.base.long_reply import Reply
 from redraft.topology.role import ClusterRole
 
 NO_GROUP: Final = GROUP_ID_MAX + 1
@@ -64,7 +65,7 @@ class BatchReply(msgspec.Struct, frozen=True, gc=False):
     origin_incarnation: int
     sequence: int
     status: int
-    replies: list[bytes]
+    replies: list[Reply]
 
 
 class ForwardRead(msgspec.Struct, frozen=True, gc=False):
@@ -80,7 +81,7 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
 
     request_id: int
     status: int
-    replies: list[bytes]
+    replies: list[Reply]
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, gc=False):

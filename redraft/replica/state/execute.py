@@ -22,6 +22,7 @@ from redraft.accel.scan import LOOSE, configure, scan_args
 from redraft.base.databases import split_database
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
+from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import semantics, transaction
 from redraft.commands.collections.long_read import LongRead
@@ -62,7 +63,7 @@ _PLAIN: Final = {number: command for number, command in enumerate(COMMANDS) if n
 """Maps command ids to the commands that have no subcommands."""
 
 
-def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     """Execute the requests in `data` in order, and return a reply for each.
 
     `data` holds complete, valid RESP requests.  `runs` divides them into consecutive (count, RESP version)
@@ -94,7 +95,7 @@ def _runs_after(runs: Sequence[tuple[int, int]], done: int) -> Sequence[tuple[in
     return ()
 
 
-def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     guarded = ctx.keyspace.guarded
     if (guarded is not None and not guarded.isdisjoint(scan_args(data)[0][1::3])) or (
         ctx.write and group_transactions.MARK in data
@@ -103,14 +104,14 @@ def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]])
     return execute_served(ctx, data, runs)
 
 
-def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     """Execute requests like `execute_batch`, but without checking slot ownership or locks."""
     _open_keyspace(ctx)
     if (table := native_table(ctx)) is not None:
         return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
     protocols = [proto for count, proto in runs for _ in range(count)]
     assert 3 * len(protocols) == len(scan_args(data)[0]), "the runs do not match the data"
-    replies: list[bytes] = []
+    replies: list[Reply] = []
     left = ctx.reply_bytes_left
     for request, proto in zip(requests_of(data), protocols, strict=True):
         ctx.slot, ctx.proto = request.slot, proto
@@ -122,7 +123,7 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     return replies
 
 
-def _room_after(ctx: Context, left: int, reply: bytes) -> int:
+def _room_after(ctx: Context, left: int, reply: Reply) -> int:
     """Return the reply bytes left after `reply`, or a negative number if the batch must stop."""
     if len(reply) > SMALL_REPLY_BYTES:
         left -= len(reply)
@@ -158,7 +159,7 @@ def _is_open_for_writes(ctx: Context) -> bool:
     return keyspace.modified is not None and keyspace.recent_writes.precision >= _precision_of(ctx.semantics)
 
 
-def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
+def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
     """Execute one request with its handler; a request that fails changes nothing."""
     keyspace = ctx.keyspace
     try:
@@ -252,14 +253,14 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
     return find_command(number, words)
 
 
-def _transaction(ctx: Context, words: list[bytes]) -> bytes:
+def _transaction(ctx: Context, words: list[bytes]) -> Reply:
     if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
         raise CommandError(exec_aborted(OVER_MEMORY))
     requests = [segment[2] for segment in transaction.segments_of(words)]
     return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
 
 
-def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> bytes:
+def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> Reply:
     """Finish a MULTI block that the C executor started but could not complete.
 
     C only starts short blocks of cheap commands, so the remainder always passes the budget check.
@@ -270,8 +271,8 @@ def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: tr
 
 
 def _as_transaction(
-    ctx: Context, requests: Sequence[bytes], run: Callable[[transaction.Execute], bytes]
-) -> bytes:
+    ctx: Context, requests: Sequence[bytes], run: Callable[[transaction.Execute], Reply]
+) -> Reply:
     try:
         _admit(ctx, requests)
     except CommandError as refused:
@@ -289,8 +290,8 @@ def _admit(ctx: Context, requests: Sequence[bytes]) -> None:
         admission.admit(ctx, requests, execute_served)
 
 
-def _uploaded(ctx: Context, words: list[bytes]) -> bytes:
-    def execute(ctx: Context, words: list[bytes]) -> bytes:
+def _uploaded(ctx: Context, words: list[bytes]) -> Reply:
+    def execute(ctx: Context, words: list[bytes]) -> Reply:
         return _execute(ctx, COMMAND_IDS[words[0].lower()], words)
 
     return uploads.uploaded(ctx, words, execute, COMMANDS_BY_NAME)
@@ -305,14 +306,14 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     reply = _execute(ctx, _REDRAFT, words)
     ctx.long_replies = long_replies
     ctx.reply_bytes_left = _room_after(ctx, ctx.reply_bytes_left, reply)
-    return reply
+    return whole(reply)
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
     return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
 
 
-def _write_set(ctx: Context, words: list[bytes]) -> bytes:
+def _write_set(ctx: Context, words: list[bytes]) -> Reply:
     return write_sets.write_set_once(ctx, words, execute_served)
 
 
@@ -320,7 +321,7 @@ def _lookup(ctx: Context, words: list[bytes]) -> bytes:
     return group_reads.lookup(ctx, words, execute_served)
 
 
-def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     """Execute some requests of a transaction, none of which can be postponed.
 
     Once the replies have used up `ctx.reply_bytes_left`, reads get an error but writes are still executed.
@@ -337,7 +338,7 @@ def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]])
         budget.batch_end, budget.is_waived, ctx.is_admitted = batch_end, False, False
 
 
-def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> bytes:
+def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> Reply:
     if request.number >= 0 and COMMANDS[request.number & (LOOSE - 1)].kind is CommandKind.READ:
         return error(TRANSACTION_REPLIES_TOO_LARGE)
     (reply,) = execute_served(ctx, encode_request(request.words), [(1, proto)])

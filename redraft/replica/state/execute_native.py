@@ -21,6 +21,7 @@ from redraft.base.limits import (
     SMALL_REPLY_BYTES,
     TRANSACTION_BYTES_MAX,
 )
+from redraft.base.long_reply import Reply
 from redraft.commands import semantics
 from redraft.commands.collections import random_members
 from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
@@ -151,11 +152,11 @@ def execute_native(
     table: Table,
     data: bytes,
     runs: Sequence[tuple[int, int]],
-    resume: Callable[[Context, bytes, int, Segment], bytes],
-    execute: Callable[[Context, int, list[bytes]], bytes],
+    resume: Callable[[Context, bytes, int, Segment], Reply],
+    execute: Callable[[Context, int, list[bytes]], Reply],
     *,
     checks_slots: bool,
-) -> tuple[list[bytes], int]:
+) -> tuple[list[Reply], int]:
     """Execute requests in C, and pass those that C doesn't support to `execute`.
 
     Return the replies, and the offset in `data` at which a slot check stopped execution, or -1.  With
@@ -163,7 +164,7 @@ def execute_native(
     """
     commands: list[int] = []
 
-    def declined(position: int, proto: int, words: list[bytes]) -> bytes | None:
+    def declined(position: int, proto: int, words: list[bytes]) -> Reply | None:
         nonlocal commands
         # An internal command always stops the C executor, so there is no need to parse the batch.
         if checks_slots and words[0] == b"REDRAFT":

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from redraft.accel.words import slots_of_keys, split_request
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import all_whole
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.context import Context
@@ -117,12 +117,13 @@ def _execute(ctx: Context, requests: list[bytes], keys: list[bytes], execute: Ex
     engine.expect_keys(keys)
     left, long_replies, misses = ctx.reply_bytes_left, ctx.long_replies, keyspace.misses
     with without_counting(ctx):
-        replies = execute(ctx, b"".join(requests), [(len(requests), ctx.proto)]) if requests else []
+        made = execute(ctx, b"".join(requests), [(len(requests), ctx.proto)]) if requests else []
         has_missed = keyspace.misses != misses
     if ctx.long_replies != long_replies:
-        if isinstance(last := replies[-1], LongRead):
+        if isinstance(last := made[-1], LongRead):
             last.slices.close()
-        replies = [whole(reply) for reply in replies if not isinstance(reply, LongRead)]
+        made = [reply for reply in made if not isinstance(reply, LongRead)]
+    replies = all_whole(made)
     # The caller charges the combined reply against the size limit.
     ctx.reply_bytes_left, ctx.long_replies = left, long_replies
     if failed := [reply for reply in replies if reply[0] == _ERROR and reply.startswith(LIMIT_CODES)]:

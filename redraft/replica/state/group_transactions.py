@@ -70,6 +70,7 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.limits import REQUEST_STEPS_MAX
+from redraft.base.long_reply import all_whole
 from redraft.base.resp import error
 from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
@@ -429,7 +430,7 @@ def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) ->
     replies: list[bytes] = []
     try:
         for proto, requests in runs:
-            replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
+            replies += all_whole(execute(ctx, b"".join(requests), [(len(requests), proto)]))
     finally:
         budget.shorten_batch(REQUEST_STEPS_MAX - budget.steps_left)
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry

@@ -19,6 +19,7 @@ from typing import Final
 
 from redraft.accel.native import NATIVE
 from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.long_reply import all_whole
 from redraft.base.resp import error
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.replica.state import write_sets
@@ -64,4 +65,4 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[by
     # COMMIT has a larger budget, so a prediction that hit a limit may be wrong.  JSON.GET derives its own
     # limit from the budget, and fails without setting `budget.refusal`.
     has_met_limit = budget.refusal or stage.reply_bytes_left < 0 or error(REPLY_TOO_LARGE) in replies
-    return None if has_met_limit or stage.has_used_random or stage.bugs else replies
+    return None if has_met_limit or stage.has_used_random or stage.bugs else all_whole(replies)

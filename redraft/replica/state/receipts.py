@@ -65,7 +65,7 @@ def store(votes: GroupVotes, receipts: Sequence[Receipt], *, is_decided: bool) -
     for each in receipts:
         if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
             session.acknowledge(each.acknowledged_below)
-            session.replies[each.sequence] = [each.reply] if is_decided else UNDECIDED
+            session.replies[each.sequence] = [each.reply] if is_decided else [*UNDECIDED]
 
 
 def release(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:

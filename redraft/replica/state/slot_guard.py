@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Final
 
 from redraft.accel.scan import LOOSE, scan_args
+from redraft.base.long_reply import Reply
 from redraft.commands.blocking.reserved_keys import PRIORITY, observed_keys
 from redraft.commands.context import Context
 from redraft.commands.reply import REFUSED
@@ -28,7 +29,7 @@ from redraft.replica.state import group_transactions
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 
 Runs = Sequence[tuple[int, int]]
-Execute = Callable[[Context, bytes, Runs], list[bytes]]
+Execute = Callable[[Context, bytes, Runs], list[Reply]]
 """A function that executes requests without checking their slots, such as `execute_served`."""
 ExecuteStep = Callable[[Context, list[bytes]], bytes]
 """A function that executes one protocol step of a cross-group transaction."""
@@ -61,9 +62,9 @@ def requests_of(data: bytes) -> Iterator[ScannedRequest]:
 
 def execute_guarded(
     ctx: Context, data: bytes, runs: Runs, execute: Execute, execute_step: ExecuteStep
-) -> list[bytes]:
+) -> list[Reply]:
     """Execute a batch like `execute_batch`, replying REFUSED to requests that the group doesn't serve."""
-    replies: list[bytes] = []
+    replies: list[Reply] = []
     pending: list[tuple[int, int]] = []
     begin = end = 0
 

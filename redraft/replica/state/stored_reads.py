@@ -18,6 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.context import Context, Usage
 from redraft.commands.reply import NIL, bulk, bulk_array, integer
@@ -183,7 +184,7 @@ class WholeKeyspace(Query):
             ctx.now_ms = self.clock_ms
         try:
             with ctx.whole_replies():
-                reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
+                reply = whole(_ON_WHOLE_KEYSPACE[name](ctx, self.words))
             # Expiry is paused while keys are locked, so expired keys must be filtered out here.
             if name == b"keys" and keyspace.expiring_count:
                 return bulk_array([key for key in split_request(reply) if _is_alive(ctx, prefix + key)])
@@ -201,7 +202,7 @@ def _is_alive(ctx: Context, key: bytes) -> bool:
     return record is not None and is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
 
 
-_ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {
+_ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], Reply]]] = {
     ALL_KEYS: lambda ctx, _words: integer(ctx.keyspace.key_count),
     **{
         row.name: row.handler

@@ -23,6 +23,7 @@ import msgspec
 
 from redraft.base.changes import KeyEvent
 from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.base.long_reply import Reply
 from redraft.base.resp import encode_request
 from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.context import Context
@@ -83,7 +84,7 @@ def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
     return _decode_writes(words[4])
 
 
-def write_set_once(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
+def write_set_once(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
     """Apply a write set together with its receipts, if it has any."""
     if len(words) <= receipts.RECEIPTS_AT:
         return write_set(ctx, words)

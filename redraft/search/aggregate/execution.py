@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.commands import reply
 from redraft.search.aggregate.cursors import Cursor, Cursors, Page
 from redraft.search.aggregate.plan import KEY, SCORE, Plan
@@ -97,7 +97,7 @@ def _row(plan: Plan, hit: Hit, budget: Budget) -> Row:
     return row
 
 
-def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> bytes:
+def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> Reply:
     """Encode a page of rows as a RESP reply."""
     first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause)))
     return LongReply.of(first, rest) if rest else bytes(first)

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
 from redraft.search.model.arguments import Arguments, unsupported
@@ -113,7 +113,7 @@ class SearchCommand:
 
     def reply(
         self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
-    ) -> bytes:
+    ) -> Reply:
         """Return the reply to FT.SEARCH.  The hits in `found` are consumed, to free them incrementally."""
         first, *rest = pieces_of(self._reply_parts(found, proto, pause, need))
         return LongReply.of(first, rest) if rest else bytes(first)

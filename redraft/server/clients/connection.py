@@ -29,7 +29,7 @@ import logging
 import math
 import select
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
@@ -49,6 +49,7 @@ from redraft.base.limits import (
     UNAUTHENTICATED_INPUT_BYTES_MAX,
     WITHHELD_BYTES_MAX,
 )
+from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node_api import NodeApi
@@ -466,7 +467,7 @@ class Connection:
 
     # ---- replies ----
 
-    def reply(self, data: bytes) -> None:
+    def reply(self, data: Reply) -> None:
         """Send the reply to a command that runs alone, outside a pipeline.
 
         This may be called at any time.
@@ -485,10 +486,10 @@ class Connection:
         self.close_after_reply()
         self.reply(error(text))
 
-    def send_replies(self, replies: list[bytes], rest: Resumable | None = None) -> None:
+    def send_replies(self, replies: Sequence[Reply], rest: Resumable | None = None) -> None:
         """Send a pipeline's next replies.  If `rest` is given, resume it once the client has read them."""
-        if self.clients.audit.pending and replies:
-            self.clients.audit.finish(self, replies[0])
+        if self in self.clients.audit.pending and replies:
+            self.clients.audit.finish(self, whole(replies[0]))
         if self._wait is not None:
             self._end_wait(self._wait)
         self.blocked_on = None if rest is None else BlockedOn.GROUPS
@@ -510,7 +511,7 @@ class Connection:
         if output.waiting and replies:
             is_shared = replies[0] is self.memory.shared_reply and len(replies) == output.count == 1
             self._wait_for_reader(
-                self.memory.share(self, replies[0]) if is_shared else output.waiting - before
+                self.memory.share(self, whole(replies[0])) if is_shared else output.waiting - before
             )
             return
         # Writing a long reply also flushes earlier output, so the difference may be negative.
@@ -611,7 +612,7 @@ class Connection:
             self._withheld_bytes = 0
             self.clients.schedule_push(self)
 
-    def _after_messages(self, replies: list[bytes]) -> list[bytes]:
+    def _after_messages(self, replies: Sequence[Reply]) -> Sequence[Reply]:
         """Return the replies, preceded by the pushed messages that must be sent first."""
         if self._withheld:
             if any(replies):
@@ -655,7 +656,7 @@ class Connection:
         """Whether the client waits for pushed messages, which exempts it from the idle timeout."""
         raise NotImplementedError
 
-    def _answered(self, replies: list[bytes], *, is_complete: bool) -> list[bytes]:
+    def _answered(self, replies: Sequence[Reply], *, is_complete: bool) -> Sequence[Reply]:
         """Record the replies to the commands in flight, and return the data to send, including messages."""
         raise NotImplementedError
 

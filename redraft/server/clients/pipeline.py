@@ -19,7 +19,7 @@ from itertools import takewhile
 from typing import Final
 
 from redraft.accel.scan import GroupCommands
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import Reply, whole
 from redraft.node.runtime.questions import Submit
 from redraft.replica.request import Request
 
@@ -38,22 +38,22 @@ class Part(Request):
         # This is a hot path, so it skips the call to Request.__init__.
         self.group, self.data, self.count, self.write = commands
         self.proto, self.author, self.reroutes, self.submitted_ms = proto, author, reroutes, 0.0
-        self.replies: deque[bytes] = deque()
+        self.replies: deque[Reply] = deque()
         self.is_complete = False
-        self.on_replies: Callable[[Part, list[bytes]], list[bytes]] | None = None
+        self.on_replies: Callable[[Part, Sequence[Reply]], Sequence[Reply]] | None = None
         """An optional filter that receives the group's replies and returns those to send to the client."""
 
-    def complete(self, replies: list[bytes]) -> None:
+    def complete(self, replies: Sequence[Reply]) -> None:
         self.is_complete = True
         self._take(replies)
 
-    def complete_part(self, replies: list[bytes]) -> None:
+    def complete_part(self, replies: Sequence[Reply]) -> None:
         """Accept the replies to the first commands, and keep the other commands for the next submission."""
         if replies:
             self.leave_out(len(replies))
         self._take(replies)
 
-    def _take(self, replies: list[bytes]) -> None:
+    def _take(self, replies: Sequence[Reply]) -> None:
         self.replies += replies if self.on_replies is None else self.on_replies(self, replies)
         then = self.then
         del self.then  # A reference cycle would keep large replies alive until the next garbage collection.
@@ -73,9 +73,9 @@ class Pipeline:
     def __init__(
         self,
         parts: list[Part],
-        order: list[deque[bytes]],
+        order: list[deque[Reply]],
         submit: Submit,
-        deliver: Callable[[list[bytes], Pipeline | None], None],
+        deliver: Callable[[list[Reply], Pipeline | None], None],
     ) -> None:
         self.parts, self._order = parts, order
         self._submit, self._deliver = submit, deliver
@@ -116,7 +116,7 @@ def fan_out(parts: list[Part], submit: Submit, then: Callable[[list[bytes]], obj
     """Submit parts of one command each, and pass their replies to `then` in the same order."""
     assert parts
 
-    def deliver(replies: list[bytes], _rest: Pipeline | None) -> None:
+    def deliver(replies: Sequence[Reply], _rest: Pipeline | None) -> None:
         then(list(map(whole, replies)))
 
     Pipeline(parts, [part.replies for part in parts], submit, deliver).resume()

@@ -16,6 +16,7 @@ from itertools import accumulate, islice
 from typing import Final
 
 from redraft.accel.usage import KeyRanges, count_commands, notable_replies
+from redraft.base.long_reply import Reply, head_of, join_replies, whole
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.reply import NULL_ARRAY
@@ -129,7 +130,7 @@ class CommandStats:
             self._node.keys_used(uses)
         return Calls(self._now_ms(), counts, data, data, (), is_folded)
 
-    def end(self, calls: Calls, replies: list[bytes], client_of: ClientOf) -> None:
+    def end(self, calls: Calls, replies: Sequence[Reply], client_of: ClientOf) -> None:
         """Record a batch's calls, latency and errors, once its first replies or all of them have arrived."""
         config, usec = self._node.config, int((self._now_ms() - calls.began_ms) * 1000)
         if calls.pieces:
@@ -197,32 +198,32 @@ class CommandStats:
             self._logs.add_large_requests(calls.executed, client_of, is_folded=calls.is_folded)
 
     def _note_replies(
-        self, calls: Calls, replies: list[bytes], positions: list[int], client_of: ClientOf
+        self, calls: Calls, replies: Sequence[Reply], positions: list[int], client_of: ClientOf
     ) -> list[int]:
         """Log the large replies and count the errors among `positions`.  Return the errors' positions."""
         size_min = self._node.config.commandlog_reply_larger_than
         if sizes := {at: size for at in positions if 0 <= size_min <= (size := len(replies[at]))}:
             self._logs.add_large_replies(calls.answered, sizes, client_of)
-        if errors := [at for at in positions if replies[at].startswith(b"-")]:
+        if errors := [at for at in positions if head_of(replies[at]).startswith(b"-")]:
             self._count_failures(calls, replies, errors)
         return errors
 
-    def _count_failures(self, calls: Calls, replies: list[bytes], positions: list[int]) -> None:
+    def _count_failures(self, calls: Calls, replies: Sequence[Reply], positions: list[int]) -> None:
         requests = list(islice(short_requests(calls.answered), positions[-1] + 1))
         for at in positions:
             words = requests[at] if at < len(requests) else None
             if at in calls.uncounted:
-                self.count_error(find_row(words) if words else None, replies[at])
+                self.count_error(find_row(words) if words else None, head_of(replies[at]))
             else:
-                self._count_failure(calls, words, replies[at])
+                self._count_failure(calls, words, head_of(replies[at]))
 
-    def _count_transaction(self, calls: Calls, queued: list[bytes], reply: bytes) -> None:
+    def _count_transaction(self, calls: Calls, queued: list[bytes], reply: Reply) -> None:
         """Count the errors inside an EXEC reply, or uncount the queued commands if the EXEC was aborted."""
-        if reply in NULL_ARRAY or reply.startswith(b"-"):
+        if reply in NULL_ARRAY or head_of(reply).startswith(b"-"):
             for name, count in count_commands(b"".join(queued), KEY_RANGES)[0].items():
                 calls.counts[name] -= count
-        elif len(reply) <= SEARCHED_BYTES_MAX and _NESTED_ERROR.search(reply):
-            for request, line in zip(queued, _first_lines(reply), strict=False):
+        elif len(reply) <= SEARCHED_BYTES_MAX and _NESTED_ERROR.search(array := whole(reply)):
+            for request, line in zip(queued, _first_lines(array), strict=False):
                 if line.startswith(b"-"):
                     self._count_failure(calls, next(short_requests(request)), line)
 
@@ -247,13 +248,13 @@ class CommandStats:
         return is_rejected
 
 
-def _may_have_failed(replies: list[bytes]) -> bool:
+def _may_have_failed(replies: Sequence[Reply]) -> bool:
     """Return whether the replies may include an aborted EXEC, or an EXEC reply that contains an error."""
     if NULL_ARRAY[2] in replies or NULL_ARRAY[3] in replies:
         return True
     if sum(map(len, replies)) > SEARCHED_BYTES_MAX:
         return True
-    return _NESTED_ERROR.search(b"".join(replies)) is not None
+    return _NESTED_ERROR.search(join_replies(replies)) is not None
 
 
 def _first_lines(array: bytes) -> Iterator[bytes]:

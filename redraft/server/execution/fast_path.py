@@ -59,6 +59,7 @@ from redraft.base.limits import (
     FAST_PATH_REPLY_BYTES_MAX,
     PIPELINE_COMMANDS_MAX,
 )
+from redraft.base.long_reply import Reply, whole
 from redraft.commands.table.all_commands import scan_table
 from redraft.commands.table.version_gate import screen
 from redraft.replica.request import Request
@@ -130,7 +131,7 @@ class FastPath:
         """Take over a pipeline in flight.  `inflight` has each command's group, and its reply or None."""
         counts = Counter([group for group, reply in inflight if reply is None])
         parts = {group: Part((group, b"", count, False), connection.proto) for group, count in counts.items()}
-        received = deque([reply for _, reply in inflight if reply is not None])
+        received: deque[Reply] = deque([reply for _, reply in inflight if reply is not None])
         order = [parts[group].replies if reply is None else received for group, reply in inflight]
         connection.block(BlockedOn.GROUPS)
         if not parts:
@@ -280,14 +281,14 @@ class FastPath:
         calls = stats.begin(request.data, uses_keys=not bundle.write, is_folded=bundle.has_transactions)
         calls.began_ms, is_counted = bundle.began_ms, False
 
-        def on_replies(part: Part, replies: list[bytes]) -> list[bytes]:
+        def on_replies(part: Part, replies: Sequence[Reply]) -> Sequence[Reply]:
             nonlocal is_counted
             if not is_counted:
                 is_counted = True
                 stats.end(calls, replies, lambda _nth: connection)
             if last is None or not part.is_complete:
                 return replies
-            return [*replies[:-1], last.finish(replies[-1], part.group)]
+            return [*replies[:-1], last.finish(whole(replies[-1]), part.group)]
 
         request.on_replies = on_replies
 

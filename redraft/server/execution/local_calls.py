@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from redraft.accel.multiplexer import Role
 from redraft.accel.words import split_request
-from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.reply import NULL_ARRAY, OK
 from redraft.server.access.logins import NO_LOGIN
@@ -48,7 +47,7 @@ class Afterwards(NamedTuple):
     def finish(self, reply: bytes, group: int) -> bytes:
         """Do the remaining local work, and return what to send in place of the group's last reply."""
         if self.role != Role.WATCH:
-            return self._execute(whole(reply))
+            return self._execute(reply)
         if not reply.startswith(b":"):
             return reply
         if not self.connection.closed:

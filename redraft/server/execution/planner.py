@@ -27,6 +27,7 @@ from redraft.accel.usage import count_commands, uses_of
 from redraft.accel.words import split_request
 from redraft.base.databases import MARK
 from redraft.base.limits import LONG_REQUEST_BYTES, MIB, REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.blocking.wait_conditions import parse_blocking
 from redraft.commands.errors import SLOT_UNSERVED, wrong_arity
@@ -165,7 +166,7 @@ def _execute_long_write(connection: Session, data: bytearray) -> bool:
     return True
 
 
-def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order: list[deque[bytes]]) -> None:
+def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order: list[deque[Reply]]) -> None:
     front = connection.front
     connection.calls = front.stats.begin(requests)
     if type(requests) is not bytes:  # The node frees the buffer of a long write.
@@ -326,7 +327,8 @@ class Planner:
         self, by_group: dict[int, list[ScannedCommand]], groups: list[int], replies: list[bytes]
     ) -> None:
         connection = self._connection
-        parts, queues = [], {0: deque(replies)}
+        parts = []
+        queues: dict[int, deque[Reply]] = {0: deque(replies)}
         for group, commands in by_group.items():
             data = b"".join([command.request for command in commands])
             write = KIND_WRITE in [command.kind for command in commands]

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.errors import CorruptionError
+from redraft.base.long_reply import LongReply
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import INTERNAL_ERROR, OVER_MEMORY, READ_ONLY
@@ -19,7 +20,7 @@ from redraft.search.model.schema import Definition
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
 from redraft.server.sessions import authentication
-from redraft.server.sessions.handler import Handler, in_task, wait_for
+from redraft.server.sessions.handler import Handler, Reply, in_task, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.users import READ
 
@@ -35,22 +36,31 @@ _SETTINGS: Final = {
 }
 
 
-def _guarded(handler: Callable[[Session, list[bytes]], Value]) -> Handler:
+def _guarded(handler: Callable[[Session, list[bytes]], Value | LongReply]) -> Handler:
     """Wrap a search handler to run as a task, and to turn unexpected exceptions into error replies.
 
     Search changes data only through the log, so a bug in it needn't stop the node.
     """
 
-    def handle(connection: Session, args: list[bytes]) -> Value:
+    def handle(connection: Session, args: list[bytes]) -> Value | Reply:
         try:
-            return handler(connection, args)
+            value = handler(connection, args)
         except (CommandError, CorruptionError, OSError):
             raise
         except Exception:
             logging.getLogger("redraft.search").exception("internal error in a search command:")
             raise CommandError(INTERNAL_ERROR) from None
+        if not isinstance(value, LongReply):
+            return value
+        assert connection.may_wait, "transactions and scripts can't search"
+        connection.reply(value)
+        return Reply.LATER
 
     return in_task(handle)
+
+
+def _value_of(reply: bytes | LongReply) -> Encoded | LongReply:
+    return reply if isinstance(reply, LongReply) else Encoded(reply)
 
 
 def _authorize(connection: Session, args: list[bytes], definition: Definition, access: int) -> None:
@@ -67,18 +77,19 @@ def _authorize(connection: Session, args: list[bytes], definition: Definition, a
 
 
 def _query(
-    method: Callable[[Search], Callable[[Definition, list[bytes], int], bytes]], missing: bytes = b""
+    method: Callable[[Search], Callable[[Definition, list[bytes], int], bytes | LongReply]],
+    missing: bytes = b"",
 ) -> Handler:
     """Return the handler of a command that reads an index.  `missing` overrides the "No such index" error."""
 
-    def handle(connection: Session, args: list[bytes]) -> Value:
-        def reply_for(definition: Definition) -> bytes:
+    def handle(connection: Session, args: list[bytes]) -> Value | LongReply:
+        def reply_for(definition: Definition) -> bytes | LongReply:
             _authorize(connection, args, definition, READ)
             return method(connection.front.search)(definition, args, connection.proto)
 
         if (reply := connection.front.index_catalog.using(args[1], reply_for)) is None:
             raise CommandError(missing or b"No such index " + args[1][:NAME_BYTES_MAX])
-        return Encoded(reply)
+        return _value_of(reply)
 
     return _guarded(handle)
 
@@ -104,7 +115,7 @@ def _config_get(connection: Session, args: list[bytes]) -> Value:
     return found if connection.proto == 3 else list(found.items())
 
 
-def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) -> Value:
+def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) -> Value | LongReply:
     front, arguments = connection.front, Arguments(args[3:], b"the cursor")
     cursor_id, options = arguments.integer(), {}
     while option := arguments.accept(b"COUNT", b"MAXIDLE"):  # redis-py can send MAXIDLE, which has no effect.
@@ -117,7 +128,7 @@ def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) ->
     page = _read_cursor(connection, definition.id, cursor_id, None if deletes else options.get(b"COUNT", 0))
     if not page:
         raise CommandError("Cursor does not exist" if deletes else f"Cursor not found, id: {cursor_id}")
-    return OK if deletes else Encoded(front.search.cursor_reply(page, connection.proto))
+    return OK if deletes else _value_of(front.search.cursor_reply(page, connection.proto))
 
 
 def _read_cursor(connection: Session, index_id: int, cursor_id: int, count: int | None) -> bytes:

@@ -7,11 +7,11 @@ caller enforces the size limits.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from redraft.base.limits import CLIENT_SEND_BYTES, CLIENT_SEND_REPLIES, LARGE_REPLY_BYTES
-from redraft.base.long_reply import LongReply
+from redraft.base.long_reply import LongReply, Reply, head_of, join_replies
 from redraft.node.transport.tls_socket import AnySocket
 
 
@@ -46,7 +46,7 @@ class OutputBuffer:
         """The number of buffered bytes of pushed messages that follow the last reply."""
         return self.waiting - self.unread
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: Reply) -> None:
         """Send data, and buffer what the socket doesn't accept.
 
         Raises OSError if the connection is broken.
@@ -55,15 +55,15 @@ class OutputBuffer:
             self._keep(data, 0)
             return
         try:
-            sent = self._send(data)
+            sent = self._send(data.head if type(data) is LongReply else data)
         except BlockingIOError:
             sent = 0
         if sent != len(data):
             self._keep(data, sent)
 
-    def _keep(self, data: bytes, sent: int) -> None:
+    def _keep(self, data: Reply, sent: int) -> None:
         """Buffer what follows the first `sent` bytes."""
-        self._queue.append(memoryview(data)[sent:])
+        self._queue.append(memoryview(head_of(data))[sent:])
         self.waiting += len(data) - sent
         if type(data) is LongReply:
             self._queue.extend(data.rest)
@@ -97,13 +97,13 @@ class OutputBuffer:
                 queue.popleft()
 
 
-def join_small(replies: list[bytes]) -> Iterator[bytes]:
+def join_small(replies: Sequence[Reply]) -> Iterator[Reply]:
     """Yield replies for sending, joining each run of small ones and leaving large ones uncopied."""
     if max(map(len, replies)) <= LARGE_REPLY_BYTES:
-        yield b"".join(replies)
+        yield join_replies(replies)
         return
     for is_large, some in groupby(replies, lambda reply: len(reply) > LARGE_REPLY_BYTES):
         if is_large:
             yield from some
         else:
-            yield b"".join(some)
+            yield join_replies(list(some))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
@@ -269,7 +270,7 @@ class Session(Connection):
     def listens(self) -> bool:
         return self.subscriptions is not None or self in self.front.monitors
 
-    def _answered(self, replies: list[bytes], *, is_complete: bool) -> list[bytes]:
+    def _answered(self, replies: Sequence[Reply], *, is_complete: bool) -> Sequence[Reply]:
         calls, self.calls = self.calls, None
         if calls is not None:
             self.front.stats.end(calls, replies, lambda _nth: self)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Sequence
 
 from redraft.accel.scan import key_slot
-from redraft.base.long_reply import LongReply, Piece
+from redraft.base.long_reply import LongReply
 from redraft.node.control import cluster_users
 from redraft.replica.state import group_transactions, prediction
 from redraft.server.execution.script_calls import _Caller
@@ -30,12 +30,7 @@ def branches_reply_in_resp2() -> Iterator[None]:
 
 @mutation("the first piece of a long reply is not empty")
 def long_reply_begins_empty() -> Iterator[None]:
-    def of(first: Piece, rest: Sequence[Piece]) -> LongReply:
-        reply = LongReply(first)
-        reply.rest, reply.length = rest, len(first) + sum(map(len, rest))
-        return reply
-
-    with replaced(LongReply, of=staticmethod(of)):
+    with replaced(LongReply, of=staticmethod(LongReply)):
         yield
 
 

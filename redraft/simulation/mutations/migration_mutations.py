@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.accel.by_slot import SlotSet
+from redraft.base.long_reply import Reply
 from redraft.commands.context import Context
 from redraft.node.balancer import layout
 from redraft.node.balancer.plan import DecisionKind
@@ -45,7 +46,7 @@ def migrated_slots_still_served() -> Iterator[None]:
 
 @mutation("a freeze stops reads as well as writes")
 def frozen_slots_still_read() -> Iterator[None]:
-    def guarded(ctx: Context, data: bytes, marks: Any, *run: Any) -> list[bytes]:
+    def guarded(ctx: Context, data: bytes, marks: Any, *run: Any) -> list[Reply]:
         keyspace = ctx.keyspace
         foreign, ownership = keyspace.foreign, keyspace.ownership
         if not ctx.write and ownership is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator
 
+from redraft.base.long_reply import Reply
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control import reconciler
 from redraft.node.control.leader_balance import LeaderBalance
@@ -172,7 +173,7 @@ def timed_out_request_unanswered() -> Iterator[None]:
 
 @mutation("each client gets its own replies, also to forwarded requests")
 def replies_swapped_between_clients() -> Iterator[None]:
-    def complete(of: Proposals, sequence: int, replies: list[bytes]) -> int:
+    def complete(of: Proposals, sequence: int, replies: list[Reply]) -> int:
         batch = of.inflight.get(sequence)
         if batch is not None and len({request.count for request in batch.requests}) == 1:
             batch.requests.reverse()

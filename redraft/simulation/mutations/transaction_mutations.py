@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from redraft.base.long_reply import Reply
 from redraft.commands import transaction
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, bulk
@@ -76,7 +77,7 @@ def locked_slots_served() -> Iterator[None]:
 def locked_slots_read() -> Iterator[None]:
     execute_guarded = slot_guard.execute_guarded
 
-    def guarded(ctx: Context, data: bytes, runs: Any, *execute: Any) -> list[bytes]:
+    def guarded(ctx: Context, data: bytes, runs: Any, *execute: Any) -> list[Reply]:
         keyspace = ctx.keyspace
         votes = keyspace.transactions
         if not ctx.write:
@@ -204,7 +205,7 @@ def no_forgotten_early() -> Iterator[None]:
 def locks_begin_after_the_batch() -> Iterator[None]:
     execute_guarded = slot_guard.execute_guarded
 
-    def guarded(ctx: Context, *args: Any) -> list[bytes]:
+    def guarded(ctx: Context, *args: Any) -> list[Reply]:
         with replaced(Keyspace, keys_locked=lambda _keyspace, _slots: None):
             replies = execute_guarded(ctx, *args)
         ctx.keyspace.keys_locked(ctx.keyspace.transactions.locked)
@@ -292,7 +293,7 @@ def commit_needs_memory() -> Iterator[None]:
     def execute_if_memory(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
         deny_oom = ctx.deny_oom
 
-        def denied(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+        def denied(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
             ctx.deny_oom = deny_oom
             return execute(ctx, data, runs)
 

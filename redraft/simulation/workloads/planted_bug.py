@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from redraft.base.long_reply import whole
 from redraft.commands.context import Context
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.witness import DEATHS_MAX
@@ -63,7 +64,7 @@ class PlantedBug:
                     raise PlantedError
                 self.executed_by.add(process.number)
         assert self._handler is not None
-        return self._handler(ctx, words)
+        return whole(self._handler(ctx, words))
 
     def _check(self, process: Process) -> None:
         number = process.number

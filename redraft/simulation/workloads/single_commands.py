@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import islice
 
 from redraft.accel.scan import key_slot
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.replica.request import Request
 from redraft.simulation.world.cluster import Cluster
@@ -38,7 +39,7 @@ def read_at_leader(cluster: Cluster, args: list[bytes]) -> bytes:
     node = cluster.node(cluster.leader(group))
     assert node is not None
     applier = node.replicas[group].applier
-    return applier.read(encode_request(args), [(1, 2)], applier.clock_ms)[0]
+    return whole(applier.read(encode_request(args), [(1, 2)], applier.clock_ms)[0])
 
 
 def tags_of_group(cluster: Cluster, group: int) -> list[bytes]:

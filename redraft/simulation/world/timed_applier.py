@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable
 
 from redraft.base.limits import REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import RequestBatch
@@ -42,12 +43,12 @@ class TimedApplier(Applier):
         *,
         reply_bytes_max: int = REPLIES_BYTES_MAX,
         in_pieces: bool = False,
-    ) -> list[bytes]:
+    ) -> list[Reply]:
         replies = super().read(data, marks, clock_ms, reply_bytes_max=reply_bytes_max, in_pieces=in_pieces)
         self._take_time(data, 0)
         return replies
 
-    def _execute(self, batch: RequestBatch) -> list[bytes]:
+    def _execute(self, batch: RequestBatch) -> list[Reply]:
         replies = super()._execute(batch)
         self._take_time(batch.commands, self.applied_index + 1)
         return replies

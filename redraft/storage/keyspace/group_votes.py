@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from redraft.base.configuration.entry_settings import EntrySettings
+from redraft.base.long_reply import Reply
 
 CLAIM_MS: Final = 1000
 """How long a transaction keeps its place in the lock queue without renewing it."""
@@ -125,7 +126,7 @@ NOBODY: Final = 0
 class Session(Protocol):
     """The replies that a group keeps for a node, by sequence number (`redraft.replica.sessions`)."""
 
-    replies: dict[int, list[bytes]]
+    replies: dict[int, list[Reply]]
 
     def acknowledge(self, below: int) -> None: ...
 

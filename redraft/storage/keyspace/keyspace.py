@@ -29,6 +29,7 @@ from redraft.accel.by_slot import SlotNumbers, SlotSet
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
+from redraft.base.long_reply import Reply
 from redraft.storage.engine.interface import Engine, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
@@ -169,7 +170,7 @@ class Keyspace:
         self.importing: frozenset[int] = frozenset()
         """The slots whose keys a migration is importing."""
         self.tracker: WriteObserver | None = None
-        self.interceptor: Callable[..., bytes] | None = None
+        self.interceptor: Callable[..., Reply] | None = None
         """A wrapper around command handlers, used with a `tracker` only by `tools.backup.propagation`."""
         self.readers: list[MemberObserver] = []
         """The long reads in progress, which observe writes (`commands.collections.member_reader`)."""

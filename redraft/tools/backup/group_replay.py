@@ -7,6 +7,7 @@ from typing import Final
 
 from redraft.accel.payload import encode_string
 from redraft.base.databases import STANDBY_KEY, database_of, name_of
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
@@ -89,7 +90,7 @@ class GroupReplay:
     def execute(self, words: list[bytes]) -> bytes:
         """Execute a command as if it were the last command of the last applied entry."""
         context = self._context(self.applier.clock_ms, write=True)
-        return execute_batch(context, encode_request(words), [(1, 2)])[0]
+        return whole(execute_batch(context, encode_request(words), [(1, 2)])[0])
 
     def records(self, slots: Iterable[int], unix_ms: int) -> Iterator[KeyRecord]:
         """Yield the keys in the given slots that have not expired by `unix_ms`."""

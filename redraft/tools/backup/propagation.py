@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from redraft.base.databases import database_of, name_of, split_database
+from redraft.base.long_reply import whole
 from redraft.commands.command import Command, CommandKind, Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
@@ -113,7 +114,7 @@ class Propagation:
         assert command.handler is not None
         ownership = self._keyspace.ownership
         incoming = set(ownership.incoming) if ownership is not None else set()
-        reply = command.handler(ctx, words)
+        reply = whole(command.handler(ctx, words))
         if self._keyspace.journal:
             self._keyspace.commit_command()
         if words[2] == b"FREEZE" and reply.startswith(b":"):
@@ -126,7 +127,7 @@ class Propagation:
         """Execute a request or one of its nested commands, and record the effects."""
         assert command.handler is not None
         sent = words.copy()
-        reply = command.handler(ctx, words)
+        reply = whole(command.handler(ctx, words))
         if ctx.keyspace is not self._keyspace:  # A dry run on another keyspace changes nothing.
             return reply
         try:

@@ -18,6 +18,7 @@ import msgspec
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.databases import DATABASES_MAX, has_prefix
 from redraft.base.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN, VALUE_BYTES_MAX
+from redraft.base.long_reply import all_whole
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.replica.state.execute import execute_batch
@@ -144,7 +145,7 @@ class Rehearsal:
                     memory_bytes_max=self._capacity.request_memory,
                 )
                 replies = execute_batch(ctx, requests, [(len(owners), 2)])
-                for record, reply in zip(owners, replies, strict=True):
+                for record, reply in zip(owners, all_whole(replies), strict=True):
                     if reply.startswith(b"-"):
                         raise self._refusal(record, reply, semantics)
             return ctx.keyspace.stored_bytes

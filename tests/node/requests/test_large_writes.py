@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import head_of, whole
 from redraft.base.resp import encode_request
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
@@ -276,7 +276,7 @@ def test_long_string_is_read_in_pieces_by_clients(monkeypatch: pytest.MonkeyPatc
     for request in requests:
         cluster.nodes[2].requests.submit(request)
     assert cluster.run(5000, until=lambda: all(request.replies is not None for request in requests))
-    assert [request.replies for request in requests] == [
+    assert [list(map(head_of, request.replies)) for request in requests] == [
         [reply], [b"$500\r\n"], [b"*1\r\n$500\r\n"], [b"$1\r\nv\r\n"]
     ]  # fmt: skip
     assert client.replies is not None

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from pathlib import Path
 
+from redraft.base.long_reply import all_whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.raft.entry import Entry, EntryKind
@@ -150,7 +151,8 @@ class ReplicatedGroup:
     def _catch_up(self, replica: Replica) -> None:
         while replica.applier.applied_index < self._log.last_index:
             for answer in replica.applier.apply_slice(self._log.last_index, 1):
-                assert self._replies.setdefault(answer.sequence, answer.replies) == answer.replies
+                replies = all_whole(answer.replies)
+                assert self._replies.setdefault(answer.sequence, replies) == replies
             replica.keyspace.lazy_free()
 
     def _engine(self, kind: str) -> tuple[Engine, Path]:
