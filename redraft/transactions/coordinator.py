@@ -37,10 +37,10 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import LIGHT_READS, ClientCommand
+from redraft.transactions.plan import LIGHT_READS, ClientCommand, WatchedKey
 from redraft.transactions.recovery import Recovery
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction, WatchedKey
+from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
 """The most groups that a cluster may have for commands on different sets of groups to share a batch.

@@ -30,7 +30,7 @@ from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.node_messages import Delegate, ForwardStatus
 from redraft.replica.state.receipts import UNDECIDED, Receipt
 from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
-from redraft.transactions.transaction import WatchedKey
+from redraft.transactions.plan import WatchedKey
 
 NO_SCRIPT: Final = -1
 _RECALL: Final = encode_priority(0)

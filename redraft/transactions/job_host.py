@@ -17,12 +17,9 @@ from redraft.transactions.outcomes import (
     Refused,
     WatchedKeyChanged,
 )
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.plan import ClientCommand, WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import (
-    Transaction,
-    WatchedKey,
-)
+from redraft.transactions.transaction import Transaction
 from redraft.transactions.workspace import Workspace
 
 UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))

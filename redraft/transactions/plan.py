@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import starmap
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -52,6 +52,14 @@ LIGHT_READS: Final = frozenset(
 )
 """The names of the read commands that are cheap enough to share a batched lookup with other clients."""
 _PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
+
+
+class WatchedKey(NamedTuple):
+    """A key that a client watches, with its group and that group's log index at the time of WATCH."""
+
+    key: bytes
+    group: int
+    since: int
 
 
 class ClientCommand:

@@ -48,8 +48,8 @@ from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
 from redraft.storage.keyspace.keyspace import KEY_BYTES
+from redraft.transactions.plan import WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import WatchedKey
 
 GAPS_MAX: Final = 4
 """The number of empty member ranges of streams to cache.  A consumer group writes to two ranges in turn."""

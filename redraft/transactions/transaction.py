@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import error
@@ -21,12 +21,10 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
+from redraft.transactions.delegation import Delegation
 from redraft.transactions.outcomes import Failed, Refused, Then, WatchedKeyChanged, outcome_of_error
-from redraft.transactions.plan import ClientCommand, Plan, make_plan
+from redraft.transactions.plan import ClientCommand, Plan, WatchedKey, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
-
-if TYPE_CHECKING:
-    from redraft.transactions.delegation import Delegation
 
 READ_TRIES: Final = 6
 """The number of optimistic attempts for a read divided among groups, which needs no log entry."""
@@ -115,14 +113,6 @@ class Retries:
         if isinstance(conflict, LockedError) and not ran_too_long:
             return outcome_of_error(conflict.reply)
         return Refused(error(KEYS_KEPT_CHANGING))
-
-
-class WatchedKey(NamedTuple):
-    """A key that a client watches, with its group and that group's log index at the time of WATCH."""
-
-    key: bytes
-    group: int
-    since: int
 
 
 class Transaction(Retries):

@@ -51,9 +51,9 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
+from redraft.transactions.plan import WatchedKey
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import WatchedKey
 
 DEFERRED_BYTES: Final = 400
 """The estimated memory overhead of an action that is deferred until the commit, such as a PUBLISH."""

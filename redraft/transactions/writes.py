@@ -45,9 +45,9 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, ClientCommand, Plan
+from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, ClientCommand, Plan, WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import LockedError, Transaction, WatchedKey
+from redraft.transactions.transaction import LockedError, Transaction
 
 _SEEING_ELEMENTS: Final = frozenset(
     row.name

@@ -60,8 +60,7 @@ from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.transaction import WatchedKey
+from redraft.transactions.plan import ClientCommand, WatchedKey
 
 Way = int | bytes | Callable[[], None]
 """How to execute a command: the id of its group, an immediate reply, or a function that runs it alone."""

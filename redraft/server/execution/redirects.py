@@ -45,7 +45,7 @@ from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.folded_transactions import split_requests
 from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.plan import ClientCommand, WatchedKey
 from redraft.transactions.split_commands import (
     SPLIT_BY_KEY,
     GroupRequest,
@@ -53,7 +53,6 @@ from redraft.transactions.split_commands import (
     split_by_key,
     split_by_slot,
 )
-from redraft.transactions.transaction import WatchedKey
 
 LOCKS_MS_MAX: Final = 100.0
 """How long a command waits behind successive transactions before it has new locks kept off its slots."""

@@ -22,8 +22,7 @@ from redraft.server.sessions import authentication
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.session import Session
 from redraft.transactions.outcomes import Outcome, Then
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.transaction import WatchedKey
+from redraft.transactions.plan import ClientCommand, WatchedKey
 
 CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 

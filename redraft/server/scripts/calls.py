@@ -15,9 +15,8 @@ from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.protocol.selected_database import Databases
 from redraft.transactions.delegation import Delegation
 from redraft.transactions.outcomes import Outcome
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.plan import ClientCommand, WatchedKey
 from redraft.transactions.scripting.programs import NO_WRITES, Program
-from redraft.transactions.transaction import WatchedKey
 
 FIRST_KEY: Final = 3
 """The position of the first key in EVAL or FCALL: after the command, the script and the key count."""
