@@ -270,6 +270,11 @@ class Replica:
     def is_checkpointing(self) -> bool:
         return self.disk is not None and self.disk.checkpointing
 
+    def keeps_large_replies(self) -> bool:
+        """Return whether a snapshot would have to copy large replies, which are normally dropped soon."""
+        voted_bytes = sum(len(vote.reply) for vote in self.transactions.votes.values())
+        return voted_bytes + self.applier.sessions.reply_bytes > REQUEST_MEMORY_BYTES_MIN
+
     def begin_snapshot(self) -> SnapshotBuilder:
         """Start a snapshot of the applied state, or of the newest checkpoint if the state is on disk."""
         return SnapshotBuilder(self.applier, *self._position())

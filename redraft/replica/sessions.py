@@ -91,6 +91,11 @@ class Sessions:
         """End a removed node's session: discard its cached replies and reject all its future batches."""
         self._by_origin[origin] = Session(ENDED)
 
+    @property
+    def reply_bytes(self) -> int:
+        """The size of all cached replies."""
+        return sum(sum(map(len, each)) for own in self._by_origin.values() for each in own.replies.values())
+
     def open_origins(self) -> list[int]:
         """Return the sorted ids of the nodes whose sessions have not ended."""
         return sorted(origin for origin, each in self._by_origin.items() if each.incarnation != ENDED)

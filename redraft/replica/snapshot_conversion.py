@@ -82,7 +82,7 @@ class SnapshotBuilder:
         self._view = engine.open_read_view()
         self._is_open = True
         self._encoder = Encoder()
-        self._blocks = self._encoder.items(items)
+        self._blocks = self._encoder.items(items.pop(0) for _ in range(len(items)))  # This frees each item.
 
     def step(self, keys_max: int, bytes_max: int) -> list[bytes]:
         """Return the next snapshot blocks, limited to about `keys_max` keys and `bytes_max` bytes.

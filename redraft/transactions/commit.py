@@ -475,10 +475,12 @@ class Commit:
                 return error(locked_for_group(stalled_by))
         return None
 
-    def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, StepAnswer]:
-        return decode_steps(self._steps.send_all(steps, self._retries.has_priority, self.goes_first).result())
+    def _ask(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
+        answers = self._steps.send_all(steps, self._retries.has_priority, self.goes_first)
+        steps.clear()  # They may be large, and the requests have their own copies.
+        return decode_steps(answers.result())
 
-    def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, StepAnswer]:
+    def _ask_in_order(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
         """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""
         answers: dict[int, StepAnswer] = {}
         until_ms = self.until_ms

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import socket
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -81,6 +82,8 @@ def run_case(cluster: Cluster, case: str, seed: int) -> str:
             tail, stall_s = _send(node, client, commands, may_leave=wrapping in {"pipeline", "script"})
             first, last = client.mget(marks)
         except redis.ConnectionError as error:
+            with suppress(subprocess.TimeoutExpired):
+                node.process.wait(5)  # A node closes its ports before it logs why it ends.
             raise AssertionError(f"{shown}: {error}\n{node.process.tail()}") from error
         finally:
             cluster.check()

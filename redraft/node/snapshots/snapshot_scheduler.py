@@ -57,6 +57,8 @@ It is shorter than for snapshots, because hundreds of groups need more than two 
 """
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
 """The amount of snapshot data waiting for the disk above which encoding pauses."""
+REPLY_TICKS_MAX: Final = 25
+"""How many ticks a due snapshot waits for large replies to be acknowledged."""
 RETRY_MS: Final = 5000.0
 """The delay before retrying a snapshot after a failure, such as a full disk."""
 
@@ -149,10 +151,15 @@ class SnapshotScheduler:
 
     def _write_due(self) -> None:
         """Write the snapshots and checkpoints that are due, one at a time."""
+        waits = 0
         while wait_until(self._may_make) and self._context.now_ms() >= self._retry_ms:
             self.saves.begin_if_due()
             if (replica := self._find_due()) is None:
                 return
+            waits = waits + 1 if waits < REPLY_TICKS_MAX and replica.keeps_large_replies() else 0
+            if waits:
+                sleep()
+                continue
             self.make(replica)
             sleep(SNAPSHOT_PAUSE_MS if self._builders else CHECKPOINT_PAUSE_MS)
 

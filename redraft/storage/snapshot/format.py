@@ -188,7 +188,7 @@ class Encoder:
             elif isinstance(item, SessionState):
                 yield from self.session(item)
             elif isinstance(item, OwnershipState | TransactionsState):
-                yield self._block(_BLOCK_TYPES[type(item)], item.state)
+                yield from self._any_block(_BLOCK_TYPES[type(item)], item.state)
             elif type(item) in _BLOCK_TYPES:
                 yield self._block(_BLOCK_TYPES[type(item)], msgspec.msgpack.encode(item))
 
@@ -216,16 +216,22 @@ class Encoder:
             replies[sequence] = batch
             size += sum(map(len, batch))
             if size > BLOCK_BYTES:
-                yield self._session_block(state, replies)
+                yield from self._session_block(state, replies)
                 replies, size = {}, 0
-        yield self._session_block(state, replies)
+        yield from self._session_block(state, replies)
 
     def footer(self) -> bytes:
         return self._block(FOOTER, msgspec.msgpack.encode(Footer(self._keys, self._blocks)))
 
-    def _session_block(self, state: SessionState, replies: dict[int, list[bytes]]) -> bytes:
+    def _session_block(self, state: SessionState, replies: dict[int, list[bytes]]) -> Iterable[bytes]:
         part = SessionState(state.origin, state.incarnation, state.acknowledged_below, replies)
-        return self._block(SESSION, msgspec.msgpack.encode(part))
+        return self._any_block(SESSION, msgspec.msgpack.encode(part))
+
+    def _any_block(self, block_type: int, payload: bytes) -> Iterable[bytes]:
+        """Encode a block that may hold large replies, without copying it whole."""
+        if len(payload) > PIECE_BYTES:
+            return self._block_in_pieces(block_type, [payload])
+        return (self._block(block_type, payload),)
 
     def _keys_block(
         self, slot: int, keys: Sequence[bytes], records: Sequence[bytes], number: int

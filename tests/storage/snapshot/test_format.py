@@ -19,6 +19,7 @@ from redraft.storage.snapshot.format import (
     Item,
     SessionState,
     SnapshotCorruptionError,
+    TransactionsState,
 )
 from tests.support.campaign import runs, seeds
 
@@ -119,3 +120,11 @@ def test_long_record_is_encoded_in_pieces(number: int) -> None:
     chunk = Chunk(1, [b"name"], [random.Random(1).randbytes(2 * PIECE_BYTES + 1)], number)
     assert max(map(len, Encoder().chunk(chunk))) == PIECE_BYTES
     assert decoded(encoded([chunk], []), PIECE_BYTES)[1] == chunk
+
+
+def test_large_replies_are_encoded_in_pieces():
+    reply, encoder = bytes(5 * PIECE_BYTES), Encoder()
+    items = [Header(1, 2, 3, b"", 4, 0), TransactionsState(reply), SessionState(1, 1, 1, {1: [reply]})]
+    pieces = list(encoder.items(items))
+    assert max(map(len, pieces)) <= PIECE_BYTES
+    assert list(Decoder().feed(b"".join(pieces)))[:3] == items
