@@ -17,6 +17,7 @@ from tests.rules import (
     Rule,
     Section,
     cluster_rules,
+    delegation_rules,
     raft_rules,
     request_rules,
     storage_rules,
@@ -24,7 +25,7 @@ from tests.rules import (
 )
 
 TESTS = Path(__file__).resolve().parents[1]
-MODULES = (raft_rules, request_rules, storage_rules, transaction_rules, cluster_rules)
+MODULES = (raft_rules, request_rules, storage_rules, transaction_rules, delegation_rules, cluster_rules)
 """The modules that define rules, in the order of the manual's page."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

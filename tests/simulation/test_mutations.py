@@ -9,7 +9,15 @@ from redraft.simulation.campaign import Failure, detect, run_seed
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
 from redraft.simulation.scenarios.stage import SCENARIOS
 from redraft.simulation.world import machine
-from tests.rules import checks, cluster_rules, raft_rules, request_rules, storage_rules, transaction_rules
+from tests.rules import (
+    checks,
+    cluster_rules,
+    delegation_rules,
+    raft_rules,
+    request_rules,
+    storage_rules,
+    transaction_rules,
+)
 from tests.support.campaign import first_seed, seeds
 
 TRIES = 4
@@ -48,6 +56,11 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @checks(raft_rules.EARLIEST_CLOCK_ACROSS_GROUPS)
 @checks(storage_rules.SHORTAGE_IS_NOT_DAMAGE)
 @checks(transaction_rules.BACKUP_LOCKS_ALL_SLOTS)
+@checks(delegation_rules.RESULTS_COMMITTED_WITH_WRITES)
+@checks(delegation_rules.RECALL_BEFORE_RERUN)
+@checks(delegation_rules.RECALLED_JOBS_NEVER_COMMIT)
+@checks(delegation_rules.RECALL_WAITS_FOR_DECISION)
+@checks(delegation_rules.DELEGATION_KEEPS_ORDER)
 @checks(cluster_rules.DIVIDE_BEFORE_END)
 @checks(storage_rules.GROWTH_COUNTS_TOWARD_MAXMEMORY)
 @pytest.mark.parametrize("name", list(SCENARIOS))

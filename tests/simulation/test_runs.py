@@ -151,6 +151,16 @@ def test_simulation_of_scripts_holds() -> None:
     """Scripts over several groups are strictly serializable, among other transactions and all faults."""
     totals = check(seeds(2, 100), RunOptions(kind=Kind.SCRIPTS))
     assert totals.counts["script"] > totals.seeds
+    assert totals.counts["delegation"] > 3 * totals.seeds
+    assert totals.counts["recall"]
+    if totals.seeds >= 100:
+        for name in (
+            "delegation_in_migration",
+            "delegation_in_split",
+            "recall_in_migration",
+            "recall_in_split",
+        ):
+            assert totals.counts[name], name
 
 
 @checks(request_rules.QUERY_WAITS_FOR_FRESH_INDEX)

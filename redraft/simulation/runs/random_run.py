@@ -14,6 +14,7 @@ from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
+from redraft.simulation.faults.delegation_faults import DelegationFaults
 from redraft.simulation.faults.slot_migrations import SlotMigrations
 from redraft.simulation.faults.splits import Splits
 from redraft.simulation.faults.transaction_faults import TransactionFaults
@@ -212,6 +213,7 @@ class RandomRun(Run):
         has_transactions = self.kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
         if self.shape.front_ends:
             faults.mean_us *= rng.choice(RARER_FAULTS if has_transactions else RARER_FAULTS[:2])
+            cluster.on_message.append(DelegationFaults(faults.context, self.rng_of("delegations")).sent)
         if not self.shape.old_nodes:  # Older releases don't resend soft state.
             cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
         if has_transactions or self.shape.search:

@@ -24,6 +24,7 @@ from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
+from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.injector import Faults
@@ -158,7 +159,7 @@ class Run(ABC):
             Contacts(cluster)
         if shape.front_ends:
             contention = Contention()
-            self._counts.append(contention.counts)
+            self._counts += [contention.counts, Delegations(cluster).counts]
             cluster.on_turn += [LockInvariants().turned, contention.turned]
 
     def rng_of(self, purpose: str) -> random.Random:

@@ -1,0 +1,115 @@
+"""Mutations of the rules by which a leader runs other nodes' jobs (`redraft.transactions.delegation`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+from redraft.commands.reply import OK
+from redraft.node.requests.pending_work import Route
+from redraft.node.requests.write_path import WritePath
+from redraft.replica.state import group_transactions, receipts, write_sets
+from redraft.server.scripts.delegated_calls import _RemoteCaller
+from redraft.server.scripts.host import RunningScript
+from redraft.simulation.mutations.registry import mutation
+from redraft.simulation.world.patching import replaced
+from redraft.transactions import attempt
+from redraft.transactions.optimistic import Batch
+from redraft.transactions.workspace import Workspace
+
+
+def _receipts_in(module: ModuleType, **functions: Any) -> AbstractContextManager[None]:
+    """Replace functions of `receipts` for only one of the modules that use them."""
+    assert functions.keys() <= vars(receipts).keys()
+    return replaced(module, receipts=SimpleNamespace(**vars(receipts) | functions))
+
+
+def _nothing(*_arguments: object, **_options: object) -> None:
+    return None
+
+
+@mutation("a write set stores the results of its delegated jobs")
+def receipt_not_stored() -> Iterator[None]:
+    with _receipts_in(write_sets, store=_nothing):
+        yield
+
+
+@mutation("a write set is rejected if its jobs were recalled")
+def write_set_ignores_recall() -> Iterator[None]:
+    with _receipts_in(write_sets, are_unused=lambda *_: True):
+        yield
+
+
+@mutation("a home votes no if the transaction's jobs were recalled")
+def prepare_ignores_recall() -> Iterator[None]:
+    with _receipts_in(group_transactions, are_unused=lambda *_: True):
+        yield
+
+
+@mutation("a yes vote keeps recalls undecided until its transaction ends")
+def vote_leaves_receipt_unused() -> Iterator[None]:
+    with _receipts_in(group_transactions, store=_nothing):
+        yield
+
+
+@mutation("ABORT discards the results of delegated jobs")
+def results_kept_after_abort() -> Iterator[None]:
+    with _receipts_in(group_transactions, release=partial(receipts.store, is_decided=True)):
+        yield
+
+
+@mutation("an origin recalls its jobs before it runs them itself")
+def jobs_rerun_without_recall() -> Iterator[None]:
+    resend = WritePath.resend
+
+    def resend_without_recalls(self: WritePath, route: Route) -> None:
+        for batch in list(self.proposals.inflight.values()):
+            if batch.is_recall:
+                self.proposals.complete(batch.sequence, [OK])
+        resend(self, route)
+
+    with replaced(WritePath, resend=resend_without_recalls):
+        yield
+
+
+@mutation("the home gets the receipt even if the jobs write nothing there")
+def home_left_out_of_commit() -> Iterator[None]:
+    branches = attempt._branches
+
+    def of_written_homes(
+        workspace: Workspace, writes: Mapping[int, Sequence[write_sets.KeyWrite]], homes: attempt.Homes
+    ) -> object:
+        return branches(workspace, writes, {group: own for group, own in homes.items() if group in writes})
+
+    with replaced(attempt, _branches=of_written_homes):
+        yield
+
+
+@mutation("jobs that come back from a delegate stay ahead of later jobs")
+def returned_jobs_overtaken() -> Iterator[None]:
+    delegate = Batch._delegate_first_jobs
+
+    def delegate_and_requeue(self: Batch) -> bool:
+        order = self._order()
+        sent = self._jobs[: len(order.jobs)] if order else []
+        has_run = delegate(self)
+        self._jobs.sort(key=sent.__contains__)
+        return has_run
+
+    with replaced(Batch, _delegate_first_jobs=delegate_and_requeue):
+        yield
+
+
+@mutation("a delegated script has the permissions of its caller")
+def delegate_ignores_permissions() -> Iterator[None]:
+    with replaced(_RemoteCaller, denial=_nothing):
+        yield
+
+
+@mutation("a delegate declines a script that runs for long")
+def long_script_not_declined() -> Iterator[None]:
+    with replaced(RunningScript, turn_slow=_nothing):
+        yield

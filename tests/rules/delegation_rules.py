@@ -1,0 +1,49 @@
+"""The rules for scripts and transactions that a node delegates to the leader of their keys."""
+
+from __future__ import annotations
+
+from tests.rules import Rule, Section
+
+DELEGATION = Section(
+    "Delegation",
+    "A client's node, the *origin*, can send scripts and transactions (*jobs*) to the leader of one of their "
+    "groups, the *home*. The jobs have a sequence number in the origin's session with that group. To "
+    "*recall* them, the origin sends a write that does nothing under the same number.",
+)
+
+RESULTS_COMMITTED_WITH_WRITES = Rule(
+    "The commit that has a job's writes also stores its result in the home, even if it writes no key there.",
+    without_it="The leader's reply is lost, the recall finds no result, and the job runs twice.",
+    mutations=("receipt-not-stored", "home-left-out-of-commit"),
+)
+RECALL_BEFORE_RERUN = Rule(
+    "An origin runs a delegated job itself only after the leader has declined it or a recall has succeeded.",
+    without_it="A leader commits a job and dies, and the origin runs the job again.",
+    mutations=("jobs-rerun-without-recall",),
+)
+RECALLED_JOBS_NEVER_COMMIT = Rule(
+    "The home rejects a write set or a `PREPARE` whose jobs were recalled.",
+    without_it="Both a slow leader and the origin commit the job.",
+    mutations=("write-set-ignores-recall", "prepare-ignores-recall"),
+)
+RECALL_WAITS_FOR_DECISION = Rule(
+    "After the home has voted yes, a recall is undecided until the transaction ends. Only `COMMIT` stores "
+    "the results.",
+    without_it="A recalled job is committed and runs twice. Or a client gets the result of an aborted job.",
+    mutations=("vote-leaves-receipt-unused", "results-kept-after-abort"),
+)
+DELEGATION_KEEPS_ORDER = Rule(
+    "If a leader commits only the first jobs that it was sent, the others stay ahead of all later jobs.",
+    without_it="The scripts of a pipeline take effect out of order.",
+    mutations=("returned-jobs-overtaken",),
+)
+DELEGATION_KEEPS_PERMISSIONS = Rule(
+    "A delegated script has its caller's permissions, and its origin reports a denial.",
+    without_it="A user writes forbidden keys by sending a script to a follower.",
+    mutations=("delegate-ignores-permissions",),
+)
+LONG_SCRIPTS_RUN_AT_ORIGIN = Rule(
+    "A leader declines another node's script if it runs for long, or would wait behind a long script.",
+    without_it="`SCRIPT KILL` finds nothing at the client's node, and an endless script stops the leader.",
+    mutations=("long-script-not-declined",),
+)
