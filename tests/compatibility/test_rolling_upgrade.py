@@ -16,7 +16,7 @@ from tests.support.cluster.harness import Node
 from tests.support.cluster.parameters import SEED, report
 from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
-from tests.support.cluster.workload import Workload
+from tests.support.cluster.workload import SCRIPTS_MIX, Workload
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 EACH_ENGINE = pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
@@ -148,3 +148,26 @@ def test_all_nodes_up_and_back_and_up_for_good(
             assert client.dbsize() > len(written)
             found = contents.read(contents.raw(client), written)
     assert contents.as_dumped(found) == contents.as_dumped(written)
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+def test_scripts_count_once_through_an_upgrade(
+    code_of: Callable[[str], Path], tmp_path: Path, groups: int
+) -> None:
+    """Nodes begin to delegate under load, when the cluster switches.  Each of them is then killed once."""
+    release.build(code_of("0.4"))
+    with MixedCluster(tmp_path, code_of("0.4"), groups=groups) as cluster:
+        with Workload(cluster, seed=SEED, mix=SCRIPTS_MIX, rest_s=0) as load:
+            for node in cluster.nodes:
+                load.progress(30)
+                node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
+                cluster.switch(node, today=True)
+            split_after_the_switch(cluster, "hash", 1, groups + 1)
+            for node in cluster.nodes:
+                load.progress(30)
+                cluster.kill(node)
+                load.progress(30)
+                cluster.restart(node)
+        report("scripts through an upgrade", load.summary())
+        assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
+        cluster.check_digests()

@@ -16,6 +16,7 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
   `nsenter` and a mount namespace).
 - Slots, groups and blocked clients: `CLUSTER MIGRATION`, empty groups, splits and merges under load; random
   changes while nodes are killed; clusters that use only `hash`.
+- Scripts: counting through kills, migrations and splits, and through a rolling upgrade.
 - Partitions and stalled leaders: one-way partitions; each read mode.
 - Restarts: each node in turn, a majority, all nodes.
 - Membership: growing and shrinking under load; growing from one node to three; `redraft recover`; a lost

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import random
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import redis
 
+from tests.support.campaign import runs
+from tests.support.cluster.digests import check_digests
 from tests.support.cluster.harness import Cluster, redraft_command
+from tests.support.cluster.parameters import SEED, report
+from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
+from tests.support.cluster.workload import COUNTERS, SCRIPTS_MIX, Workload
 
 COUNT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('mset', 'a', n, 'b', n) return n"
 LIBRARY = "#!lua name=versions\nredis.register_function('version', function() return %d end)"
@@ -68,3 +74,30 @@ def test_scripts_survive_kills_and_reach_a_new_node(directory: Path) -> None:
         cluster.start()
         with cluster.client(cluster.join(cluster.nodes[1])) as client:
             assert (client.evalsha(sha, 0), client.fcall("version", 0)) == (2, 7)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("groups", [1, 3])
+def test_scripts_count_once_through_kills_and_moves(directory: Path, groups: int) -> None:
+    """A counter's leader is killed during splits and migrations.  The other nodes' clients get no error."""
+    print("seed", SEED)
+    chance = random.Random(SEED)
+    with Cluster(directory, command=redraft_command("--groups", str(groups))) as cluster:
+        with Workload(cluster, seed=SEED, mix=SCRIPTS_MIX, rest_s=0) as load:
+            for kill in range(runs(6, 6)):
+                load.progress(30)
+                leader = cluster.leader_of(chance.choice(COUNTERS))
+                follower = chance.choice(cluster.others(leader))
+                if kill in {1, 2}:
+                    with cluster.client(follower) as client:
+                        client.execute_command("REDRAFT", "SPLIT-GROUP", kill)
+                elif kill:
+                    begin_move(cluster, follower, chance, chance.choice(COUNTERS))
+                load.progress(chance.randrange(4))
+                cluster.kill(leader)
+                load.progress(30)
+                cluster.restart(leader)
+                until_no_moves(cluster, follower)
+        report("scripts through kills", load.summary())
+        assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
+        check_digests(cluster)

@@ -8,6 +8,7 @@ from typing import Any
 
 import redis
 
+from redraft.accel.scan import key_slot
 from tests.support.campaign import runs
 from tests.support.cluster.harness import Cluster, Node
 from tests.support.cluster.wait import wait_until
@@ -24,15 +25,15 @@ def status(cluster: Cluster, node: Node | int) -> dict[str, Any]:
         return answer
 
 
-def begin_move(cluster: Cluster, node: Node, chance: random.Random) -> int:
-    """Begin to move some slots of a random group to another; returns the move's id, 0 if it was refused."""
+def begin_move(cluster: Cluster, node: Node, chance: random.Random, key: str = "") -> int:
+    """Begin to move some slots, starting at random or at `key`.  Return the move's id, or 0 if refused."""
     owners = {
         slot: group["id"]
         for group in status(cluster, node)["groups"]
         for low, high in group["slots"]
         for slot in range(low, high + 1)
     }
-    first = chance.randrange(16384)
+    first = key_slot(key.encode()) if key else chance.randrange(16384)
     last = first
     while last + 1 < 16384 and last - first < chance.randrange(1, 6000) and owners[last + 1] == owners[first]:
         last += 1

@@ -35,6 +35,10 @@ READ_BACK_BATCH = 500
 PROGRESS_S = 30.0
 SHOWN_MAX = 10
 MIX = {"fresh": 3, "counter": 3, "write": 2, "read": 3, "pipeline": 1}
+SCRIPTS_MIX = {"script": 4, "wide script": 4, "counter": 1}
+"""A mix in which scripts increment one counter, or three that are usually in several groups."""
+SCRIPT_KEYS = {"script": 1, "wide script": 3}
+COUNT = "local n = {} for at, key in ipairs(KEYS) do n[at] = redis.call('INCR', key) end return n"
 
 _sessions = itertools.count(1)
 
@@ -108,6 +112,9 @@ class Client:
         if choice == "pipeline":
             parts = self._random.choices(["fresh", "counter", "write", "read"], k=PIPELINE_LENGTH)
             self._send(connection, [self._operation(part) for part in parts])
+        elif choice in SCRIPT_KEYS:
+            keys = self._random.sample(COUNTERS, SCRIPT_KEYS[choice])
+            self._send(connection, [self._operation("counter", key) for key in keys], as_script=True)
         else:
             self._send(connection, [self._operation(choice)])
 
@@ -125,13 +132,13 @@ class Client:
             self._connection.close()
             self._connection = None
 
-    def _operation(self, choice: str) -> Operation:
+    def _operation(self, choice: str, counter: str = "") -> Operation:
         self._serial += 1
         value = f"{self.name}/{self._serial}"
         key, kind, argument = f"{FRESH}{value}", Kind.WRITE, value
         if choice == "counter":
             return Operation(
-                self._random.choice(COUNTERS),
+                counter or self._random.choice(COUNTERS),
                 Kind.INCREMENT,
                 1,
                 0.0,
@@ -146,12 +153,14 @@ class Client:
             return Operation(key, Kind.READ, None, 0.0, session=self._session, number=self._serial)
         return Operation(key, kind, argument, 0.0, session=self._session, number=self._serial)
 
-    def _send(self, connection: Any, operations: list[Operation]) -> None:
+    def _send(self, connection: Any, operations: list[Operation], *, as_script: bool = False) -> None:
         """Send `operations` in one go, and enter what became of each."""
         replies: list[object]
         start = time.monotonic()
         try:
-            if len(operations) == 1:
+            if as_script:
+                replies = connection.eval(COUNT, len(operations), *(each.key for each in operations))
+            elif len(operations) == 1:
                 replies = [connection.execute_command(*_command(operations[0]))]
             else:
                 pipe = connection.pipeline(transaction=False)
