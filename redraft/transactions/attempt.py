@@ -134,9 +134,9 @@ class Attempt:
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
             latest_ms, expired = reads.latest_clock_ms(view), workspace.take_expired_fields()
-            signed = [each.receipt for each in homes.get(group, ())]
+            carried = [each.receipt for each in homes.get(group, ())]
             requests[group] = encode_write_set(
-                view.index, checked[group], own, events, latest_ms, expired_fields=expired, signed=signed
+                view.index, checked[group], own, events, latest_ms, expired_fields=expired, carried=carried
             )
         answers = send_all(
             self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_turn
@@ -189,10 +189,10 @@ def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], ho
         if group in writes or delegations:
             keys = list(dict.fromkeys(keys + [write.key for write in written]))
             events, expired = workspace.events.get(group, ()), workspace.take_expired_fields()
-            signed = [each.receipt for each in delegations]
-            requests = [encode_write_set(0, (), written, events, expired_fields=expired, signed=signed)]
+            carried = [each.receipt for each in delegations]
+            requests = [encode_write_set(0, (), written, events, expired_fields=expired, carried=carried)]
         if keys or requests:
             # A vote must have a slot, or its group could be merged away.
-            slots = slots_of_keys(keys) or [each.order.home_slot for each in delegations]
+            slots = slots_of_keys(keys) or [each.parcel.home_slot for each in delegations]
             branches.setdefault(group, []).append(Branch(slots, keys, requests, watched=watched))
     return branches

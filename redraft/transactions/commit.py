@@ -103,6 +103,8 @@ class Steps:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
         self.contended = ContendedKeys(node.scheduler)
+        self.delegated_jobs = self.returned_jobs = 0
+        """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
         """The ids of this node's transaction attempts that may hold locks."""

@@ -59,7 +59,7 @@ class SentJob(Struct, array_like=True, gc=False):
         return size
 
 
-class Order(Struct, array_like=True, gc=False):
+class Parcel(Struct, array_like=True, gc=False):
     """The jobs of a `Delegate` message."""
 
     jobs: list[SentJob]
@@ -78,13 +78,13 @@ class Effect(Struct, array_like=True, gc=False):
 
 
 class Results(Struct, array_like=True, gc=False):
-    """The outcomes of an order's first jobs.  The other jobs have not run, and never will."""
+    """The outcomes of a parcel's first jobs.  The other jobs have not run, and never will."""
 
     outcomes: Sequence[Executed | Refused | Failed | WatchedKeyChanged] = ()
     effects: Sequence[Effect] = ()
 
 
-_decode_order: Final = msgpack.Decoder(Order).decode
+_decode_parcel: Final = msgpack.Decoder(Parcel).decode
 _decode_results: Final = msgpack.Decoder(Results).decode
 
 
@@ -116,18 +116,18 @@ def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes
     return by_group[home] if len(set(map(node.leader_of, by_group))) == 1 else None
 
 
-def send(node: NodeApi, order: Order) -> Event[Answer]:
+def send(node: NodeApi, parcel: Parcel) -> Event[Answer]:
     """Send jobs to the leader of their home, which `home_slot_of` has just returned."""
-    group, answered = node.group_of_slot[order.home_slot], Event[Answer]()
+    group, answered = node.group_of_slot[parcel.home_slot], Event[Answer]()
     recall = Question(group, _RECALL, answered.set, write=True, uses_reserve=True)
-    node.gateways[group].writes.delegate(msgpack.encode(order), recall)
+    node.gateways[group].writes.delegate(msgpack.encode(parcel), recall)
     return answered
 
 
-def results_in(answer: Answer, order: Order) -> Results:
-    """Decode the answer to an order.  If even the recall has timed out, that is every job's outcome."""
+def results_in(answer: Answer, parcel: Parcel) -> Results:
+    """Decode the answer to a parcel.  If even the recall has timed out, that is every job's outcome."""
     if not answer.is_done:
-        return Results([Failed(answer.reply)] * len(order.jobs))
+        return Results([Failed(answer.reply)] * len(parcel.jobs))
     return Results() if answer.reply == OK else _decode_results(answer.bulk)
 
 
@@ -135,14 +135,14 @@ def results_in(answer: Answer, order: Order) -> Results:
 
 
 class Delegation:
-    """An order that this node has received, and answers once."""
+    """A parcel that this node has received, and answers once."""
 
     def __init__(self, node: NodeApi, origin: int, home: int, message: Delegate) -> None:
         self._node = node
         self._writes = node.gateways[home].writes
         self._link_id = node.questions.link_id(origin)
-        self.home, self.size = home, len(message.order)
-        self.order = _decode_order(message.order)
+        self.home, self.size = home, len(message.parcel)
+        self.parcel = _decode_parcel(message.parcel)
         self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
         self.effects: list[Effect] = []
         """What the jobs have published or shown in the current attempt."""
@@ -155,14 +155,14 @@ class Delegation:
         if (
             replica is None
             or not replica.can_propose
-            or node.group_of_slot[self.order.home_slot] != self.home
+            or node.group_of_slot[self.parcel.home_slot] != self.home
             or node.questions.link_id(receipt.origin) != self._link_id
         ):
             return False
         session = replica.applier.sessions.awaiting(receipt.origin, receipt.incarnation, receipt.sequence)
         return session is not None and session.replies.get(receipt.sequence) in (None, UNDECIDED)
 
-    def sign(self, outcomes: Sequence[Outcome]) -> None:
+    def fill_receipt(self, outcomes: Sequence[Outcome]) -> None:
         """Put the outcomes of the first jobs into the receipt, before they are committed."""
         self.receipt.reply = bulk(msgpack.encode(Results(outcomes, self.effects)))
 

@@ -45,7 +45,7 @@ from redraft.transactions import delegation
 from redraft.transactions.attempt import Attempt, UnconfirmedError
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.commit import Commit, Steps
-from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, Order, SentJob
+from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, Parcel, SentJob
 from redraft.transactions.job_host import UNWANTED, Host, is_unwanted
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
@@ -145,7 +145,7 @@ class Batch:
                 self._commit_first_jobs()
         self._running(0)
 
-    def _order(self) -> Order | None:
+    def _parcel(self) -> Parcel | None:
         """Return the leading jobs that should go to another node, or None if they should run here."""
         if self._stays or self._jobs[0].delegation is not None:
             return None
@@ -154,24 +154,26 @@ class Batch:
         slot = delegation.home_slot_of(self._node, keys, contended)
         if slot is None or not self._favors_leader(is_contended=bool(contended)):
             return None
-        order, size = Order([], slot, contended, self.has_priority), 0
+        parcel, size = Parcel([], slot, contended, self.has_priority), 0
         for job in self._jobs:
             sent = self._to_send(job) if job.delegation is None else None
             if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
-            order.jobs.append(sent)
-        return order if order.jobs else None
+            parcel.jobs.append(sent)
+        return parcel if parcel.jobs else None
 
     def _delegate_first_jobs(self) -> bool:
         """Have the leader run as many of the leading jobs as it can.  Return False if it has run none."""
-        if (order := self._order()) is None:
+        if (parcel := self._parcel()) is None:
             return False
-        answered = delegation.send(self._node, order)
+        answered = delegation.send(self._node, parcel)
         self._running(0)  # The leader forms the batches, and may in turn have sent jobs to this queue.
-        results = delegation.results_in(answered.result(), order)
+        results = delegation.results_in(answered.result(), parcel)
         for effect in results.effects:
             self._take_effect(effect)
         self._stays = not results.outcomes
+        self._steps.delegated_jobs += len(results.outcomes)
+        self._steps.returned_jobs += len(parcel.jobs) if self._stays else 0
         self._answer(0, results.outcomes)
         return not self._stays
 
@@ -242,7 +244,7 @@ class Batch:
                 attempt.release()
                 read = reads.wanted
                 self._conflict(conflict, read)
-                has_ended = not self._jobs or (retries.conflicts == 1 and self._order() is not None)
+                has_ended = not self._jobs or (retries.conflicts == 1 and self._parcel() is not None)
             except AbortError as failure:
                 self._hand_back(self._delegations(), Delegation.decline)
                 self._answer(0, [outcome_of_error(failure.reply)] * len(self._jobs))
@@ -341,7 +343,7 @@ class Batch:
             for job, outcome in zip(self._jobs, outcomes, strict=False):
                 by_origin[job.delegation].append(outcome)
         for each in delegations:
-            each.sign(by_origin[each])
+            each.fill_receipt(by_origin[each])
             if len(each.receipt.reply) > DELEGATED_BYTES_MAX:
                 self._hand_back([each], Delegation.decline)
                 return False
@@ -405,7 +407,7 @@ class Batch:
         return list(dict.fromkeys(filter(None, map(_DELEGATION, self._jobs if jobs is None else jobs))))
 
     def _hand_back(self, delegations: Sequence[Delegation], reply: Callable[[Delegation], None]) -> None:
-        """Answer other nodes' orders, and drop all their jobs, whether these have run or not."""
+        """Answer other nodes' parcels, and drop all their jobs, whether these have run or not."""
         if delegations:
             self._jobs = [job for job in self._jobs if job.delegation not in delegations]
         for each in delegations:

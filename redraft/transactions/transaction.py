@@ -177,7 +177,7 @@ class Transaction(Retries):
         self.is_stuck: bool | None = None
         """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
         self.delegation: Delegation | None = None
-        """The order with which another node has sent the transaction, or None if the client is local."""
+        """The delegation with which another node has sent the transaction, or None if the client is local."""
         self.has_fallback = False
         """Whether the transaction stands for a divided write, which runs instead if it is refused."""
         self.stays_divided = False

@@ -162,14 +162,14 @@ class WritePath:
             return True
         return (not inflight or self._may_overlap(self._sent_ms)) and self._is_gathered()
 
-    def delegate(self, order: bytes, recall: Request) -> None:
+    def delegate(self, parcel: bytes, recall: Request) -> None:
         """Send the leader jobs to run.  `recall` gets its answer, and is sent if the route changes."""
         gateway, context = self._gateway, self._node.context
         assert gateway.route is not None
         recall.submitted_ms = context.request_clock.now_ms()
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
-        message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, order)
+        message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, parcel)
         self._node.links.send(gateway.route[0], gateway.group_id, message)
         self._node.work.unanswered[gateway] = None
 

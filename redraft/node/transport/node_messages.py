@@ -56,7 +56,7 @@ class Delegate(msgspec.Struct, array_like=True, gc=False):
     incarnation: int
     sequence: int
     acknowledged_below: int
-    order: bytes
+    parcel: bytes
 
 
 class BatchReply(msgspec.Struct, frozen=True, gc=False):

@@ -228,11 +228,11 @@ def _vote(
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])
-    if not receipts.are_unused(transactions, signed := receipts.in_branches(branches)):
+    if not receipts.are_unused(transactions, carried := receipts.in_branches(branches)):
         return CHANGED
     reply = _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
-    if signed and is_yes(reply):
-        receipts.store(transactions, signed, is_decided=False)
+    if carried and is_yes(reply):
+        receipts.store(transactions, carried, is_decided=False)
     return reply
 
 

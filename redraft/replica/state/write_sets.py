@@ -64,10 +64,10 @@ def encode_write_set(
     latest_ms: int | None = None,
     *,
     expired_fields: int = 0,
-    signed: Sequence[receipts.Receipt] = (),
+    carried: Sequence[receipts.Receipt] = (),
 ) -> bytes:
     encode = msgspec.msgpack.encode
-    lists = [keys, writes, events, expired_fields, signed]
+    lists = [keys, writes, events, expired_fields, carried]
     while len(lists) > 2 and not lists[-1]:
         lists.pop()
     condition = b"%d" % index if latest_ms is None else b"%d:%d" % (index, latest_ms)
@@ -88,15 +88,15 @@ def write_set_once(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
     """Apply a write set together with its receipts, if it has any."""
     if len(words) <= receipts.RECEIPTS_AT:
         return write_set(ctx, words)
-    votes, signed = ctx.keyspace.transactions, receipts.decode(words[receipts.RECEIPTS_AT])
-    if not (ctx.is_decided or receipts.are_unused(votes, signed)):
+    votes, carried = ctx.keyspace.transactions, receipts.decode(words[receipts.RECEIPTS_AT])
+    if not (ctx.is_decided or receipts.are_unused(votes, carried)):
         return CHANGED
     if words[5 : receipts.RECEIPTS_AT] == _NO_EVENTS and len(words[4]) <= SCRIPT_BATCH_BYTES:
         (reply,) = execute(ctx, encode_request(words[:5]), [(1, ctx.proto)])  # C can apply this form.
     else:
         reply = write_set(ctx, words)
     if reply == OK:
-        receipts.store(votes, signed, is_decided=True)
+        receipts.store(votes, carried, is_decided=True)
     return reply
 
 

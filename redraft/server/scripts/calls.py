@@ -88,7 +88,7 @@ class _Job:
     """Script jobs are never cancelled: a script runs even if its client has disconnected."""
     caller: Caller
     delegation: Delegation | None
-    """The order with which another node has sent the job, or None if the client is local."""
+    """The delegation with which another node has sent the job, or None if the client is local."""
     keys: list[bytes]
     """The keys that are known before the job runs."""
     then: Answer

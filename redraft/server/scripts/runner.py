@@ -15,6 +15,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
+from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.scripts.calls import Answer, Call, Job
@@ -32,7 +33,7 @@ from redraft.transactions.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
 _FAILURE: Final = attrgetter("failure")
-_FUNCTION_CALLS: Final = frozenset({b"fcall", b"fcall_ro"})
+_FUNCTION_CALLS: Final = frozenset(row.name for row in SCRIPT_CALLS if row.name.startswith(b"f"))
 _THEN: Final = attrgetter("then")
 
 

@@ -93,8 +93,8 @@ def returned_jobs_overtaken() -> Iterator[None]:
     delegate = Batch._delegate_first_jobs
 
     def delegate_and_requeue(self: Batch) -> bool:
-        order = self._order()
-        sent = self._jobs[: len(order.jobs)] if order else []
+        parcel = self._parcel()
+        sent = self._jobs[: len(parcel.jobs)] if parcel else []
         has_run = delegate(self)
         self._jobs.sort(key=sent.__contains__)
         return has_run

@@ -43,6 +43,7 @@ SPLITS_SHARE = 0.3
 """The fraction of runs with faults in which groups are repeatedly split in place."""
 FIELDS_SHARE = 0.4
 """The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
+DELEGATING_SHARE = 0.7
 ADAPTIVE_SHARE = 0.4
 """The fraction of runs in which the controller gathers and spreads slots.
 
@@ -115,6 +116,7 @@ class RandomRun(Run):
         if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
             shape = replace(shape, disk_engines=0.8)
         shape = replace(shape, old_semantics=random.Random(f"{seed} release").choice(RELEASED[:-1]))
+        shape = replace(shape, delegates=random.Random(f"{seed} delegates").random() < DELEGATING_SHARE)
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )

@@ -45,6 +45,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.storage.keyspace import recent_writes
 from redraft.tools.consistency.linearizability import violations
+from redraft.transactions import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
 """The node settings of a run.  Timeouts are shorter than in production, so that more happens per run."""
@@ -65,6 +66,8 @@ class Shape:
     """The semantics version of the earlier release that `old_nodes` run."""
     front_ends: bool = False
     """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
+    delegates: bool = True
+    """Whether nodes send jobs to leaders.  If not, they compete for locks, as nodes with listeners do."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     one_tag: bool = True
@@ -200,6 +203,8 @@ class Run(ABC):
             stack.enter_context(replaced(change_feed, KEPT_MS=100.0))
             for module in (snapshot_receiver, transfer_directories):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
+            if not self.shape.delegates:
+                stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             if count := self.shape.recent_keys:
                 stack.enter_context(replaced(recent_writes, RECENT_KEYS=count, SMALL_GROUP_RECENT_KEYS=count))
             if self.shape.long_operations:

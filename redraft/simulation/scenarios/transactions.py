@@ -426,7 +426,7 @@ def write_during_flushall(stage: Stage) -> None:
     )
 
 
-@scenario(TWO_GROUPS)
+@scenario(replace(TWO_GROUPS, delegates=False))
 def competing_writers(stage: Stage) -> None:
     """Many transactions are batched together and wait for each other's locks."""
     of = stage.transactions

@@ -81,7 +81,7 @@ def test_scripts_survive_kills_and_reach_a_new_node(directory: Path) -> None:
 def test_scripts_count_once_through_kills_and_moves(directory: Path, groups: int) -> None:
     """A counter's leader is killed during splits and migrations.  The other nodes' clients get no error."""
     print("seed", SEED)
-    chance = random.Random(SEED)
+    chance, delegated = random.Random(SEED), 0
     with Cluster(directory, command=redraft_command("--groups", str(groups))) as cluster:
         with Workload(cluster, seed=SEED, mix=SCRIPTS_MIX, rest_s=0) as load:
             for kill in range(runs(6, 6)):
@@ -97,7 +97,11 @@ def test_scripts_count_once_through_kills_and_moves(directory: Path, groups: int
                 cluster.kill(leader)
                 load.progress(30)
                 cluster.restart(leader)
+                for node in cluster.others(leader):
+                    with cluster.client(node) as client:
+                        delegated += client.info("stats")["jobs_run_at_leader"]
                 until_no_moves(cluster, follower)
+        assert delegated
         report("scripts through kills", load.summary())
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
         check_digests(cluster)

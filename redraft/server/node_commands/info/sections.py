@@ -122,6 +122,8 @@ def _stats(connection: Requester) -> Fields:
         "total_commands_processed": front.stats.commands,
         "instantaneous_ops_per_sec": operations,
         "script_conflicts": front.scripts.conflicts,
+        "jobs_run_at_leader": front.coordinator.steps.delegated_jobs,
+        "jobs_returned_by_leader": front.coordinator.steps.returned_jobs,
         "total_net_input_bytes": front.counters.bytes_in,
         "total_net_output_bytes": front.counters.bytes_out,
         "instantaneous_input_kbps": f"{kib_in:.2f}",
