@@ -77,7 +77,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
     def on_forward_batch(peer: int, group: int, message: ForwardBatch) -> None:
         called(peer, group)
-        gateways[group].writes.on_forward_batch(peer, message, node.requests.latches.after_commit)
+        gateways[group].writes.on_forward_batch(peer, message, node.requests.latches)
 
     def on_delegate(peer: int, group: int, message: Delegate) -> None:
         called(peer, group)

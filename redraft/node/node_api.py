@@ -108,6 +108,7 @@ class NodeApi:
             return None
         return Turn(
             [self.gateways[replica.group.group_id].writes.turns for replica in led],
+            self.latches,
             lambda: all(local_reads.are_free(replica, keys, has_priority) for replica in led),
             is_gathered,
         )

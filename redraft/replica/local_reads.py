@@ -17,6 +17,7 @@ from typing import Any, TypeGuard
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.accel.words import slots_of_keys
+from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.replica.replica import Replica
 from redraft.replica.state.prediction import predict
 from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
@@ -95,6 +96,12 @@ def are_free(replica: Replica, keys: Sequence[bytes], has_priority: bool) -> boo
     if keyspace.transactions.locked and keyspace.transactions.locks(slots_of_keys(keys), keys):
         return False
     return has_priority or not keyspace.is_reserved(keys)
+
+
+def is_reserved(replica: Replica, condition: WaitCondition) -> bool:
+    """Return whether the elements that meet a condition are reserved for clients that already wait."""
+    reserved = replica.applier.keyspace.reserved
+    return reserved is not None and condition in reserved.conditions and reserved.is_met(condition)
 
 
 def serves(replica: Replica, slots: Collection[int]) -> bool:

@@ -431,6 +431,11 @@ class Replica:
         self.batches.append(batch)
         self.batches_bytes += len(batch)
 
+    def take_batches(self) -> Sequence[bytes]:
+        """Remove and return the queued request batches."""
+        batches, self.batches, self.batches_bytes = self.batches, deque(), 0
+        return batches
+
     def propose(
         self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings, request_memory: int
     ) -> None:

@@ -24,6 +24,7 @@ BUSY_MS_MAX: Final = 500.0
 
 With a much shorter limit, contended keys would produce ever smaller batches.
 """
+ROUND_SHARE: Final = 0.25
 
 _Item = TypeVar("_Item")
 Done = Callable[[int], None]
@@ -57,6 +58,10 @@ class RunningBatch(Generic[_Item]):
             queue.running = None
             if queue.items:
                 queue.delay.retry_soon()
+
+    def allow_for(self, round_ms: float) -> None:
+        """Let the next batch wait for this one's clients for a fraction of the round that they would lose."""
+        self._queue.window.slack_ms = round_ms * ROUND_SHARE
 
     def is_gathered(self) -> bool:
         """Return whether the clients that the queue has just answered have had time to send again."""

@@ -306,6 +306,7 @@ class Commit:
         self._enter(CommitPhase.VOTING)
         if not self._latch.keys:
             self._latch_keys(branches)
+        self._latch.delays_peers = self.goes_first
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
         leased_mode = WRITES if frees_reads and self._node.semantics >= RELEASE_0_3 else LOCKED
         groups = b",".join([b"%d" % group for group in branches])

@@ -38,6 +38,7 @@ from redraft.base.limits import (
 )
 from redraft.base.resp import error
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_TOO_LARGE
+from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import current_task, sleep
 from redraft.replica.state.stored_reads import ConflictError
@@ -207,7 +208,6 @@ class Batch:
                 turn.take(node.latches.patience_ms())
         if is_latched:
             self._latch.take(keys)
-            self._latch.delays_peers = turn is not None
         return turn is not None
 
     # ---- attempts ----
@@ -262,8 +262,11 @@ class Batch:
         attempt = self._attempt = Attempt(self._steps, self._retries, self._latch)
         if delegations or any(map(_HAS_FALLBACK, self._jobs)):
             attempt.until_ms = self._patient_until_ms
-        if has_turn:  # The next batch must wait for its turn before this one ends, or plain writes take it.
-            attempt.has_turn, attempt.on_sent = True, partial(self._running, 0)
+        attempt.has_turn = has_turn
+        self._running.allow_for(node.latches.round_ms if has_turn else 0)
+        # The next batch must queue for its turn before this one ends.  Without turns, long rounds overlap.
+        if has_turn or (node.latches.round_ms >= LONG_ROUND_MS and not self._retries.conflicts):
+            attempt.on_sent = partial(self._running, 0)
         return attempt
 
     def _new_reads(self, locked: Collection[bytes] | None) -> ReadSet:

@@ -37,8 +37,8 @@ ANSWER_MS_MAX: Final = 8.0
 RETURN_MS_PER_CLIENT: Final = 0.02
 """The approximate time that a client takes to send its next request after receiving a reply."""
 RETURN_MS_MAX: Final = 2.0
-SPACING_MS_MIN: Final = 0.5
-"""The shortest time between small batches in flight, which is about the CPU time that each one takes."""
+LONG_ROUND_MS: Final = 2.5
+"""A round of this length is mostly waiting, as its CPU time is about a millisecond."""
 BATCHES_PER_ROUND: Final = 6
 """How many small batches may overlap.  A request waits for at most this fraction of a round."""
 SAMPLES: Final = 256
@@ -52,6 +52,8 @@ class BatchWindow:
         self._timers = timers
         self.now_ms = now_ms
         self.clients_max = clients_max
+        self.slack_ms = 0.0
+        """How much longer to wait for answered clients, because missing a batch costs them a long round."""
         self.waits_for: Literal["answers", "clients", "nothing"] | None = None
         """What batches currently wait for, or None if a request, reply or retry calls for a new decision."""
         self.waiting: dict[BatchDelay, Action] = {}
@@ -76,7 +78,9 @@ class BatchWindow:
         """Record that a queue's batch was answered, so its clients will probably send again soon."""
         self._returning = max(self._returning, 0) + clients
         self._are_many = self._returning >= CLIENTS_MIN
-        self._clients_due_ms = now_ms + min(self._returning * RETURN_MS_PER_CLIENT, RETURN_MS_MAX)
+        self._clients_due_ms = (
+            now_ms + self.slack_ms + min(self._returning * RETURN_MS_PER_CLIENT, RETURN_MS_MAX)
+        )
         self.waits_for = None
         self._unanswered.discard(queue)
         if self.waiting and not self._unanswered:
@@ -202,6 +206,5 @@ class RoundTime:
             self._recent_ms = sample_ms
         if sample_ms < self.ms or not self._count % SAMPLES:
             self.ms, self._recent_ms, self._count = self._recent_ms, math.inf, 0
-            spacing_ms = self.ms / BATCHES_PER_ROUND
-            self.spacing_ms = spacing_ms if spacing_ms >= SPACING_MS_MIN else math.inf
+            self.spacing_ms = self.ms / BATCHES_PER_ROUND if self.ms >= LONG_ROUND_MS else math.inf
         self._count += 1

@@ -19,7 +19,7 @@ from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
 from redraft.node.requests.peer_replies import sendable
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.thrifty import Thrifty
-from redraft.node.requests.turns import Turns
+from redraft.node.requests.turns import Latches, Turns
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch, ForwardStatus
 from redraft.raft.core import Raft
 from redraft.replica.apply import BatchResult
@@ -33,9 +33,6 @@ from redraft.topology.cluster_map import Group
 _DONE: Final = ForwardStatus.DONE
 EAGER_DIVISOR: Final = 4
 """Writes are sent without waiting for earlier replies once they fill 1/4 of a maximum-size entry."""
-
-Delays = Callable[[bytes, Callable[[], None]], bool]
-"""A function that returns whether a peer's batch must wait, and if so runs the callback afterward."""
 
 
 class WritePath:
@@ -105,7 +102,17 @@ class WritePath:
 
     def _end_turn(self, replica: Replica) -> None:
         """Put the writes of the task that has had its turn ahead of all others."""
-        self.turns.is_taken, proposals = False, self.proposals
+        proposals = self.proposals
+        if (
+            latches := self.turns.latches
+        ) and latches.by_key:  # Writes to keys that it locks wait for COMMIT.
+            for request in filter(latches.delays, list(proposals.pending)):
+                proposals.withdraw(request)
+            for data in replica.take_batches():
+                is_own = batch_identity(data)[0] == self._node.context.node_id
+                if is_own or not self._delay_batch(data, latches):
+                    replica.enqueue(data)
+        self.turns.is_taken = False
         if self._node.context.drains_writes:
             proposals.fence()
         for request in [each for each in proposals.pending if each.goes_first]:
@@ -255,7 +262,7 @@ class WritePath:
         if self.proposals.postponed and not self._node.context.clients.over_memory:
             self.proposals.retry_postponed(self._node.context.request_clock.now_ms())
 
-    def on_forward_batch(self, peer: int, message: ForwardBatch, delays: Delays) -> None:
+    def on_forward_batch(self, peer: int, message: ForwardBatch, latches: Latches) -> None:
         """Queue a peer's batch for the log, or answer it at once if it is a duplicate or must be rejected."""
         gateway, data = self._gateway, message.batch
         replica = gateway.replica
@@ -273,23 +280,26 @@ class WritePath:
                 self.reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             else:
                 self.reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [MISCONF])
-        elif not delays(data, partial(self._resume_batch, peer, message, self._node.context.role.epoch)):
+        elif not self._delay_batch(data, latches):
             replica.enqueue(data)
             self._thrifty.preferred = peer
             self._node.work.touch(gateway)
 
-    def _resume_batch(self, peer: int, message: ForwardBatch, epoch: int) -> None:
+    def _delay_batch(self, data: bytes, latches: Latches) -> bool:
+        return latches.after_commit(data, partial(self._resume_batch, data, self._node.context.role.epoch))
+
+    def _resume_batch(self, data: bytes, epoch: int) -> None:
         """Queue a peer's batch that has waited for a latch, behind the COMMIT that ended the wait."""
         replica, context = self._gateway.replica, self._node.context
         if replica is None or not replica.can_propose or epoch != context.role.epoch:
-            self.reply(peer, *batch_identity(message.batch)[1:], ForwardStatus.NOT_LEADER, [])
+            self.reply(*batch_identity(data), ForwardStatus.NOT_LEADER, [])
             return
         may_batch = self.proposals.pending and not (self.turns.is_taken or context.drains_writes)
         if may_batch and self._node.health.has_room(2 * self.proposals.pending_bytes):
             batch = self.proposals.next_batch(context.request_clock.now_ms())
             batch.sends += 1
             replica.enqueue(batch.data)
-        replica.enqueue(message.batch)
+        replica.enqueue(data)
         self._node.work.touch(self._gateway)
 
     def reply(

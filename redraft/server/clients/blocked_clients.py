@@ -4,7 +4,7 @@ A blocking command is an ordinary command that is *tried* repeatedly: once at th
 leader wakes the client (`redraft.node.blocking.blocked_keys`).  A successful pop is therefore a write like
 any other.  It is logged once and removes its element once, even if the leader changes.
 
-If a pop's keys are missing from this node's replicas, the pop starts by waiting.  This is safe, because the
+If this node's replicas show a pop's keys as missing or reserved, it starts by waiting.  This is safe, as the
 leader wakes it if those replicas are stale.  The first try follows after FIRST_TRY_MS, so a worker that
 receives a job before then needs only one log entry.
 
@@ -39,6 +39,7 @@ from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
+from redraft.replica import local_reads
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
 from redraft.server.clients.connection import Connection
@@ -191,14 +192,14 @@ class BlockedClient(LightTask):
         return self._by_group
 
     def _are_keys_absent(self) -> bool:
-        """Return whether local replicas show that none of the keys exist, so the first try can wait."""
+        """Return whether local replicas show that the keys are absent or reserved, so a try can wait."""
         shares = self._shares()
         for group, share in shares.items():
             replica = self._node.replicas.get(group)
             if not group or replica is None or not (len(shares) > 1 or replica.is_current):
                 return False
             for condition in share.conditions:
-                if replica.stores(condition.key):
+                if replica.stores(condition.key) and not local_reads.is_reserved(replica, condition):
                     return False
         return True
 
