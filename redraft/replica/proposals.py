@@ -33,6 +33,7 @@ KEPT_BYTES_MAX: Final = 64 * 1024
 
 Replicas keep replies in memory until a later batch acknowledges them.
 """
+KEPT_BATCHES_MAX: Final = 4
 
 
 class InflightBatch(msgspec.Struct):
@@ -60,7 +61,7 @@ class Proposals:
         "_bytes_max",
         "_commands_max",
         "_incarnation",
-        "_next_sequence",
+        "_large_sequence", "_next_sequence",
         "_node_id",
         "_refuse",
         "acknowledged_below",
@@ -88,6 +89,8 @@ class Proposals:
         self._commands_max = commands_max
         self._refuse = refuse
         self._next_sequence = 1
+        self._large_sequence = 0
+        """The last batch whose replies exceeded KEPT_BYTES_MAX."""
         self.acknowledged_below = 1
         """The sequence number below which the most recent batch acknowledged all replies."""
         self.is_registered = False
@@ -171,9 +174,13 @@ class Proposals:
             return 0
         self.is_registered = True
         self.postponed += deliver_any(batch.requests, replies, self._refuse)
-        if not (self.inflight or self.pending or self.postponed):
-            several = self._next_sequence - self.acknowledged_below > 1
-            self.owes_acknowledgement = several or sum(map(len, replies)) > KEPT_BYTES_MAX
+        if self.inflight or not (self.pending or self.postponed):
+            if sum(map(len, replies)) > KEPT_BYTES_MAX:
+                self._large_sequence = max(self._large_sequence, sequence)
+            self.owes_acknowledgement = not self.inflight and (
+                self._large_sequence >= self.acknowledged_below
+                or self._next_sequence - self.acknowledged_below > KEPT_BATCHES_MAX
+            )
         if (after_answer := self.after_answer) is not None:
             self.after_answer = None
             after_answer()
