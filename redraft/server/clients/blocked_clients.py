@@ -196,7 +196,12 @@ class BlockedClient(LightTask):
         shares = self._shares()
         for group, share in shares.items():
             replica = self._node.replicas.get(group)
-            if not group or replica is None or not (len(shares) > 1 or replica.is_current):
+            if not group or replica is None:
+                return False
+            # Entries that are not applied yet may have an element, unless others are waiting for it.
+            if not (
+                len(shares) > 1 or replica.is_current or self._node.reservations.has_waiters(share.slots)
+            ):
                 return False
             for condition in share.conditions:
                 if replica.stores(condition.key) and not local_reads.is_reserved(replica, condition):
