@@ -5,7 +5,9 @@ Today's code opens their data directories, applies their log entries and runs in
 
 from __future__ import annotations
 
+import fcntl
 import functools
+import hashlib
 import io
 import shutil
 import subprocess
@@ -16,6 +18,7 @@ from pathlib import Path
 COMMITS = {"0.1": "3bb590a", "0.2": "365c81c", "0.3": "96724b5", "0.4": "2ea58711"}
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]
+BUILDS = ROOT / "build" / "releases" / sys.implementation.cache_tag
 SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")
 
 
@@ -54,7 +57,24 @@ def _archive(commit: str, *paths: str) -> bytes:
 
 @functools.cache
 def build(unpacked: Path) -> None:
-    """Build the C extension in the unpacked code."""
+    """Build the C extension in the unpacked code, or copy an earlier build of the same source."""
+    sources = sorted(
+        [unpacked / "setup.py", unpacked / "native/build.py", *unpacked.glob("native/**/*.[ch]")]
+    )
+    kept = BUILDS / hashlib.sha256(b"".join(map(Path.read_bytes, sources))).hexdigest()[:16]
+    BUILDS.mkdir(parents=True, exist_ok=True)
+    with kept.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if kept.exists():
+            subprocess.run(["tar", "-xf", kept], cwd=unpacked, check=True)
+            return
+        _compile(unpacked)
+        built = [path.relative_to(unpacked) for path in unpacked.glob("redraft/**/*.so")]
+        subprocess.run(["tar", "-cf", kept.with_suffix(".new"), *built], cwd=unpacked, check=True)
+        kept.with_suffix(".new").rename(kept)
+
+
+def _compile(unpacked: Path) -> None:
     built = subprocess.run(
         [sys.executable, "setup.py", "build_ext", "--inplace"],
         cwd=unpacked,
