@@ -132,6 +132,7 @@ nav:
       - Commands:
           - internals/data-types.md
           - internals/scripts.md
+          - internals/delegation.md
           - internals/messaging.md
           - internals/search.md
       - Storage:

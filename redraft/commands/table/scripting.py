@@ -1,4 +1,4 @@
-"""The command table's rows for scripts and functions, which the client's node executes."""
+"""The command table's rows for scripts and functions, which a node executes rather than a group."""
 
 from __future__ import annotations
 
