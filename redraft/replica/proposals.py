@@ -118,6 +118,11 @@ class Proposals:
         self.pending_bytes -= len(request.data)
         return True
 
+    def take_pending(self) -> deque[Request]:
+        """Remove and return all pending requests."""
+        pending, self.pending, self.pending_bytes = self.pending, deque(), 0
+        return pending
+
     def next_batch(self, now_ms: float) -> InflightBatch:
         """Move pending requests into a new batch, up to the size and command limits.
 

@@ -105,6 +105,8 @@ class Steps:
         self.contended = ContendedKeys(node.scheduler)
         self.delegated_jobs = self.returned_jobs = 0
         """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
+        self.lined_up = 0
+        """The number of batches that wait to begin an attempt."""
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
         """The ids of this node's transaction attempts that may hold locks."""

@@ -297,4 +297,4 @@ class Coordinator:
     def drained(self) -> bool:
         """Whether no client commands are queued for a batch, and no attempt of this node holds locks."""
         waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
-        return not (self.steps.active or any(waiting))
+        return not (self.steps.active or self.steps.lined_up or any(waiting))

@@ -26,6 +26,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import accumulate, chain
+from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
@@ -86,7 +87,7 @@ class Batch:
     """The overhead that each written collection member counts toward the transaction size limit."""
     optimistic_tries = WORKSPACE_WRITE_TRIES
     has_priority = False
-    _delays_commit = _is_over_memory = False
+    _delays_commit = _needs_round = _is_over_memory = False
     expects_writes = False
     """Whether the batch is likely to write, so its first attempt may skip the initial linearizable read.
 
@@ -203,12 +204,13 @@ class Batch:
         if self._is_open and (late := self._running.take_waiting()):
             self._jobs += late
             keys = keys + _keys_of(late)
+            had_turn = turn is not None and not turn.is_over
             self._prepare(late)
-            if turn is not None and turn.is_over:
+            if had_turn and turn is not None and turn.is_over:
                 turn.take(node.latches.patience_ms())
         if is_latched:
             self._latch.take(keys)
-        return turn is not None
+        return turn is not None and not turn.is_over
 
     # ---- attempts ----
 
@@ -228,7 +230,9 @@ class Batch:
         read: list[bytes] = []
         has_ended = False
         while self._jobs and not has_ended:
+            self._steps.lined_up += 1
             has_turn = to_lock is not None and not retries.waits_for_locks and self._line_up(read)
+            self._steps.lined_up -= 1
             attempt = self._begin_attempt(has_turn=has_turn)
             if to_lock is not None and retries.waits_for_locks:
                 to_lock |= dict.fromkeys(read + _keys_of(self._jobs))
@@ -239,7 +243,7 @@ class Batch:
             except AllKeysNeededError:
                 to_lock = None
             except UnconfirmedError:
-                self.expects_writes = False
+                self._needs_round = True
             except ConflictError as conflict:
                 attempt.release()
                 read = reads.wanted
@@ -270,13 +274,15 @@ class Batch:
         return attempt
 
     def _new_reads(self, locked: Collection[bytes] | None) -> ReadSet:
+        may_skip_round = not self._needs_round and (self._attempt.has_turn or not self._retries.conflicts)
         return ReadSet(
             self._node,
             self._attempt.slot_map,
             locked,
             self._failures,
             self.too_large,
-            expects_writes=self.expects_writes and (self._attempt.has_turn or not self._retries.conflicts),
+            expects_writes=self.expects_writes and may_skip_round,
+            waits_for_leaders=self._attempt.until_ms == inf,
             has_priority=self._retries.has_priority,
         )
 
@@ -348,7 +354,10 @@ class Batch:
         for each in delegations:
             each.fill_receipt(by_origin[each])
             if len(each.receipt.reply) > DELEGATED_BYTES_MAX:
-                self._hand_back([each], Delegation.decline)
+                if len(by_origin[each]) > 1:
+                    self._cut = len(outcomes) // 2
+                else:
+                    self._hand_back([each], Delegation.decline)
                 return False
         try:
             attempt.commit(workspace, self._jobs[0].author if len(outcomes) == 1 else 0, delegations)

@@ -80,6 +80,7 @@ class ReadSet:
         *,
         expects_writes: bool = False,
         has_priority: bool = False,
+        waits_for_leaders: bool = True,
     ) -> None:
         """Start an empty read set for an attempt that has locked `locked`, or all keys if that is None.
 
@@ -91,7 +92,7 @@ class ReadSet:
         self._replicas = node.replicas
         """The node's replicas.  Each use looks a replica up again, since any wait may drop or replace it."""
         self._has_priority = has_priority
-        self._failures = failures
+        self._failures, self._waits_for_leaders = failures, waits_for_leaders
         self._may_skip_round = expects_writes and locked is not None and not locked
         self._gaps: deque[tuple[bytes, bytes, bytes | None]] = deque(maxlen=GAPS_MAX)
         self.too_large = too_large
@@ -274,6 +275,8 @@ class ReadSet:
         for group, query in queries.items():
             if not group or group in self._failures:
                 raise AbortError(self._failures.get(group, error(SLOT_UNSERVED)))
+            if not (self._waits_for_leaders or self._node.has_leader(group)):
+                raise ConflictError
             requests[group] = encode_fetch(views[group].index if group in views else NOW, query)
         found = []
         for group, fetched in send_all(self._node.submit, requests).result().items():

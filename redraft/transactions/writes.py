@@ -57,7 +57,13 @@ _SEEING_ELEMENTS: Final = frozenset(
 """The names of the commands that may see or remove an element for which a client is blocked."""
 _ON_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups)
 _WRITING_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups and "write" in row.flags)
-_SHORT: Final = SHORT_WRITES | LIGHT_READS
+_EDITING: Final = frozenset(
+    row.name for row in COMMANDS if row.edits_at or row.group in {"bitmap", "hyperloglog"}
+)
+"""The names of the commands whose write sets are much larger than their requests."""
+_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS
+CONTENDED_KEYS_MAX: Final = 256
+"""A write with more keys gains more from running in C than it loses by waiting for locks."""
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -130,6 +136,8 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
         return False
     if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):
+        return False
+    if sum(map(len, map(_KEYS, write.branches.values()))) > CONTENDED_KEYS_MAX:
         return False
     if write.waits_for_locks:
         steps.contended.add(keys)

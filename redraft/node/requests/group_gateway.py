@@ -172,6 +172,8 @@ class GroupGateway(GroupQueues):
         self.read_queue.reset()
         if route is not None:
             self.writes.resend(route)
+        if route is None or route[0] != self._services.context.node_id:
+            self.writes.turns.cancel()
 
     # ---- apply ----
 

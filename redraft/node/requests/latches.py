@@ -14,8 +14,8 @@ local read or workspace needs the keys.
 
 A latch only orders requests.  Safety, and fairness to other nodes, come from the groups' locks.
 
-A latch lasts at most `patience_ms` plus one tick, and a request waits for at most one latch.  This module
-doesn't know what a transaction does.
+A latch lasts at most `patience_ms` plus one tick.  A request waits for one latch, and for another only if a
+turn overtakes it.  This module doesn't know what a transaction does.
 """
 
 from __future__ import annotations

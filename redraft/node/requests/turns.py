@@ -11,6 +11,7 @@ Turns affect only speed and fairness: the groups still check what the task has r
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, Protocol
 
 from redraft.node.requests.pending_work import GroupQueues, PendingWork
@@ -58,16 +59,20 @@ class Turn(Event[None]):
 
     @property
     def is_over(self) -> bool:
-        """Whether the groups have gone on, because the task has waited for something else."""
+        """Whether the turn has not come, or has passed while the task waited for something else."""
         return not self.groups[0].is_taken
 
     def take(self, timeout_ms: float) -> None:
-        """Wait for the turn, but for at most `timeout_ms`."""
+        """Wait for the turn, unless a group loses its leader or grants no turn for `timeout_ms`."""
         for group in self.groups:
             group.waiting.append(self)
             group.retry()
         try:
-            wait(self, timeout_ms)
+            place = inf
+            while (ahead := sum([group.waiting.index(self) for group in self.groups])) < place:
+                place = ahead
+                if wait(self, timeout_ms):
+                    break
         finally:
             for group in self.groups:
                 group.waiting.remove(self)
@@ -89,6 +94,12 @@ class Turns:
     def retry(self) -> None:
         """Make the next flush look at the group's turns and writes again."""
         self._work.touch(self._gateway)
+
+    def cancel(self) -> None:
+        """Let the waiting tasks go on without their turns, because this node can no longer propose."""
+        self.is_taken = False
+        for turn in self.waiting.copy():
+            turn.notify()
 
     def grant(self) -> bool:
         """Run the first task whose turn has come.  Return whether the group may propose entries."""

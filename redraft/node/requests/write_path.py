@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import filterfalse
 from math import inf
 from typing import Final
 
@@ -106,13 +107,15 @@ class WritePath:
         if (
             latches := self.turns.latches
         ) and latches.by_key:  # Writes to keys that it locks wait for COMMIT.
-            for request in filter(latches.delays, list(proposals.pending)):
-                proposals.withdraw(request)
+            for request in filterfalse(latches.delays, proposals.take_pending()):
+                proposals.submit(request)
             for data in replica.take_batches():
                 is_own = batch_identity(data)[0] == self._node.context.node_id
                 if is_own or not self._delay_batch(data, latches):
                     replica.enqueue(data)
         self.turns.is_taken = False
+        if self.turns.waiting:
+            self.turns.retry()
         if self._node.context.drains_writes:
             proposals.fence()
         for request in [each for each in proposals.pending if each.goes_first]:

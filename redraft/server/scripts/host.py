@@ -207,6 +207,7 @@ class ScriptHost(Host):
         return self._audited(words, reply) if command.audit else reply
 
     def _audited(self, words: list[bytes], reply: bytes) -> bytes:
+        self.script.must_stay = True
         if self._caller.audit(words, self._database, reply):
             # The empty callback only accounts for the audit entry's memory.
             self._workspace.after_commit(lambda: None, AUDIT_ENTRY_BYTES)
@@ -234,6 +235,8 @@ class ScriptHost(Host):
             return self._time
         if command.name in _PUBLISHING:
             self._after_commit(partial(self._caller.publish, words), words)
+        else:
+            self.script.must_stay = True
         return self._caller.execute_local(words, proto)
 
     def _observe(self, command: Command, words: list[bytes]) -> None:
@@ -258,6 +261,7 @@ class ScriptHost(Host):
         if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
             return "ERR This Redis command is not allowed from script"
         if denial := self._caller.denial(words, record=True):
+            self.script.must_stay = True
             return denial
         if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
             return "ERR Write commands are not allowed from read-only scripts."
@@ -345,7 +349,8 @@ class RunningScript:
         self.call = call
         self._since_ms = now_ms
         self._validate_ms: float = SCRIPT_SLICE_MS
-        self._is_slow = False
+        self.must_stay = False
+        """Whether a leader would decline the call."""
         self.is_long = False
         """Whether the call was ever registered in `LongScripts`, in which case `end` must be called."""
 
@@ -360,13 +365,13 @@ class RunningScript:
 
     @property
     def cost_ms(self) -> float:
-        """The time for which the call has computed since it last waited, or infinity if it is slow."""
+        """The time for which the call has computed since it last waited, or infinity if it must stay."""
         resumed_ms = self._task.slice_end_ms - SCRIPT_SLICE_MS
-        return inf if self._is_slow else self._now_ms() - max(self._since_ms, resumed_ms)
+        return inf if self.must_stay else self._now_ms() - max(self._since_ms, resumed_ms)
 
     def turn_slow(self) -> None:
         """Mark the call as too slow for a leader to run for others.  May raise DeclinedError."""
-        self._is_slow = True
+        self.must_stay = True
         if self.must_be_short:
             raise DeclinedError
 
