@@ -48,6 +48,7 @@ class InflightBatch(msgspec.Struct):
     since_ms: float
     sends: int = 0
     sent_ms: float = 0.0
+    """The time at which a batch of writes was first forwarded to another node, or 0."""
     is_recall: bool = False
     """Whether the batch stands for delegated jobs, and so is sent only to recall them."""
     is_undecided: bool = False
@@ -165,7 +166,7 @@ class Proposals:
             has_authors=authors != 0,
         )
         since_ms = requests[0].submitted_ms if requests else now_ms
-        batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms, 0, now_ms)
+        batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms)
         self._next_sequence += 1
         return batch
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
-from redraft.base.long_reply import LongReply, Reply, head_of, whole
+from redraft.base.long_reply import LongReply, Reply, whole
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.command import CommandKind
@@ -156,7 +156,7 @@ def deliver(requests: Iterable[Request], replies: list[Reply], refuse: Refuse) -
         own: list[Any] = replies[at:end]  # These are bytes, unless the request `takes_long_replies`.
         at = end
         last = own[-1]
-        if head_of(last)[0] == PLACEHOLDER:
+        if type(last) is not LongReply and last[0] == PLACEHOLDER:
             if request.is_bundle:
                 untouched += _deliver_split(request.split(), own, refuse)
                 continue

@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from math import inf
+from operator import attrgetter
+from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
@@ -34,6 +36,8 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.step_results import Result, result_of
 from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
+
+_IS_LISTENING: Final = attrgetter("parcel.is_listening")
 
 Homes = dict[int, list[Delegation]]
 """Maps each group to the delegations whose receipts it stores."""
@@ -116,7 +120,7 @@ class Attempt:
             commit = locks or self._new_commit()
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
             commit.vote(_branches(workspace, writes, homes), frees_reads=has_all_locks, latest_ms=latest_ms)
-            if commit.may_answer_early:
+            if commit.may_answer_early and not any(map(_IS_LISTENING, delegations)):
                 self.decided = commit
             else:
                 _check(Answer(reply) for replies in commit.commit().values() for reply in replies)

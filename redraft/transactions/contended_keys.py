@@ -23,29 +23,29 @@ KEY_BYTES_MAX: Final = 1024
 class ContendedKeys:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._keys: set[bytes] = set()
+        self.keys: set[bytes] = set()
         self._used: set[bytes] = set()
         """The keys that were used in the current period."""
 
     def add(self, keys: Iterable[bytes]) -> None:
-        was_empty = not self._keys
-        added = list(islice((key for key in keys if len(key) <= KEY_BYTES_MAX), KEYS_MAX - len(self._keys)))
-        self._keys.update(added)
+        was_empty = not self.keys
+        added = list(islice((key for key in keys if len(key) <= KEY_BYTES_MAX), KEYS_MAX - len(self.keys)))
+        self.keys.update(added)
         self._used.update(added)
         if was_empty and added:
             self._scheduler.call_later(partial(self._end_period, 1), PERIOD_MS)
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, and count them as used."""
-        if not self._keys:
+        if not self.keys:
             return []
-        found = self._keys.intersection(keys)
+        found = self.keys.intersection(keys)
         self._used |= found
         return sorted(found)
 
     def _end_period(self, number: int) -> None:
-        self._keys, self._used = self._used, set()
+        self.keys, self._used = self._used, set()
         if number == PERIODS_MAX:
-            self._keys.clear()
-        if self._keys:
+            self.keys.clear()
+        if self.keys:
             self._scheduler.call_later(partial(self._end_period, number + 1), PERIOD_MS)

@@ -66,6 +66,11 @@ class Parcel(Struct, array_like=True, gc=False):
     home_slot: int
     contended: list[bytes]
     has_priority: bool
+    is_listening: bool
+    """Whether the origin must hear of the changed keys first, as cache invalidations must precede a reply.
+
+    The delegate must then lead all groups, and answer after COMMIT.
+    """
 
 
 class Effect(Struct, array_like=True, gc=False):
@@ -93,8 +98,6 @@ _decode_results: Final = msgpack.Decoder(Results).decode
 
 def is_possible(node: NodeApi) -> bool:
     """Return whether this node may delegate jobs at all."""
-    if node.change_feed.is_listening and len(node.groups) > 1:
-        return False  # A delegate answers before COMMIT, but cache invalidations must precede a reply.
     return node.semantics >= RELEASE_0_5 and not (node.role.is_standby or node.drains_writes)
 
 
@@ -104,16 +107,17 @@ def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes
     The home is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
     hop pays only if one node leads all groups.
     """
-    if not (is_possible(node) and (keys or contended or len(node.groups) == 1)):
+    slots, slot_map = slots_of_keys(contended or keys), node.group_of_slot
+    if not slots:
         return None
-    slots = slots_of_keys(contended or keys) or [0]
-    by_group = dict(zip(map(node.group_of_slot.__getitem__, slots), slots, strict=True))
-    home = min(by_group)
-    if not (home and home in node.gateways and node.gateways[home].can_delegate()):
+    slot = min(slots, key=slot_map.__getitem__)
+    gateway = node.gateways.get(slot_map[slot])
+    if not (slot_map[slot] and gateway and gateway.can_delegate() and is_possible(node)):
         return None
-    if contended or len(by_group) == 1:
-        return by_group[home]
-    return by_group[home] if len(set(map(node.leader_of, by_group))) == 1 else None
+    if contended and not node.change_feed.is_listening:
+        return slot
+    groups = {slot_map[slot], *map(slot_map.__getitem__, slots_of_keys(keys))}
+    return slot if len(groups) == 1 or len(set(map(node.leader_of, groups))) == 1 else None
 
 
 def send(node: NodeApi, parcel: Parcel) -> Event[Answer]:

@@ -120,6 +120,9 @@ class Batch:
     def _prepare(self, jobs: list[Any]) -> None:
         """Get jobs that have joined the batch ready to run here.  This may wait."""
 
+    def _prepare_to_send(self) -> None:
+        """Get the jobs ready to go to the leader.  This may wait."""
+
     def _favors_leader(self, *, is_contended: bool) -> bool:  # noqa: ARG002 - scripts need it
         return self.expects_writes
 
@@ -156,7 +159,10 @@ class Batch:
         slot = delegation.home_slot_of(self._node, keys, contended)
         if slot is None or not self._favors_leader(is_contended=bool(contended)):
             return None
-        parcel, size = Parcel([], slot, contended, self.has_priority), 0
+        self._prepare_to_send()
+        if slot != delegation.home_slot_of(self._node, keys, contended):  # The route changed during a wait.
+            return None
+        parcel, size = Parcel([], slot, contended, self.has_priority, self._node.change_feed.is_listening), 0
         for job in self._jobs:
             sent = self._to_send(job) if job.delegation is None else None
             if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
@@ -294,7 +300,7 @@ class Batch:
             self._running.undeclared[:] = self._steps.contended.among(undeclared)
         if self.expects_writes and not self._steps.contended.among(keys):
             self._steps.contended.add(keys)
-            retries.optimistic_tries += not retries.conflicts
+            retries.optimistic_tries += not retries.conflicts and delegation.is_possible(node)
         elif not retries.conflicts and node.latches.holder(read):  # A local transaction is about to end.
             retries.optimistic_tries += 1
         is_stuck = node.request_clock_ms() >= self._patient_until_ms or retries.is_late
@@ -352,6 +358,9 @@ class Batch:
             for job, outcome in zip(self._jobs, outcomes, strict=False):
                 by_origin[job.delegation].append(outcome)
         for each in delegations:
+            if each.parcel.is_listening and not self._leads(workspace.reads.views):
+                self._hand_back([each], Delegation.decline)
+                return False
             each.fill_receipt(by_origin[each])
             if len(each.receipt.reply) > DELEGATED_BYTES_MAX:
                 if len(by_origin[each]) > 1:
@@ -378,6 +387,9 @@ class Batch:
             action()
         self._answer(0, by_origin[None])
         return True
+
+    def _leads(self, groups: Collection[int]) -> bool:
+        return set(map(self._node.leader_of, groups)) <= {self._node.node_id}
 
     def _run_jobs(self, host: Host, workspace: Workspace, outcomes: list[Outcome]) -> None:
         """Run jobs and append their outcomes, until the batch reaches its size or time limit.

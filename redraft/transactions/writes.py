@@ -133,6 +133,8 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     plan = write.plan
     assert plan is not None
     keys = chain.from_iterable(map(_KEYS, write.branches.values()))
+    if not (write.conflicts or steps.contended.keys):
+        return False
     if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
         return False
     if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):

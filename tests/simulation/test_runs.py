@@ -122,8 +122,9 @@ def test_clients_of_queues_meet_each_other_often() -> None:
 
 
 @pytest.mark.slow
-def test_transactions_meet_each_other_often() -> None:
-    """Likewise; with faults at their steps."""
+def test_transactions_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Likewise; with faults at their steps, in the runs whose nodes compete for locks."""
+    monkeypatch.setattr(random_run, "DELEGATING_SHARE", 0.0)
     totals = check(range(1, 7), RunOptions(kind=Kind.TRANSACTIONS, steps=SHORT))
     floors = {"transaction_ok": 15, "locks_on_one_tag": 2, "shared_lock": 1}
     for name, floor in floors.items():

@@ -227,8 +227,8 @@ def test_keyspace_notifications_arrive_once():
         calls = [known(client, COUNT), known(client, COUNT_BOTH)]
         subscriber.call("PSUBSCRIBE", "__keyspace@0__:*")
         site.run(300)
-        for call in calls:
-            with delegations(COMMITTED):
+        for call, answer in zip(calls, (COMMITTED, DECLINED), strict=True):  # Another node leads "c".
+            with delegations(answer):
                 client.call(*call)
         site.run(200)
         found = sorted(each[2:] for each in subscriber.messages())
@@ -357,7 +357,8 @@ def test_contended_msets_are_atomic_and_in_order(site, depth):
     assert set(client.call("MGET", *(f"own{number}" for number in range(len(replies))))) == {str(depth - 1)}
 
 
-def test_blmove_over_groups_moves_each_element_once(site):
+def test_blmove_over_groups_moves_each_element_once(site, monkeypatch):
+    monkeypatch.setattr("redraft.node.requests.latches.LATCHED_MS_MAX", 1000)  # A round may take a tick.
     workers, producer = [site.client(node) for node in (3, 2, 3, 1)], site.client(2)
     for node, front in site.fronts.items():
         site.client(node).call("DEL", "b")

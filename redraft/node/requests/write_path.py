@@ -159,8 +159,9 @@ class WritePath:
     def forward(self, route: Route) -> None:
         """Batch the pending writes and send them to the leader on another node."""
         while self.proposals.pending and self._may_forward():
-            self._sent_ms = self._node.context.now_ms()
-            self._send(self.proposals.next_batch(self._node.context.request_clock.now_ms()), route)
+            batch = self.proposals.next_batch(self._node.context.request_clock.now_ms())
+            self._sent_ms = batch.sent_ms = self._node.context.now_ms()
+            self._send(batch, route)
 
     def _may_forward(self) -> bool:
         proposals, config, inflight = self.proposals, self._node.context.config, 0
@@ -246,15 +247,14 @@ class WritePath:
                     replica.await_unlock.add(each.origin)
 
     def _complete(self, sequence: int, replies: list[Reply]) -> None:
-        batch, route = self.proposals.inflight.get(sequence), self._gateway.route
+        batch = self.proposals.inflight.get(sequence)
         if batch is None:
             return
         if batch.is_recall and replies == UNDECIDED:
             batch.is_undecided = True
             return
-        # Jobs that only read are answered without a round.
-        if route and route[0] != self._node.context.node_id and not batch.is_recall:
-            self.round.add(self._node.context.request_clock.now_ms() - batch.sent_ms)
+        if batch.sent_ms:
+            self.round.add(self._node.context.now_ms() - batch.sent_ms)
         answered = self.proposals.complete(sequence, replies)
         if self.proposals.postponed:
             self._retry_postponed()
@@ -283,7 +283,7 @@ class WritePath:
                 self.reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             else:
                 self.reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [MISCONF])
-        elif not self._delay_batch(data, latches):
+        elif not (latches.by_key and self._delay_batch(data, latches)):
             replica.enqueue(data)
             self._thrifty.preferred = peer
             self._node.work.touch(gateway)

@@ -22,7 +22,7 @@ from redraft.accel.scan import LOOSE, configure, scan_args
 from redraft.base.databases import split_database
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
-from redraft.base.long_reply import Reply, whole
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import semantics, transaction
 from redraft.commands.collections.long_read import LongRead
@@ -306,7 +306,8 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     reply = _execute(ctx, _REDRAFT, words)
     ctx.long_replies = long_replies
     ctx.reply_bytes_left = _room_after(ctx, ctx.reply_bytes_left, reply)
-    return whole(reply)
+    assert isinstance(reply, bytes)
+    return reply
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:

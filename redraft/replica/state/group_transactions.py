@@ -70,7 +70,7 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.limits import REQUEST_STEPS_MAX
-from redraft.base.long_reply import all_whole
+from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
@@ -228,7 +228,7 @@ def _vote(
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])
-    if not receipts.are_unused(transactions, carried := receipts.in_branches(branches)):
+    if (carried := receipts.in_branches(branches)) and not receipts.are_unused(transactions, carried):
         return CHANGED
     reply = _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
     if carried and is_yes(reply):
@@ -316,9 +316,11 @@ def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], exe
         return UNKNOWN
     if vote.phase is Phase.COMMITTED:
         return vote.reply
-    _end(ctx, transaction_id)  # Unlock before executing, because SCAN and SORT check for locks themselves.
+    # Unlock before executing, because SCAN and SORT check for locks themselves.
+    carried = _end(ctx, transaction_id)
     reply = _execute_branches(ctx, runs_of(vote.branches, left_out), vote, execute)
-    receipts.close(transactions, receipts.in_branches(vote.branches))
+    if carried:
+        receipts.close(transactions, carried)
     committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
     transactions.set(transaction_id, committed)
     transactions.commits += 1
@@ -408,12 +410,15 @@ def _keep_locked(ctx: Context, transaction_id: TransactionId, vote: Vote) -> Non
     ctx.keyspace.keys_locked(vote.slots)
 
 
-def _end(ctx: Context, transaction_id: TransactionId) -> None:
-    """Forget a transaction, and unlock its keys."""
+def _end(ctx: Context, transaction_id: TransactionId) -> Sequence[receipts.Receipt]:
+    """Forget a transaction, unlock its keys, and release and return its receipts."""
     vote = ctx.keyspace.transactions.remove(transaction_id)
-    if vote is not None and vote.phase is not Phase.COMMITTED:
-        ctx.keyspace.keys_unlocked(vote.slots)
-        receipts.release(ctx.keyspace.transactions, receipts.in_branches(vote.branches))
+    if vote is None or vote.phase is Phase.COMMITTED:
+        return ()
+    ctx.keyspace.keys_unlocked(vote.slots)
+    if carried := receipts.in_branches(vote.branches):
+        receipts.release(ctx.keyspace.transactions, carried)
+    return carried
 
 
 def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
@@ -427,10 +432,10 @@ def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) ->
     terms = ctx.semantics, ctx.clock_offset_ms, keyspace.settings
     ctx.semantics, ctx.clock_offset_ms, keyspace.settings = vote.terms or terms
     ctx.reply_bytes_left, budget.steps_left = transaction.replies_bytes_max(ctx), REQUEST_STEPS_MAX
-    replies: list[bytes] = []
+    replies: list[Reply] = []  # None is long, because a step turns long replies off.
     try:
         for proto, requests in runs:
-            replies += all_whole(execute(ctx, b"".join(requests), [(len(requests), proto)]))
+            replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
     finally:
         budget.shorten_batch(REQUEST_STEPS_MAX - budget.steps_left)
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry

@@ -107,12 +107,10 @@ class _ScriptBatch(Batch):
         super().__init__(coordinator.steps, coordinator.count_workspace, jobs, running)
         self._runner = runner
 
-    def run(self) -> None:
+    def _prepare_to_send(self) -> None:
         """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
-        self._runner.catalog.resolve(
-            [call for call in _calls_of(self._jobs) if call.name not in _FUNCTION_CALLS]
-        )
-        super().run()
+        calls = _calls_of(self._jobs)
+        self._runner.catalog.resolve([call for call in calls if call.name not in _FUNCTION_CALLS])
 
     def _prepare(self, jobs: list[Job]) -> None:
         self._runner.catalog.resolve(calls := _calls_of(jobs))
@@ -139,7 +137,7 @@ class _ScriptBatch(Batch):
         runner = self._runner
         host = ScriptHost(runner.interpreters, runner.long_scripts, workspace, self._is_over_memory)
         host.script.must_be_short = bool(self._delegations())
-        if set(map(self._node.leader_of, workspace.reads.views)) != {self._node.node_id}:
+        if not (workspace.reads.views and self._leads(workspace.reads.views)):
             host.costs = runner.costs
         return host
 

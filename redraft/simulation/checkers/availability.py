@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Role
-from redraft.raft.messages import RequestVote
+from redraft.raft.messages import Pong, RequestVote
 from redraft.raft.progress import ProgressState
 from redraft.replica.replica import Replica
 from redraft.simulation.world.cluster import Cluster
@@ -187,8 +187,17 @@ class Availability:
 
     # ---- event hooks ----
 
-    def _sent(self, number: int, _peer: int, group: int, message: Any) -> None:
+    def _sent(self, number: int, peer: int, group: int, message: Any) -> None:
         """On a vote request, record whether the campaign disrupts a leader that still has its quorum."""
+        if isinstance(message, Pong):  # Its sender may hang before the next observation.
+            now_us = self._cluster.events.now_us
+            for led, leader in self._leaders.items():
+                if (
+                    leader.number == peer
+                    and _led(leader, led)
+                    and self._quorum_since_us(leader, led) <= now_us
+                ):
+                    self._reached_us[led] = now_us
         if not isinstance(message, RequestVote) or message.pre_vote:
             return
         campaign = (group, message.term, number)

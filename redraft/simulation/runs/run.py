@@ -67,7 +67,7 @@ class Shape:
     front_ends: bool = False
     """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
     delegates: bool = True
-    """Whether nodes send jobs to leaders.  If not, they compete for locks, as nodes with listeners do."""
+    """Whether nodes send jobs to leaders.  If not, they compete for locks, as they do during an upgrade."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     one_tag: bool = True

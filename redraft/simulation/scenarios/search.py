@@ -79,7 +79,7 @@ def slow_selections(stage: Stage) -> None:
             stage.wait(50)
 
 
-@scenario(TWO_GROUPS)
+@scenario(replace(TWO_GROUPS, delegates=False))
 def queries_under_transactions(stage: Stage) -> None:
     """A query must finish despite a continuous stream of overlapping transactions on its documents."""
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)

@@ -444,7 +444,7 @@ def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
     stage.await_sent(step(b"LOCK"))
 
 
-@scenario(TWO_GROUPS)
+@scenario(replace(TWO_GROUPS, delegates=False))
 def write_between_locks(stage: Stage) -> None:
     """A client writes a list that a transaction has read under a lock, before that group has voted."""
     _lock_both_groups(stage, lists_of(stage)[1:])
@@ -454,7 +454,7 @@ def write_between_locks(stage: Stage) -> None:
     stage.reconnect()
 
 
-@scenario(TWO_GROUPS)
+@scenario(replace(TWO_GROUPS, delegates=False))
 def read_before_late_commit(stage: Stage) -> None:
     """A transaction that locked before reading has committed in one group when a client reads the other."""
     _lock_both_groups(stage, lists_of(stage))

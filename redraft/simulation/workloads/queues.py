@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.server.clients.blocked_clients import FIRST_TRY_MS
 from redraft.simulation.checkers.queue_history import SERVED_MS, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -241,7 +242,7 @@ class Queues:
         self._empty()
         for name in self.names:
             self.pop(self._rng.choice(self._cluster.processes), [name], 0)
-        events.run(REGISTERED_MS * MS)
+        events.run((REGISTERED_MS + int(FIRST_TRY_MS)) * MS)  # A first try would need no wake-up.
         for name in self.names:
             self.push(self._rng.choice(self._cluster.processes), [name])
         self._empty()
