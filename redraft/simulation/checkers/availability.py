@@ -190,14 +190,7 @@ class Availability:
     def _sent(self, number: int, peer: int, group: int, message: Any) -> None:
         """On a vote request, record whether the campaign disrupts a leader that still has its quorum."""
         if isinstance(message, Pong):  # Its sender may hang before the next observation.
-            now_us = self._cluster.events.now_us
-            for led, leader in self._leaders.items():
-                if (
-                    leader.number == peer
-                    and _led(leader, led)
-                    and self._quorum_since_us(leader, led) <= now_us
-                ):
-                    self._reached_us[led] = now_us
+            self._answered(peer)
         if not isinstance(message, RequestVote) or message.pre_vote:
             return
         campaign = (group, message.term, number)
@@ -214,6 +207,14 @@ class Availability:
                 f"node {number} campaigns in group {group}, although the leader, the {state} node"
                 f" {leader.number}, has reached a quorum for {reached_ms} ms"
             )
+
+    def _answered(self, number: int) -> None:
+        """Note the groups in which a leader that has just been answered has a quorum."""
+        now_us = self._cluster.events.now_us
+        for group, leader in self._leaders.items():
+            is_led = leader.number == number and _led(leader, group) is not None
+            if is_led and self._quorum_since_us(leader, group) <= now_us:
+                self._reached_us[group] = now_us
 
     def _reached_ms(self, leader: Process, group: int) -> int:
         """Return how long a leader has had contact with a quorum, or a negative number if it has none."""
