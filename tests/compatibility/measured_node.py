@@ -130,8 +130,8 @@ class MeasuredNode:
 
 
 @contextmanager
-def running(code: Path, directory: Path, *, is_small: bool = False) -> Iterator[MeasuredNode]:
-    """Start a node with default settings.  If a request ends it, that request counts as refused."""
+def running(code: Path, directory: Path, *flags: str, is_small: bool = False) -> Iterator[MeasuredNode]:
+    """Start a node.  If a request ends it, that request counts as refused."""
 
     def command(_number: int, ports: Sequence[int], data: Path) -> list[str]:
         line = [
@@ -144,6 +144,7 @@ def running(code: Path, directory: Path, *, is_small: bool = False) -> Iterator[
             f"{HOST}:{ports[0]}",
             "--dir",
             str(data),
+            *flags,
         ]
         return (
             ["prlimit", f"--data={SMALL_MEMORY_BYTES}", *line, "--maxmemory", SMALL_MAXMEMORY]

@@ -36,6 +36,8 @@ EXAMPLES_MIN = {"0.1": 21, "0.2": 72, "0.3": 134, "0.4": 145}
 SHORT_EXAMPLES_MIN = 50
 EXAMPLE_FLOOR_S, REQUEST_FLOOR_S, SMALL_NODE_FLOOR_S = 3.0, 0.03, 0.5
 """Less additional CPU time than this is noise, such as heartbeats during a wait or a snapshot."""
+FLAGS = {"0.1": ("--groups", "1")}
+"""Release 0.1 takes requests with several keys only within one group.  All else runs with the defaults."""
 LIMIT = re.compile(r"request budget|too many members|maxmemory|A script may read and write")
 """A release may refuse a request only for one of its limits.  Any other error is a mistake in the request."""
 
@@ -62,10 +64,12 @@ def codes(number: str, code_of: Callable[[str], Path], candidate: Path) -> tuple
 
 
 @pytest.fixture(scope="module")
-def node_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Path], MeasuredNode]]:
+def node_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., MeasuredNode]]:
     """Gives a node for each version of the code, which the tests share."""
     with ExitStack() as nodes:
-        yield cache(lambda code: nodes.enter_context(running(code, tmp_path_factory.mktemp("node"))))
+        yield cache(
+            lambda code, *flags: nodes.enter_context(running(code, tmp_path_factory.mktemp("node"), *flags))
+        )
 
 
 @pytest.mark.parametrize("number", RELEASES)
@@ -96,7 +100,7 @@ def test_manual_still_works(number: str, name: str, codes: tuple[Path, Path], tm
 
 @for_each_release(lambda number: [name for name, each in SUBJECTS.items() if each.since <= number])
 def test_large_requests_are_still_served(
-    number: str, name: str, codes: tuple[Path, Path], node_of: Callable[[Path], MeasuredNode]
+    number: str, name: str, codes: tuple[Path, Path], node_of: Callable[..., MeasuredNode]
 ) -> None:
     def send(node: MeasuredNode, requests: Repeated, way: str) -> Outcomes:
         node.load(SUBJECTS[name].data)
@@ -105,7 +109,9 @@ def test_large_requests_are_still_served(
     comparison = Comparison(REQUEST_FLOOR_S)
     for requests in SUBJECTS[name].requests[: None if IS_WHOLE else 2]:
         for way in ways_to_send(requests[0], number):
-            comparison.add(*(partial(send, node_of(code), requests, way) for code in codes))
+            comparison.add(
+                *(partial(send, node_of(code, *FLAGS.get(number, ())), requests, way) for code in codes)
+            )
     check(comparison)
 
 
@@ -116,7 +122,7 @@ def test_small_node_still_serves_and_frees_memory(
     filling, all_requests = REMOVALS.get(name, ("", ON_A_SMALL_NODE.requests))
 
     def send(code: Path, requests: Repeated, way: str) -> Outcomes:
-        with running(code, tmp_path / "node", is_small=True) as node:
+        with running(code, tmp_path / "node", *FLAGS.get(number, ()), is_small=True) as node:
             if filling:
                 node.fill(filling)
             else:
