@@ -229,9 +229,25 @@ class Coordinator:
 
     def _queue_on_workspace(self, jobs: list[Transaction], clients: int, size: int) -> None:
         first = jobs[0]
-        groups = map(self.node.group_of_slot.__getitem__, slots_of_keys(first.keys))
-        queue = self.quorums_of(groups), first.writes, first.has_priority
-        self._on_workspace.add(queue, jobs, clients, size)
+        self._on_workspace.add(
+            (self._shared_by(first), first.writes, first.has_priority), jobs, clients, size
+        )
+
+    def _shared_by(self, job: Transaction) -> frozenset[int] | int | None:
+        """Return what the jobs of one batch have in common: their quorums, or else their home.
+
+        Jobs on a contended key should commit together even if their other groups differ.  That is allowed for
+        those that leave a stuck batch, and then run in another way.
+        """
+        if self._has_one_quorum:
+            return None
+        group_of = self.node.group_of_slot.__getitem__
+        groups = frozenset(map(group_of, slots_of_keys(job.keys)))
+        may_leave = (job.has_fallback or job.delegation is not None) and all(
+            map(self.node.has_leader, groups)
+        )
+        contended = self.steps.contended.among(job.keys) if may_leave else []
+        return min(map(group_of, slots_of_keys(contended))) if contended else groups
 
     # ---- other nodes' jobs ----
 

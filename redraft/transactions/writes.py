@@ -64,6 +64,8 @@ _EDITING: Final = frozenset(
 _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
+REMOTE_KEYS_MAX: Final = 4
+"""The same limit where leaders differ, since reading a key may then take several round trips."""
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -132,14 +134,17 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     """Return whether a divided write is short, and should go to the leader because others want its keys."""
     plan = write.plan
     assert plan is not None
-    keys = chain.from_iterable(map(_KEYS, write.branches.values()))
     if not (write.conflicts or steps.contended.keys):
         return False
     if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
         return False
     if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):
         return False
-    if sum(map(len, map(_KEYS, write.branches.values()))) > CONTENDED_KEYS_MAX:
+    keys = dict.fromkeys(chain.from_iterable(map(_KEYS, write.branches.values())))
+    is_complex = write.watched or len(keys) > REMOTE_KEYS_MAX * write.count
+    if len(keys) > CONTENDED_KEYS_MAX or (
+        is_complex and len(set(map(steps.node.leader_of, write.branches))) > 1
+    ):
         return False
     if write.waits_for_locks:
         steps.contended.add(keys)
