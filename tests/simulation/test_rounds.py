@@ -20,6 +20,7 @@ from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
+from redraft.transactions.attempt import Attempt
 
 HOP_US, SYNC_US, TURN_US = 500, 2000, 30
 ROUND_US = 2 * HOP_US + SYNC_US
@@ -149,3 +150,12 @@ def test_operations_take_few_rounds(name: str) -> None:
     print(f"{name}: {overall:.2f} rounds, and {slowest:.2f} for the slowest client")
     assert overall <= ROWS[name].mean_max
     assert slowest <= ROWS[name].slowest_max
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_new_script_that_meets_a_lock_goes_to_the_leader_and_takes_none(seed, monkeypatch) -> None:
+    locked, lock = [], Attempt.lock
+    monkeypatch.setattr(Attempt, "lock", lambda *arguments: (locked.append(arguments[1]), lock(*arguments)))
+    script = [SCRIPT[0].replace("count{1}", "count{2}")]
+    measure(Row([script, ["MSET a{1} 1 a{2} 1", *script]], (1, 1), 0, 0), seed)
+    assert not locked

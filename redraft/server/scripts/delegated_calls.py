@@ -47,12 +47,12 @@ class ScriptCosts:
                 self._ms.clear()
             self._ms[name] = duration_ms
 
-    def favor_leader(self, calls: Sequence[Call], *, is_contended: bool) -> bool:
+    def favor_leader(self, calls: Sequence[Call], *, is_contended: bool, has_conflicted: bool) -> bool:
         """Return whether a batch with these calls should run at the leader."""
         names = [hash(call.words[1]) for call in calls if not call.failure]
         known = [self._ms[name] for name in names if name in self._ms]
-        if not known:
-            return False
+        if not known:  # A conflict may have ended the scripts before their first write.
+            return is_contended and has_conflicted
         if is_contended:
             return max(known) <= SCRIPT_SLICE_MS
         return sum(known) <= CHEAP_BATCH_MS and next(self._batches) % MEASURED_EVERY != 0

@@ -100,6 +100,7 @@ def _calls_of(jobs: Sequence[Job]) -> list[Call]:
 class _ScriptBatch(Batch):
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES
+    _has_conflicted = False
 
     def __init__(
         self, runner: ScriptRunner, coordinator: Coordinator, jobs: list[Job], running: RunningBatch[Job]
@@ -117,7 +118,9 @@ class _ScriptBatch(Batch):
         self.expects_writes |= any(map(_MAY_WRITE, calls))
 
     def _favors_leader(self, *, is_contended: bool) -> bool:
-        return self._runner.costs.favor_leader(_calls_of(self._jobs), is_contended=is_contended)
+        return self._runner.costs.favor_leader(
+            _calls_of(self._jobs), is_contended=is_contended, has_conflicted=self._has_conflicted
+        )
 
     def _to_send(self, job: Job) -> SentJob | None:
         self._runner.audit.pending.pop(job.caller, None)
@@ -143,6 +146,7 @@ class _ScriptBatch(Batch):
 
     def _conflict(self, conflict: ConflictError, read: list[bytes]) -> None:
         self._runner.conflicts += 1
+        self._has_conflicted = True
         super()._conflict(conflict, read)
 
     def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
