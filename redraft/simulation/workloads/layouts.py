@@ -110,7 +110,8 @@ class Layouts:
         topology = node.topology.current
         if topology.epoch > self._epoch and (state := topology.gathering) != self._state:
             needed = RELEASE_0_3 if state.leader is UNSET else RELEASE_0_4
-            is_known = all(each.semantics >= needed for each in self._cluster.processes)
+            members = [each for each in self._cluster.processes if not topology.was_removed(each.number)]
+            is_known = all(each.semantics >= needed for each in members)
             Checker.SEMANTICS.require(is_known, "the layout changes while a node of an older release runs")
             if state.home or state.leader:
                 is_same = state.home == self._state.home
