@@ -59,6 +59,14 @@ groups:
           summary: "Node {{ $labels.peer }} does not answer {{ $value }} of its peers."
           runbook_url: docs/operating/runbooks.md#node-down
 
+      - alert: RedraftNodeSick
+        expr: redraft_node_sick == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} stalls, and has handed its groups and clients to other nodes."
+          runbook_url: docs/operating/runbooks.md#node-sick
+
       - alert: RedraftDiskFull
         expr: redraft_disk_full == 1
         for: 30s

@@ -307,6 +307,8 @@ SNAPSHOT_STALLED_MS: Final = 10_000
 # ---- the node's main loop ----
 TICK_MS: Final = 20
 """The resolution of all of a node's timers."""
+UNSYNCED_BYTES_MAX: Final = 32 * MIB
+"""The entries that may queue behind an unfinished sync before a node's leaders stop proposing more."""
 APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16

@@ -28,6 +28,8 @@ def chores_of(node: NodeParts) -> Periodic:
         (EVERY_TICK, node.free_memory),
         # Health and clocks
         (OFTEN_MS, node.health.measure),
+        (EVERY_TICK, node.health.stalls.follow_log),
+        (OFTEN_MS, node.sickness.judge),
         (OFTEN_MS, node.role_fence.follow_log),
         (OFTEN_MS, node.raft_timers.follow_clocks),
         (EVERY_TICK, node.heartbeat.note_health),

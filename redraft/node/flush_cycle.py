@@ -28,6 +28,7 @@ from collections import deque
 from collections.abc import Iterable
 from enum import IntEnum
 from math import inf
+from typing import Final
 
 from redraft.node.parts import NodeParts
 from redraft.node.requests.pending_work import GroupQueues
@@ -37,6 +38,9 @@ from redraft.raft.state import FOLLOWER, LEADER, Output
 from redraft.replica.replica import Replica
 from redraft.replica.slow_entries import SlowEntries
 from redraft.topology.state import TOPOLOGY_GROUP
+
+GATED_MAX: Final = 50_000
+"""Once this many outputs wait for a hung disk, answers to the leaders' endless probes are dropped."""
 
 
 class NextFlush(IntEnum):
@@ -147,7 +151,7 @@ class FlushCycle:
                 links.send(peer, group, message)
             for peer in output.needs_snapshot:
                 self._snapshots.sender.begin(replica, peer)
-            if output.wrote or output.messages_after_sync:
+            if output.wrote or (output.messages_after_sync and len(self._gated) < GATED_MAX):
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
             if replica.applier.applied_index < replica.raft.commit_index:

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from redraft.node.parts import NodeParts
+from redraft.node.peers.sickness import LEVEL_MS
 from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.node.transport.keyspace_messages import (
@@ -64,6 +65,7 @@ from redraft.raft.messages import (
 )
 from redraft.replica.replica import Replica
 from redraft.topology.role import ClusterRole
+from redraft.topology.state import TOPOLOGY_GROUP
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
 """A message handler, called with the sender's node ID, the group ID and the message."""
@@ -163,15 +165,21 @@ class RaftMessages:
         self._heartbeat = node.heartbeat
         self._hosted = node.hosted
         self._replicas = node.replicas
+        self._stalls = node.health.stalls
         self._topology = node.topology
         self._snapshots = node.snapshots
         self._work = node.work
 
     def on_message(self, peer: int, group: int, message: Any) -> None:
         """Pass a Raft message to the group's replica, creating an empty replica if appropriate."""
-        replica = self._replicas.get(group)
+        replica, stalls = self._replicas.get(group), self._stalls
+        # Each leader limits only its own unacknowledged entries.  It sends these again when the disk works.
+        is_stuck = stalls.is_log_backed_up and stalls.sync_ms > LEVEL_MS
+        if is_stuck and type(message) is AppendEntries and group != TOPOLOGY_GROUP:
+            return
         if replica is None:
-            if self._divisions.defers(group, peer, partial(self.on_message, peer, group, message)):
+            again = partial(self.on_message, peer, group, message)
+            if self._topology.defers(group, peer, again) or self._divisions.defers(group, peer, again):
                 return
             is_vote = type(message) is RequestVote and self._divisions.may_vote_blank(group)
             if is_vote or type(message) is AppendEntries:

@@ -9,6 +9,7 @@ disk as `NodeLog` and time as `Clock`.  The driver calls the `on_…` methods as
 from __future__ import annotations
 
 import random
+from functools import partial
 
 from redraft.base.configuration.config import Config
 from redraft.base.limits import TICK_MS
@@ -25,7 +26,7 @@ from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest
-from redraft.raft.messages import Ping, Pong
+from redraft.raft.messages import AppendEntries, Ping, Pong, RequestVote
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 
@@ -82,6 +83,8 @@ class Node(NodeParts):
             self.doze.rouse(self.context.now_ms())
         if group in self.gateways or group == NO_GROUP:
             self._handlers[type(message)](peer, group, message)
+        elif type(message) in (RequestVote, AppendEntries):
+            self.topology.defers(group, peer, partial(self.on_frame, peer, group, message))
 
     def on_link_up(self, peer: int, link: PeerLink) -> None:
         """Handle a new link to a peer.  Anything sent on an earlier link may have been lost."""
@@ -190,8 +193,8 @@ class Node(NodeParts):
 
     @property
     def drained(self) -> bool:
-        """Whether every request was answered, and every transaction has ended."""
-        return self.requests.drained and self.context.transactions.idle
+        """Whether every request was answered, every transaction has ended, and the topology is saved."""
+        return self.requests.drained and self.context.transactions.idle and not self.topology.cache.is_saving
 
     def hand_over(self) -> bool:
         """Transfer leaderships to live voters for a graceful stop.

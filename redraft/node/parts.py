@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 from redraft.base.configuration.config import Config
 from redraft.node.blocking.blocked_keys import BlockedKeys
@@ -36,6 +37,7 @@ from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.peer_vitals import PeerVitals
 from redraft.node.peers.publisher import Publisher
 from redraft.node.peers.reachability import Reachability
+from redraft.node.peers.sickness import Sickness
 from redraft.node.raft_timers import RaftTimers
 from redraft.node.requests.batch_delay import READ_CLIENTS_MAX, WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
@@ -49,6 +51,7 @@ from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
+from redraft.node.runtime.stalls import Stalls
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
@@ -56,6 +59,7 @@ from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Lane
 from redraft.topology.map_builder import topology_group
 
 
@@ -89,8 +93,11 @@ class NodeParts:
         self.leaders = leaders = GroupLeaders(startup.node_id, incarnation, replicas)
         self.liveness = leaders.liveness
         self.work = work = PendingWork(gateways, leaders)
-        self.health = health = Health(context, node_log, replicas)
+        self.prefetcher = Prefetcher(read_threads or store.worker, context.scheduler)
+        stalls = Stalls(context, node_log, self.prefetcher.oldest_unfinished)
+        self.health = health = Health(context, node_log, replicas, stalls)
         self.heartbeat = heartbeat = Heartbeat(context, links, leaders, health, work.stepped)
+        self.sickness = Sickness(context, replicas, health, heartbeat)
         self.reachability = Reachability(context, links, leaders, heartbeat)
         self.raft_timers = RaftTimers(
             context, gateways, liveness=self.liveness, heartbeat=heartbeat, work=work
@@ -149,7 +156,6 @@ class NodeParts:
         self.steady_wall_clock = SteadyWallClock(
             startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
         )
-        self.prefetcher = Prefetcher(read_threads or store.worker, context.scheduler)
         self.memory = MemoryBudget(
             context,
             replicas,
@@ -197,6 +203,7 @@ class NodeParts:
             lifecycle=lifecycle,
             links=links,
             work=work,
+            submit=partial(store.worker.submit, lane=Lane.TOPOLOGY),
         )
         context.share.attach(lambda: self.topology.current, replicas)
         self.topology.settings_changed = self.settings_changed
@@ -227,8 +234,10 @@ class NodeParts:
             work=work,
         )
 
+        stalls.is_dividing = self.divisions.lends
+
         # Background work and services for clients
-        self.progress = PeerProgress(context, replicas, links)
+        self.progress = PeerProgress(context, replicas, links, self.topology.adopted_index)
         self.crash_loops = CrashLoops(
             context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
         )
@@ -242,6 +251,7 @@ class NodeParts:
             submit=self.requests.submit,
             client=client,
             prefetcher=self.prefetcher,
+            adopted_index=self.topology.adopted_index,
         )
         self.splits = SplitDriver(
             context,

@@ -16,7 +16,7 @@ import msgspec
 from redraft.base.databases import name_of
 from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
-from redraft.raft.messages import DISK_FULL, OVER_MEMORY
+from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
@@ -128,7 +128,7 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
     own = node_id == node.context.node_id
     linked = own or bool(node.links.link_id(node_id))
     rtt = 0.0 if own or not linked else node.liveness.peer(node_id).rtt_ms
-    flags = node.health.flags if own else node.liveness.peer(node_id).flags if linked else 0
+    flags = node.heartbeat.flags_of(node_id)
     return {
         "id": node_id,
         "hex_id": member.hex_id,
@@ -137,7 +137,8 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
         "primary_port": member.primary_port,
         "replica_port": member.replica_port,
         "peer_port": member.peer_port,
-        "alive": linked or node.reachability.is_up(node_id),
+        "alive": not node.reachability.is_down(node_id),
+        "sick": bool(flags & SICK),
         "disk_full": bool(flags & DISK_FULL),
         "over_memory": bool(flags & OVER_MEMORY),
         "rtt_ms": round(rtt, 3),

@@ -183,3 +183,7 @@ STOPPING = 4
 """The heartbeat flag of a node that is shutting down, and should therefore lead no group."""
 LAGGING = 8
 """The heartbeat flag of a node that is behind in applying entries, and should not be offered leadership."""
+SICK = 16
+"""The heartbeat flag of a node that stalls while others don't (`redraft.node.peers.sickness`)."""
+STALL_LEVEL_SHIFT = 24
+"""The highest byte of the heartbeat flags says how long the node has recently stalled."""

@@ -28,6 +28,7 @@ class NodeRow(msgspec.Struct):
     draining: bool = False
     tls_port: int = 0
     locality: str = ""
+    sick: bool = False
     disk_full: bool = False
     over_memory: bool = False
     machine: str = ""

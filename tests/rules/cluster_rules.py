@@ -257,6 +257,16 @@ CLIENTS_AVOID_BROKEN_LINKS = Rule(
     without_it="Cluster clients get `CLUSTERDOWN` although every group has a leader and a majority.",
     mutations=("cut-off-primary-keeps-its-clients",),
 )
+SICK_NODE_STEPS_ASIDE = Rule(
+    "A node that stalls hands over its groups and forwards its reads, and no client is sent to it.",
+    without_it="One hung disk stops the clients of all nodes, while its node is shown as up.",
+    mutations=("sick-leader-stays", "hung-read-goes-unnoticed"),
+)
+SICKNESS_IS_RELATIVE = Rule(
+    "A node is sick only if most of the nodes that share its groups have waited less than half as long.",
+    without_it="If all disks are slow, no node is ready, and the leaders keep moving.",
+    mutations=("every-slow-node-is-sick",),
+)
 LAYOUT_DOES_NOT_OSCILLATE = Rule(
     "No steady load triggers both gathering and spreading. Each gathering doubles the waiting time before "
     "the next.",

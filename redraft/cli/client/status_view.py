@@ -38,7 +38,7 @@ def stdout_console() -> Console:
 
 def print_report(report: Report, source: Address, console: Console, *, in_full: bool = False) -> None:
     """Print the status report of the node at `source`.  Long tables are summarized unless `in_full`."""
-    alive = sum(row.alive for row in report.nodes)
+    alive = sum(row.alive and not row.sick for row in report.nodes)
     led = sum(bool(group.leader) for group in report.groups)
     head = Text.assemble(
         ("cluster ", "dim"),
@@ -103,7 +103,7 @@ def _shown(what: str, everything: list[T], notable: list[T], console: Console, r
 
 
 def _is_notable(row: NodeRow) -> bool:
-    return not row.alive or row.leaving or row.draining or row.disk_full or row.over_memory
+    return not row.alive or row.sick or row.leaving or row.draining or row.disk_full or row.over_memory
 
 
 def _print_many_groups(report: Report, console: Console) -> None:
@@ -351,8 +351,8 @@ def _followers(group: GroupRow, report: Report) -> Text:
 
 
 def _state(row: NodeRow) -> Text:
-    if row.alive and (row.disk_full or row.over_memory):
-        problem = "disk full" if row.disk_full else "over maxmemory"
+    if row.alive and (row.sick or row.disk_full or row.over_memory):
+        problem = "sick" if row.sick else "disk full" if row.disk_full else "over maxmemory"
         return Text(problem + ", leaving" * row.leaving + ", drained" * row.draining, style="bold red")
     if row.leaving:
         return Text("leaving" if row.alive else "down, leaving", style="yellow")

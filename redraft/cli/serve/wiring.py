@@ -196,7 +196,7 @@ async def _open_http_port(
     return http
 
 
-def _end_soon(error: Exception) -> None:
+def _end_soon(error: Exception | str) -> None:
     """Force the process to exit after CLOSE_S, in case its threads are stuck on an unresponsive disk."""
 
     def end() -> None:
@@ -444,6 +444,8 @@ async def _run(
             if front.blocked_clients.stop_popping(node.context.now_ms()):
                 await trio.sleep(LAST_REPORTS_MS / 1000)
             await driver.hand_over()
+            if node.health.sickness:
+                _end_soon(node.health.sickness)
     finally:
         front.close()
 

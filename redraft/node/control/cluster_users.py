@@ -110,9 +110,9 @@ class ClusterUsers:
         self._news.notify()
 
     def enforce_unsaved(self, acl: AclRecord) -> None:
-        """Enforce a version of the users that could not be saved, without confirming it to peers.
+        """Enforce a version of the users that is not saved yet, without confirming it to peers.
 
-        A full disk must not let a deleted user keep its access.
+        A full or hung disk must not let a deleted user keep its access.
         """
         if acl.version > self.acl.version:
             self._unsaved = acl

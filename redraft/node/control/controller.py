@@ -218,7 +218,7 @@ class Controller:
             self._skipped += 1
             return
         self._idle_as_of, self._skipped = None, 0
-        if self._context.config.controller and not self._unanswered:
+        if self._context.config.controller and not (self._unanswered or self._topology.is_behind):
             facts, thresholds = self._facts(now_ms), self._thresholds()
             plan, self.spreading = make_plan(facts, thresholds), None
             if facts.keeps_spread:

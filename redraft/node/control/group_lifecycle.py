@@ -71,7 +71,6 @@ class GroupLifecycle:
     def remove_replicas(self, gone: Iterable[int]) -> None:
         """Remove the local replicas of deleted groups.  Call this before saving the new topology."""
         for group in gone:
-            log.info("group %d was dropped", group)
             self._hosted.group_removed(group)
 
     def note_dropping(self, written: Iterable[GroupRecord], gone: Iterable[int]) -> None:
@@ -102,6 +101,7 @@ class GroupLifecycle:
                 self._open(number)
 
     def _remove(self, group: int) -> None:
+        log.info("group %d was dropped", group)
         gateway = self._gateways.pop(group)
         assert gateway.replica is None
         gateway.close()

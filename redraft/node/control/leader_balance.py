@@ -26,14 +26,14 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.raft.core import Raft, Role
 from redraft.raft.liveness import Liveness
-from redraft.raft.messages import DISK_FULL, LAGGING, STOPPING, TimeoutNow
+from redraft.raft.messages import DISK_FULL, LAGGING, SICK, STOPPING, TimeoutNow
 from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 
 SETTLED_MS: Final = 1500.0
 """How long this node, and its link to a voter, must have been up before leadership is rebalanced."""
 URGENT_TRANSFERS: Final = 64
-"""The number of groups that a node with a broken link hands over at a time, since requests wait for them."""
+"""The number of groups that a sick or cut-off node hands over at a time, since requests wait for them."""
 RETRY_MS: Final = 5000.0
 """The initial backoff between offers of a group's leadership to the same voter."""
 RETRY_MAX_MS: Final = 40_000.0
@@ -42,6 +42,9 @@ BACKOFF_RESET_FACTOR: Final = 4
 """The backoff between leadership offers resets once this multiple of it has passed without an offer."""
 GROUPS_PER_TRANSFER: Final = 32
 """A node may start one more leadership transfer at a time for every this many groups that it leads."""
+SICK_RETRY_MS: Final = 1500.0
+"""The backoff between the offers of a sick node, whose groups may be unavailable anyway."""
+_UNWILLING: Final = DISK_FULL | STOPPING | SICK
 
 log = logging.getLogger("redraft.node")
 
@@ -85,10 +88,10 @@ class LeaderBalance:
         self._was_usable = True
         """Whether this node was fit to lead at the last call of `balance`."""
         context.awake.ask(self._due_ms)
-        reachability.on_change = self._links_changed
+        reachability.on_change = self._health_changed
 
-    def _links_changed(self) -> None:
-        if self._context.node_id in self._reachability.broken:
+    def _health_changed(self) -> None:
+        if self._context.node_id in self._reachability.impaired:
             self._context.awake.wake_all()
             self._context.scheduler.call_later(self.balance)
 
@@ -114,18 +117,24 @@ class LeaderBalance:
         was_usable, self._was_usable = self._was_usable, self._can_lead
         if was_usable and not self._was_usable:
             context.awake.wake_all()
-        led = [each.group for each in context.awake.replicas.values() if each.leads and each.can_propose]
+        led = [each.group for each in context.awake.replicas.values() if self._may_offer(each)]
         count = 1 + self._liveness.led_count // GROUPS_PER_TRANSFER
-        if context.node_id in self._reachability.broken:
+        if context.node_id in self._reachability.impaired:
             count = max(count, URGENT_TRANSFERS)
         for _ in range(count):
             choice = choose_transfer(context.node_id, led, self._is_usable)
             if choice is None:
                 return
             group, target = choice
-            log.info("group %d: handing leadership to node %d, the preferred leader", group.group_id, target)
+            why = "which is healthy" if self._health.sickness else "the preferred leader"
+            log.info("group %d: handing leadership to node %d, %s", group.group_id, target, why)
             led.remove(group)
             self._offer(group, target)
+
+    def _may_offer(self, replica: Replica) -> bool:
+        """Return whether a leader is ready to transfer.  A sick one may never apply its first entry."""
+        is_ready = not replica.raft.transferring_to if self._health.sickness else replica.can_propose
+        return replica.leads and is_ready
 
     def step_aside(self, group: Group) -> bool:
         """Hand a group to another voter because the local disk is full.  Returns False if none has room."""
@@ -184,7 +193,7 @@ class LeaderBalance:
             voter
             for voter in voters
             if raft.progress[voter].match_index >= raft.commit_index
-            and not self._liveness.peer(voter).flags & LAGGING
+            and not self._liveness.peer(voter).flags & (LAGGING | SICK)
         ]
 
     def _offer(self, group: Group, target: int) -> None:
@@ -197,7 +206,7 @@ class LeaderBalance:
 
     @property
     def _can_lead(self) -> bool:
-        return not self._health.is_full and self._is_near_median(0.0)
+        return not (self._health.is_full or self._health.sickness) and self._is_near_median(0.0)
 
     def _is_usable(self, voter: int, group: Group) -> bool:
         """Return whether a voter is fit to lead, and no other fit voter has fewer broken links."""
@@ -207,7 +216,7 @@ class LeaderBalance:
     def _is_fit(self, voter: int, group: Group) -> bool:
         """Return whether a voter is fit to lead: steadily connected, caught up, and with a sound clock.
 
-        It must also not be full, stopping, or in backoff after an earlier offer.
+        It must also not be full, sick, stopping, or in backoff after an earlier offer.
         """
         if voter == self._context.node_id:
             return self._can_lead
@@ -219,7 +228,7 @@ class LeaderBalance:
         if voter not in raft.configuration.voters:
             return False  # The Raft configuration has not caught up with the placement.
         peer = self._liveness.peer(voter)
-        willing = not peer.flags & (DISK_FULL | STOPPING) and self._is_near_median(peer.wall_offset_ms)
+        willing = not peer.flags & _UNWILLING and self._is_near_median(peer.wall_offset_ms)
         return willing and voter in raft.progress and bool(self._ready(raft, (voter,)))
 
     def _is_best_connected(self, voter: int, others: Iterable[int]) -> bool:
@@ -231,15 +240,16 @@ class LeaderBalance:
         """Return whether a voter is responsive, can accept writes, and wasn't recently offered the group."""
         flags = self._liveness.peer(voter).flags
         return (
-            self._heartbeat.in_touch(voter)
-            and not flags & (DISK_FULL | STOPPING)
-            and not self._was_offered(voter, group)
+            self._heartbeat.in_touch(voter) and not flags & _UNWILLING and not self._was_offered(voter, group)
         )
 
     def _was_offered(self, voter: int, group: Group) -> bool:
         """Return whether the backoff since the last leadership offer to this voter is still running."""
         last = self._offers.get((group.group_id, voter))
-        return last is not None and self._context.now_ms() - last[0] < last[1]
+        if last is None:
+            return False
+        offered_ms, wait_ms = last
+        return self._context.now_ms() - offered_ms < (SICK_RETRY_MS if self._health.sickness else wait_ms)
 
     def _is_near_median(self, wall_offset_ms: float) -> bool:
         """Return whether a node's wall clock is close enough to the cluster's median for it to lead."""

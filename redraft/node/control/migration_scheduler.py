@@ -41,8 +41,10 @@ class MigrationScheduler:
         submit: Callable[[Request], None],
         client: TopologyClient,
         prefetcher: Prefetcher,
+        adopted_index: Callable[[], int],
     ) -> None:
         self._prefetcher = prefetcher
+        self._adopted_index = adopted_index
         self._context = context
         self._replicas = replicas
         self._known_members = known_members
@@ -98,9 +100,9 @@ class MigrationScheduler:
         self._keep_histories([*copying, *(record for record in records.values() if not record.accepted)])
 
     def _is_replaying_topology(self) -> bool:
-        """Return whether this node is still replaying the topology log that it had at startup."""
+        """Return whether this node does not yet act on the whole topology log that it had at startup."""
         replica = self._replicas[TOPOLOGY_GROUP]
-        return replica.applier.applied_index < min(replica.opened_log.stop - 1, replica.raft.last_index)
+        return self._adopted_index() < min(replica.opened_log.stop - 1, replica.raft.last_index)
 
     def _keep_histories(self, records: Sequence[MigrationRecord]) -> None:
         """Make each source replica record writes to the slots of its first migration in `records`."""

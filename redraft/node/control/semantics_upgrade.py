@@ -83,7 +83,7 @@ class SemanticsUpgrade:
         delay_ms = (
             0 if self._is_new_cluster or self._lacks_first_users else self._context.config.upgrade_delay_ms
         )
-        if now_ms - self._known_since_ms < delay_ms or replica.inflight_entries:
+        if now_ms - self._known_since_ms < delay_ms or replica.inflight_entries or self._topology.is_behind:
             return
         log.info("the cluster switches to semantics version %d", version)
         replica.propose_expiry(self._heartbeat.group_clock_ms(replica), version)

@@ -9,21 +9,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import DirectoryError
 from redraft.base.plurals import counted
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.scheduler import Event, wait_until
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.startup.topology_cache import TopologyCache
 from redraft.replica.replica import Replica
 from redraft.replica.topology_applier import TopologyApplier
+from redraft.storage.snapshot.worker import Done, Submit
 from redraft.topology.change_checks import objection
 from redraft.topology.changes import Change, change_of
 from redraft.topology.map_builder import topology_group
@@ -50,6 +54,7 @@ class TopologyFollower:
         lifecycle: GroupLifecycle,
         links: Links,
         work: PendingWork,
+        submit: Submit,
     ) -> None:
         self._context = context
         self._gateways = gateways
@@ -62,7 +67,11 @@ class TopologyFollower:
         context.semantics = self.known_members.semantics = startup.metadata.semantics
         self._retry_ms = 0.0
         """When to retry saving the topology, or 0 if the last save succeeded."""
-        self.cache = TopologyCache(startup.metadata, context.node_id, replicas)
+        self.cache = TopologyCache(startup.metadata, context.node_id, replicas, submit)
+        self._saving: Topology | None = None
+        """The topology that the node will adopt as soon as it is saved."""
+        self._deferred: dict[tuple[int, int], Callable[[], None]] = {}
+        self._caught_up: Event[None] = Event()
         self.cluster = startup.known_members.map()
         self.group_of_slot = self.cluster.group_of_slot
         self.records: dict[int, GroupRecord] = {}
@@ -73,11 +82,11 @@ class TopologyFollower:
         """Whether this node was removed from the cluster."""
         self.changed: Callable[[], None] = _nothing
         """Called after every topology change, since members or placements may have changed."""
-        self.leaders_reordered: Callable[[], None] = _nothing
+        self.leaders_reordered: Callable[[], None] = unwired
         """Called in the tick after a group's preferred leader has changed."""
-        self.settings_changed: Callable[[], None] = _nothing
-        self.users_unsaved: Callable[[AclRecord], None] = lambda _acl: None
-        self.users_changed: Callable[[], None] = _nothing
+        self.settings_changed: Callable[[], None] = unwired
+        self.users_unsaved: Callable[[AclRecord], None] = unwired
+        self.users_changed: Callable[[], None] = unwired
         """Called after a change to the ACL users has taken effect."""
         self._index(self.current, self.current.groups, ())
 
@@ -86,10 +95,42 @@ class TopologyFollower:
         """The newest topology that this node knows."""
         return self.known_members.topology
 
-    def applied(self) -> None:
-        """Save and adopt the latest topology after its group has applied entries or installed a snapshot."""
+    @property
+    def _applier(self) -> TopologyApplier:
         applier = self._replicas[TOPOLOGY_GROUP].applier
         assert isinstance(applier, TopologyApplier)
+        return applier
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the node has applied a newer topology, and will adopt it unless saving it fails."""
+        return not self._retry_ms and self.known_members.is_newer(self._applier.topology)
+
+    def adopted_index(self) -> int:
+        """Return the last entry that the node acts on.  An epoch is the index of the entry that made it."""
+        return self.current.epoch if self.is_behind else self._applier.applied_index
+
+    def catch_up(self) -> None:
+        """Block the task until the node acts on what it has applied, but for at most RETRY_MS."""
+        wait_until(lambda: not self.is_behind, RETRY_MS, changed=self._caught_up)
+
+    def save(self, done: Done) -> None:
+        """Save the changes that were deferred, and call `done` with the error, or None."""
+        self.cache.save(self._saving or self.current, done)
+
+    def defers(self, group: int, peer: int, deliver: Callable[[], None]) -> bool:
+        """Keep a peer's latest Raft message if the topology that is being saved may bring its replica."""
+        if self._saving is None or self._saving.group(group) in (None, self.records.get(group)):
+            return False
+        self._deferred[group, peer] = deliver
+        return True
+
+    def applied(self) -> None:
+        """Save and adopt the latest topology after its group has applied entries or installed a snapshot.
+
+        Until the save succeeds, the node keeps using the previous topology, as if it had not yet heard.
+        """
+        applier = self._applier
         if applier.semantics > self._context.semantics:
             self._context.semantics = self.known_members.semantics = applier.semantics
             self._metadata.save_semantics(applier.semantics)
@@ -97,20 +138,49 @@ class TopologyFollower:
         topology = applier.topology
         if not self.known_members.is_newer(topology):
             return
-        change = change_of(self.current, topology)
-        if self._save(change, topology):
+        if self._saving is None and self._context.now_ms() >= self._retry_ms:
+            change = change_of(self.current, topology)
+            if self.cache.can_wait(self.current, change):
+                self.cache.defer(topology)
+                self._follow(change, topology)
+            elif self._remove_replicas(change):
+                self._saving = topology
+                self._hurry_followers(topology)
+                self.cache.save(topology, partial(self._saved, change, topology))
+        self.users_unsaved(topology.acl)
+
+    def _saved(self, change: Change, topology: Topology, error: OSError | None) -> None:
+        self._saving = None
+        if error is not None:
+            self._retry_later(error)
+        elif self._remove_replicas(change):  # A leader's message may have created one again.
             self._follow(change, topology)
-        else:
-            self.users_unsaved(topology.acl)
+        deferred, self._deferred = self._deferred, {}
+        self.applied()
+        for deliver in deferred.values():
+            deliver()
+
+    def _remove_replicas(self, change: Change) -> bool:
+        """Remove the replicas of deleted groups, or schedule a retry and return False."""
+        try:
+            self._lifecycle.remove_replicas(change.groups.gone(self.current.groups, GROUP_ID))
+        except (OSError, DirectoryError) as error:
+            self._retry_later(error)
+            return False
+        return True
+
+    def _retry_later(self, error: Exception) -> None:
+        if not self._retry_ms:
+            log.error("the new topology can't be saved, and is not used yet: %s", error)
+        self._retry_ms = self._context.now_ms() + RETRY_MS
+        self._context.scheduler.call_later(self.applied, RETRY_MS)
 
     def _follow(self, change: Change, topology: Topology) -> None:
-        before = self.current
+        before, self._retry_ms = self.current, 0.0
         has_other_users = topology.acl != before.acl
         has_other_settings = topology.settings != before.settings
-        has_other_layout = topology.migrations or topology.gathering != before.gathering
+        self._hurry_followers(topology)
         self.known_members.update(topology)
-        if has_other_layout or has_other_users or has_other_settings:
-            self._hurry_followers()
         log.info("topology of epoch %d: %s", topology.epoch, counted(len(topology.nodes), "node"))
         gone = change.groups.gone(before.groups, GROUP_ID)
         self._index(topology, change.groups.written, gone)
@@ -120,31 +190,13 @@ class TopologyFollower:
             self.settings_changed()
         if has_other_users:
             self.users_changed()
+        self._caught_up.notify()
 
-    def _save(self, change: Change, topology: Topology) -> bool:
-        """Persist a topology change.  On failure, schedule a retry and return False.
-
-        Until the save succeeds, the node keeps using the previous topology, as if it had not yet heard.
-        """
-        now_ms = self._context.now_ms()
-        if now_ms < self._retry_ms:
-            return False
-        try:
-            self._lifecycle.remove_replicas(change.groups.gone(self.current.groups, GROUP_ID))
-            self.cache.update(self.current, change, topology)
-        except (OSError, DirectoryError) as error:
-            if not self._retry_ms:
-                log.error("the new topology can't be saved, and is not used yet: %s", error)
-            self._retry_ms = now_ms + RETRY_MS
-            self._context.scheduler.call_later(self.applied, RETRY_MS)
-            return False
-        self._retry_ms = 0.0
-        return True
-
-    def _hurry_followers(self) -> None:
-        """Send followers the commit index at once, because requests wait while slots or users change."""
-        replica = self._replicas[TOPOLOGY_GROUP]
-        if replica.leads:
+    def _hurry_followers(self, new: Topology) -> None:
+        """Send followers the commit index at once if slots, users or settings change, since requests wait."""
+        replica, old = self._replicas[TOPOLOGY_GROUP], self.current
+        has_other_layout = new.migrations or new.gathering != old.gathering
+        if replica.leads and (has_other_layout or new.acl != old.acl or new.settings != old.settings):
             for peer in replica.raft.progress:
                 replica.raft.send_commit_index(peer)
             self._work.stepped(replica)

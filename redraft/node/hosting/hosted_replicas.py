@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Mapping
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.wiring import unwired
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.requests.group_gateway import GroupGateway
@@ -58,17 +59,17 @@ class HostedReplicas:
         self._failure = ""
         self.installed_count = 0
         """The number of received snapshots that this node has installed."""
-        self.before_release: Callable[[Replica], None] = lambda _replica: None
+        self.before_release: Callable[[Replica], None] = unwired
         """Called before a replica's state is replaced or dropped, so that readers can release it."""
-        self.before_log_loss: Callable[[Replica], None] = lambda _replica: None
+        self.before_log_loss: Callable[[Replica], None] = unwired
         """Called before a replica's log is discarded, by a snapshot or by dropping the replica."""
-        self.is_log_needed: Callable[[Replica], bool] = lambda _replica: False
+        self.is_log_needed: Callable[[Replica], bool] = unwired
         """A hook that returns True to delay dropping a replica whose log is still being archived."""
-        self.topology_installed: Callable[[], None] = lambda: None
+        self.topology_installed: Callable[[], None] = unwired
         """Called after a snapshot of the topology group has been installed."""
-        self.lends: Callable[[int], bool] = lambda _group: False
+        self.lends: Callable[[int], bool] = unwired
         """A hook that says whether a split-off child still depends on a group's snapshot and log."""
-        self.may_end_split: Callable[[int, int], bool] = lambda _parent, _child: True
+        self.may_end_split: Callable[[int, int], bool] = unwired
 
     def _review_incidents(self) -> None:
         """Discard the crash records of compacted entries, and add one if the last run died applying."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping
 
+from redraft.base.wiring import unwired
 from redraft.raft.liveness import Liveness
 from redraft.replica.replica import Replica
 
@@ -22,7 +23,7 @@ class GroupLeaders:
         self.led: dict[int, Replica] = {}
         """The local replicas that are leaders, by group ID."""
         self.liveness = Liveness(node_id, self._follows, incarnation=incarnation)
-        self.on_elected: Callable[[Collection[int]], object] = lambda _peers: None
+        self.on_elected: Callable[[Collection[int]], object] = unwired
         """Called with the node IDs of a group's other replicas when this node becomes its leader."""
 
     def _follows(self, peer: int, group: int, term: int) -> bool:

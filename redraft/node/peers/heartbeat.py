@@ -26,13 +26,15 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.transport.node_messages import NO_GROUP, Missed
 from redraft.raft.core import NEVER_MS, Role
-from redraft.raft.messages import LAGGING, OVER_MEMORY, Busy, LeaderClaims
+from redraft.raft.messages import LAGGING, OVER_MEMORY, SICK, Busy, LeaderClaims
 from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 
 MISSED_MAX: Final = 2
 """A peer is considered unresponsive once it has missed more than this many heartbeats."""
+SILENT_MS_MAX: Final = 2000.0
+"""How long a connected peer may be silent before it is reported as down."""
 FRESH_HEARTBEATS: Final = 2
 """If any peer's last reply is older than this many heartbeats, each group's quorum is checked separately.
 
@@ -264,6 +266,23 @@ class Heartbeat:
             if node in peers and peers[node].flags & OVER_MEMORY:  # A disconnected peer has no flags.
                 return True
         return self._health.over_memory
+
+    def flags_of(self, node: int) -> int:
+        """Return the health flags of this node or a peer.  A disconnected peer has none."""
+        return self._health.flags if node == self._context.node_id else self._liveness.peer(node).flags
+
+    def sick_nodes(self) -> set[int]:
+        """Return the nodes that report being sick, which may include this one."""
+        sick = {peer for peer, state in self._liveness.peers.items() if state.flags & SICK}
+        return sick | {self._context.node_id} if self._health.sickness else sick
+
+    def is_silent(self, peer: int) -> bool:
+        """Return whether a peer has no link, or has for a while neither answered nor reported being busy."""
+        contact = self.contact(peer)
+        if contact.answers or peer not in self._links.by_peer:
+            return not contact.answers
+        quiet_ms = self._context.now_ms() - self._liveness.peer(peer).busy_ms
+        return min(contact.silent_ms, contact.linked_ms, quiet_ms) > SILENT_MS_MAX
 
     def _patience_ms(self) -> float:
         return self._context.config.heartbeat_ms * (MISSED_MAX + 1)

@@ -5,7 +5,7 @@ WAIT, CONFIG SET and health probes are such callers.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from redraft.commands import semantics
 from redraft.node.peers.peer_links import Links
@@ -13,6 +13,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import ProgressReply, ProgressRequest
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.replica.replica import Replica
+from redraft.topology.state import TOPOLOGY_GROUP
 
 
 def index_of(replica: Replica) -> int:
@@ -23,7 +24,15 @@ def index_of(replica: Replica) -> int:
 class PeerProgress:
     """Caches the latest log positions reported by each connected peer."""
 
-    def __init__(self, context: NodeContext, replicas: Mapping[int, Replica], links: Links) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        replicas: Mapping[int, Replica],
+        links: Links,
+        adopted_index: Callable[[], int],
+    ) -> None:
+        """`adopted_index` returns the last entry of the topology group that the node acts on."""
+        self._adopted_index = adopted_index
         self._context = context
         self._replicas = replicas
         self._links = links
@@ -50,6 +59,7 @@ class PeerProgress:
 
     def _own(self) -> ProgressReply:
         indexes = {group: index_of(each) for group, each in self._replicas.items()}
+        indexes[TOPOLOGY_GROUP] = min(indexes[TOPOLOGY_GROUP], self._adopted_index())
         config = self._context.config
         port = config.sentinel_replica_port if config.sentinel_port else 0
         return ProgressReply(

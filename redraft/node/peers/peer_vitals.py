@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from redraft.base.wiring import unwired
 from redraft.commands import semantics
 from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import NO_GROUP, VitalsReply, VitalsRequest
@@ -17,7 +18,7 @@ class PeerVitals:
         # Maps each peer with an open request to the ID of the link that it was sent on.
         self._asked_on: dict[int, int] = {}
         self.own: Callable[[], bytes] = bytes
-        self.received: Callable[[int, bytes], None] = lambda _peer, _data: None
+        self.received: Callable[[int, bytes], None] = unwired
 
     def ask(self) -> None:
         """Request statistics from all peers.  Each reply is passed to `received`."""

@@ -1,4 +1,4 @@
-"""Finds broken links between running nodes, and decides which nodes can serve a group.
+"""Finds broken links between running nodes, and decides which nodes are healthy and can serve a group.
 
 A node can't tell a dead peer from a broken link, so it asks a few other peers to ping the silent one (the
 indirect probe of SWIM).  If one of them gets an answer, the link is *broken*.  That peer also relays which
@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from math import ceil, inf
 from typing import Final
 
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
@@ -60,15 +61,28 @@ class Reachability:
         """Maps each peer to the time and the content of its last BrokenLinks."""
         self.broken: Mapping[int, set[int]] = {}
         """Maps both ends of each broken link to the nodes that they can't reach."""
+        self.sick: set[int] = set()
+        """The nodes that answer but stall (`redraft.node.peers.sickness`)."""
+        self.impaired: set[int] = set()
+        """The nodes that are sick or have a broken link."""
         self.version = 0
-        """A counter that changes with the broken links and with the nodes and leaders behind them."""
-        self.on_change: Callable[[], None] = lambda: None
+        """A counter that changes with the sick nodes, the broken links, and what is behind those links."""
+        self.on_change: Callable[[], None] = unwired
 
     # ---- what is known ----
 
     def can_serve(self, node: int, group: int) -> bool:
-        """Return whether a node can serve a group's clients: it is up, and not cut off from the leader."""
+        """Return whether a node can serve a group's clients: it is healthy, and reaches the leader.
+
+        A sick node counts as long as it leads the group, since every request must pass it anyway.
+        """
+        if node in self.sick:
+            return self.is_up(node) and self.leader_of(group) == node
         return self.is_up(node) and not (node in self.broken and self.leader_of(group) in self.broken[node])
+
+    def is_down(self, node: int) -> bool:
+        """Return whether to report a node as down.  A few missed heartbeats may only mean that it is busy."""
+        return node not in self._up and self._heartbeat.is_silent(node)
 
     def is_up(self, node: int) -> bool:
         """Return whether a node answers this node, or answers others behind a broken link."""
@@ -163,7 +177,8 @@ class Reachability:
             for other in others:
                 broken[one].add(other)
                 broken[other].add(one)
-        if broken != self.broken:
-            self.broken = dict(broken)
+        sick = self._heartbeat.sick_nodes()
+        if broken != self.broken or sick != self.sick:
+            self.broken, self.sick, self.impaired = dict(broken), sick, sick | broken.keys()
             self.version += 1
             self.on_change()

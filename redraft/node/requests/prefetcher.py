@@ -11,6 +11,7 @@ up and reads the rest synchronously, mostly from the page cache that the threads
 from __future__ import annotations
 
 import errno
+import itertools
 import resource
 from collections.abc import Callable
 from functools import partial
@@ -57,6 +58,22 @@ class Prefetcher:
         self.bytes_max = FETCHED_BYTES_MAX
         self.fetched = 0
         """The number of keys and pages that threads have read."""
+        self._job_numbers = itertools.count(1)
+        self._unfinished: dict[int, None] = {}
+
+    def submit(self, job: Job, done: Done) -> None:
+        """Run a read in a thread, and keep track of it until it ends."""
+        self._unfinished[number := next(self._job_numbers)] = None
+
+        def end(error: OSError | None) -> None:
+            del self._unfinished[number]
+            done(error)
+
+        self.threads.submit(job, end)
+
+    def oldest_unfinished(self) -> int:
+        """Return the number of the oldest read that has not ended, or 0."""
+        return min(self._unfinished, default=0)
 
     def fetch_for_later(self, reader: StoreReader, missed: NotCachedError) -> None:
         """Prefetch missed data in the background, unless such a fetch is already running for the store."""
@@ -142,7 +159,7 @@ class Prefetch:
             job.pages = pages[: min(PAGES_PER_JOB, ceil(len(pages) / free))]
             del pages[: len(job.pages)]
         self.jobs += 1
-        self._prefetcher.threads.submit(job.run, job.done)
+        self._prefetcher.submit(job.run, job.done)
 
     def _keep(self, epoch: int, keys: list[bytes], values: list[bytes | None], pages: list[Interval]) -> None:
         rows = [row for page in pages for row in page.rows]

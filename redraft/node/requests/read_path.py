@@ -5,7 +5,7 @@
 - A follower asks the leader for the read index, waits until it has applied that entry
   (`redraft.replica.read_index`), and answers from its own state.  The request shows that the follower
   supports the leader, so in a group of three voters the leader replies without a round.
-- A node forwards its reads if it has no voting replica, its replica lags, or its disk is full.  They go to a
+- A node forwards its reads if it has no voting replica, its replica lags, or it is unhealthy.  They go to a
   voting *sibling* (another process of the same machine), or else to the leader.  The receiver treats them
   like local reads, so the choice can't make a read stale.  If a sibling rejects a read or takes half an
   election timeout, the node uses the leader for BYPASS_MS.
@@ -41,6 +41,7 @@ from redraft.node.runtime.health import has_backlog
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness
+from redraft.raft.messages import SICK
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
@@ -221,7 +222,7 @@ class ReadPath:
         if (
             replica
             and replica.is_voter
-            and not (replica.applier.guard.set_aside or has_backlog(replica))
+            and not (replica.applier.guard.set_aside or has_backlog(replica) or self._node.health.sickness)
             and self._node.health.has_room(0)
         ):
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
@@ -260,7 +261,8 @@ class ReadPath:
     def _voting_sibling(self, leader: int) -> int:
         """Return a connected voter on this machine other than the leader, or 0 if there is none."""
         for voter in self._node.context.share.processes.keys() & self._gateway.group.voters:
-            if voter != leader and self._node.links.link_id(voter):
+            is_sick = self._node.heartbeat.flags_of(voter) & SICK
+            if voter != leader and self._node.links.link_id(voter) and not is_sick:
                 return voter
         return 0
 
@@ -321,6 +323,9 @@ class ReadPath:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
         self._extend_long_reads(now_ms)
+        replica = self._gateway.replica
+        if self._node.health.sickness and (queue.ready or queue.slow) and replica and not replica.leads:
+            self.replica_removed()
         if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()

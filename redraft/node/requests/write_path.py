@@ -14,6 +14,7 @@ from itertools import filterfalse
 from math import inf
 from typing import Final
 
+from redraft.base.limits import TICK_MS
 from redraft.base.long_reply import Reply, whole
 from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
@@ -131,6 +132,9 @@ class WritePath:
         Large entries are always pipelined, and small ones if the rounds are long (`RoundTime`).
         """
         if replica.delays_writes:
+            return False
+        if self._node.health.stalls.is_log_backed_up:
+            self._node.work.timers.start(self.turns.retry, self._node.context.now_ms() + TICK_MS)
             return False
         inflight = replica.raft.log.last_index - replica.raft.commit_index
         config = self._node.context.config

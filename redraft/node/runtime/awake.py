@@ -14,7 +14,7 @@ last known values of the resting replicas.
     follower    its leader steps down                                  raft_timers
     follower    its leader is silent for `election_timeout_ms`         raft_timers
     leader      it loses the support of a quorum                       peers.heartbeat
-    leader      its node's disk is full or its clock is wrong          control.leader_balance
+    leader      its node is sick or full, or its clock is wrong        control.leader_balance
     leader      a key may expire within EXPIRY_MARGIN_MS               raft_timers
     leader      the median wall clock moves by more than AGREES_MS     raft_timers
 

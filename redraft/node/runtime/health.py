@@ -13,7 +13,8 @@ from typing import Final
 from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
-from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
+from redraft.node.runtime.stalls import Stalls
+from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, SICK, STALL_LEVEL_SHIFT, STOPPING
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.replica.request_batch import uses_reserve
@@ -40,9 +41,16 @@ class Health:
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
+        "sickness", "stall_level", "stalls",
     )  # fmt: skip
 
-    def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
+    def __init__(
+        self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica], stalls: Stalls
+    ) -> None:
+        self.stalls = stalls
+        self.sickness = ""
+        """Why this node is sick, or "".  `redraft.node.peers.sickness` sets this and the level."""
+        self.stall_level = 0
         self._context = context
         self._replicas = replicas
         self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
@@ -143,4 +151,6 @@ class Health:
             | (DISK_FULL if self.is_full else 0)
             | (STOPPING if self._context.stopping else 0)
             | (LAGGING if self.is_lagging or self._has_backlog else 0)
+            | (SICK if self.sickness else 0)
+            | self.stall_level << STALL_LEVEL_SHIFT
         )

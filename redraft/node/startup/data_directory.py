@@ -549,7 +549,7 @@ def _replace(path: Path, name: str, content: bytes) -> None:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (path / RESERVE).exists():
             raise
-        (path / RESERVE).unlink()
+        (path / RESERVE).unlink(missing_ok=True)
         _write(fresh, content)
     fresh.replace(path / name)
     fsync_path(path)
@@ -572,7 +572,10 @@ def _write(path: Path, content: bytes) -> None:
 def _reserve(path: Path, size: int) -> None:
     """Preallocate the reserve file if possible, so that metadata can be updated on a full disk."""
     reserve = path / RESERVE
-    present = reserve.stat().st_size if reserve.exists() else 0
+    try:
+        present = reserve.stat().st_size
+    except FileNotFoundError:
+        present = 0
     if 2 * present > size:
         return
     try:

@@ -7,6 +7,8 @@ Slot owners, migrations and the placements of groups on other nodes only decide 
 An outdated map merely costs a redirect, because a group's own log determines which slots it serves
 (docs/internals/slot-migration.md).  Such changes are batched and saved later.
 
+A thread writes the files, one topology after another, so that a hung disk can't freeze the node.
+
 Invariant: the saved topology has been applied, and is current except for slots, migrations, and placement
 changes that don't involve this node.
 """
@@ -15,9 +17,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Container
+from functools import partial
 from typing import Final
 
 from redraft.node.startup.startup_state import NodeMetadata
+from redraft.storage.snapshot.worker import Done, Submit
 from redraft.topology.changes import Change
 from redraft.topology.records import GroupRecord, Topology
 
@@ -28,37 +32,47 @@ SAVE_MS: Final = 1000.0
 
 
 class TopologyCache:
-    def __init__(self, metadata: NodeMetadata, node_id: int, hosted: Container[int]) -> None:
+    def __init__(self, metadata: NodeMetadata, node_id: int, hosted: Container[int], submit: Submit) -> None:
         """Set up the cache.  `hosted` must be a live view of the groups that have a local replica."""
         self._metadata = metadata
         self._node_id = node_id
         self._hosted = hosted
         self._unsaved: Topology | None = None
+        self._submit = submit
+        self._jobs = 0
 
-    def update(self, before: Topology, change: Change, topology: Topology) -> None:
-        """Save a topology that the node is about to adopt, or defer saving if only routing changed."""
-        if self._can_wait(before, change):
-            self._unsaved = topology
-        else:
-            self._save(topology)
+    @property
+    def is_saving(self) -> bool:
+        return self._jobs > 0
+
+    def defer(self, topology: Topology) -> None:
+        """Remember a topology for which `can_wait` holds."""
+        self._unsaved = topology
 
     def try_to_save(self) -> None:
-        """Save any deferred topology.  A failure is logged, and the next call retries."""
-        try:
-            self.save()
-        except OSError as error:
-            log.warning("the newest topology could not be saved yet: %s", error)
+        """Begin to save any deferred topology.  A failure is logged, and a later call retries."""
 
-    def save(self) -> None:
-        """Save any deferred topology.  On failure, keep it for a retry and raise OSError."""
-        if self._unsaved is not None:
-            self._save(self._unsaved)
+        def ended(error: OSError | None) -> None:
+            if error is not None:
+                log.warning("the newest topology could not be saved yet: %s", error)
 
-    def _save(self, topology: Topology) -> None:
-        self._metadata.save_topology(topology)
-        self._unsaved = None
+        if self._unsaved is not None and not self.is_saving:
+            self.save(self._unsaved, ended)
 
-    def _can_wait(self, before: Topology, change: Change) -> bool:
+    def save(self, topology: Topology, done: Done) -> None:
+        """Save a topology that is no older than any earlier one, and call `done` with the error, or None."""
+
+        def ended(error: OSError | None) -> None:
+            self._jobs -= 1
+            if error is None and self._unsaved is not None and self._unsaved.epoch <= topology.epoch:
+                self._unsaved = None
+            done(error)
+
+        self._jobs += 1
+        self._submit(partial(self._metadata.save_topology, topology), ended)
+
+    def can_wait(self, before: Topology, change: Change) -> bool:
+        """Return whether the node may act on a change before it is saved."""
         after, groups = change.rest, change.groups
         return (
             not (change.nodes or change.has_other_users or groups.removed or groups.appended)

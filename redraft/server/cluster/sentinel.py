@@ -169,9 +169,9 @@ class SentinelPort(ClientPort):
         return min(contacts, key=lambda each: (not each.answers, each.silent_ms))
 
     def _is_usable(self, node_id: int) -> bool:
-        """Return whether a node is up and, unless it is the master, reaches the leaders of all groups."""
+        """Return whether a node is up and, unless it is the master, can serve all groups."""
         known = self._node.reachability
-        if node_id not in known.broken or node_id == known.leader_of(TOPOLOGY_GROUP):
+        if node_id not in known.impaired or node_id == known.leader_of(TOPOLOGY_GROUP):
             return known.is_up(node_id)
         return all(known.can_serve(node_id, group) for group in self.leaders.all_groups)
 

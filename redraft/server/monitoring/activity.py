@@ -47,8 +47,7 @@ class Activity:
         self._node = node
         self._front = front
         self._log = node_log
-        self._sampled_ms = self._synced_ms = node.context.now_ms()
-        self._awaited_sequence = 0
+        self._sampled_ms = node.context.now_ms()
         self._counts = self._read_counters()
         self._writes, self._reads = dict(self._counts.writes), dict(self._counts.reads)
         """Each group's write and read counts, as of the last sample in which its replica was awake."""
@@ -77,8 +76,6 @@ class Activity:
         for group, replica in self._node.context.awake.replicas.items():
             self.settled_indexes[group] = self._committed.get(group, 0)
             self._committed[group] = replica.raft.commit_index if replica.leads else 0
-        if self._log.durable_sequence >= self._awaited_sequence:
-            self._awaited_sequence, self._synced_ms = self._log.sequence, now_ms
 
     def _forget(self, group: int) -> None:
         for by_group in (self._writes, self._reads, self._committed, self.settled_indexes):
@@ -107,8 +104,8 @@ class Activity:
 
     @property
     def log_stall_s(self) -> float:
-        """How long a log write has been waiting for the disk.  No histogram shows a sync that never ends."""
-        return (self._sampled_ms - self._synced_ms) / 1000
+        """The whole seconds for which a log write has been waiting for the disk."""
+        return self._node.health.stalls.sync_ms // 1000
 
     @property
     def _seconds(self) -> float:

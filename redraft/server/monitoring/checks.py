@@ -28,7 +28,7 @@ from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.raft.configuration import Configuration
-from redraft.raft.messages import DISK_FULL, STOPPING
+from redraft.raft.messages import DISK_FULL, SICK, STOPPING
 from redraft.topology.machines import processes_of
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -157,6 +157,8 @@ class Checks:
                 return describe(group, report)
         if not self._node.ready:
             return "some groups have no leader that this node can reach"
+        if sickness := self._node.health.sickness:
+            return f"the node is sick: {sickness}"
         return "" if self._has_applied_log else "the node is applying its log"
 
     # ---- this node's readiness ----
@@ -185,7 +187,7 @@ class Checks:
             return "the node can't check logins: it does not reach a majority of the topology group"
         if is_full and self._others_have_room():
             return "the node's disk is full"
-        return ""
+        return f"the node is sick: {node.health.sickness}" if node.health.sickness else ""
 
     def _is_alive(self, node_id: int) -> bool:
         node = self._node
@@ -194,9 +196,7 @@ class Checks:
         )
 
     def _has_room(self, node_id: int) -> bool:
-        node = self._node
-        flags = node.health.flags if node_id == self._id else node.liveness.peer(node_id).flags
-        return self._is_alive(node_id) and not flags & DISK_FULL
+        return self._is_alive(node_id) and not self._node.heartbeat.flags_of(node_id) & DISK_FULL
 
     def _may_serve(self, group: int) -> bool:
         """Return whether a group has a leader or can elect one.  An election doesn't make a node unready."""
@@ -293,6 +293,8 @@ class Checks:
         flags = node.liveness.peer(voter).flags
         if flags & (STOPPING | DISK_FULL):
             return "stopping" if flags & STOPPING else "disk full"
+        if flags & SICK:
+            return "sick"
         return "" if survey.has_caught_up(voter, group) else "not caught up"
 
     def _is_indispensable(self, group: int) -> bool:

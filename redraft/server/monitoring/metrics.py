@@ -218,6 +218,8 @@ def _storage(observer: Observer) -> Iterator[Family]:
         "Whether the node rejects writes because its disk is full.",
         observer.node.health.is_full,
     )
+    is_sick = bool(observer.node.health.sickness)
+    yield single("redraft_node_sick", "Whether the node stalls while its peers don't.", is_sick)
     yield single("redraft_log_disk_bytes", "The size of the log's files.", observer.log.disk_bytes)
     yield single(
         "redraft_log_live_bytes", "The part of the log's files that is still needed.", observer.log.live_bytes

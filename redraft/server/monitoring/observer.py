@@ -154,6 +154,8 @@ class Observer:
             yield "its disk is full"
         elif self.activity.log_stall_s:
             yield f"a write has waited for its disk for {self.activity.log_stall_s:.0f} s"
+        elif health.sickness:
+            yield f"it is sick, because {health.sickness}"
         for group, node_id, report in self.node.crash_loops.listing():
             if node_id == self.node.context.node_id:
                 yield f"its replica of {describe(group, report)}"

@@ -19,7 +19,7 @@ from redraft.base.address import TlsPorts
 from redraft.base.plurals import counted
 from redraft.base.units import format_duration
 from redraft.node.node import Node
-from redraft.raft.messages import DISK_FULL, OVER_MEMORY
+from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
 from redraft.server.monitoring.activity import load_of, total_load
 from redraft.server.monitoring.vitals import (
     HISTORY_SECONDS,
@@ -41,7 +41,6 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 CURRENT_SECONDS: Final = 3.0
 """The age beyond which a node's report is used only for the history charts."""
-SILENT_MS_MAX: Final = 2000.0
 GROUPS_SHOWN_MAX: Final = 32
 """The most groups that an overview lists.  Unhealthy groups are chosen first, then the busiest."""
 ROWS_MAX: Final = 8
@@ -64,7 +63,7 @@ def overview_of(
 ) -> Overview:
     """Build the cluster overview.  `aged` maps each node to (age in seconds, its last report)."""
     topology = node.topology.current
-    down = {each.node_id for each in topology.nodes if _is_down(node, each.node_id)}
+    down = {each.node_id for each in topology.nodes if node.reachability.is_down(each.node_id)}
     current = {
         peer: each for peer, (age_s, each) in aged.items() if age_s < CURRENT_SECONDS and peer not in down
     }
@@ -104,12 +103,6 @@ def overview_of(
         operations=[each for peer in sorted(current) for each in current[peer].operations],
         why_together=node.controller.why_together(),
     )
-
-
-def _is_down(node: Node, peer: int) -> bool:
-    """Return whether to show a peer as down.  A few missed heartbeats may only mean that it is busy."""
-    contact = node.heartbeat.contact(peer)
-    return not node.reachability.is_up(peer) and (not contact.linked_ms or contact.silent_ms > SILENT_MS_MAX)
 
 
 def reachable_leader(node: Node, group: int) -> int:
@@ -173,10 +166,11 @@ def _nodes(
 
 
 def _state(node: Node, record: NodeRecord) -> str:
+    flags = node.heartbeat.flags_of(record.node_id)
+    if flags & SICK:
+        return "sick"
     if record.leaving or record.draining:
         return "leaving" if record.leaving else "drained"
-    is_own = record.node_id == node.context.node_id
-    flags = node.health.flags if is_own else node.liveness.peer(record.node_id).flags
     return "disk full" if flags & DISK_FULL else "over maxmemory" if flags & OVER_MEMORY else "up"
 
 

@@ -31,6 +31,7 @@ _TONES: Final[dict[str, Tone]] = {
     "up": "good",
     "unavailable": "bad",
     "down": "bad",
+    "sick": "bad",
     "disk full": "bad",
     "over maxmemory": "bad",
 }

@@ -127,7 +127,7 @@ class NodeView(Struct):
     tls_port: int
     locality: str
     state: str
-    """The node's state: up, down, leaving, drained, disk full or over maxmemory."""
+    """The node's state: up, down, sick, leaving, drained, disk full or over maxmemory."""
     leads: int
     replicas: int
     figures: NodeFigures | None

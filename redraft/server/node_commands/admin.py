@@ -247,7 +247,9 @@ def send_placement(connection: Session, commands: Sequence[Command]) -> list[byt
     if not isinstance(commands[0], Remove | Drain):
         commands = [*commands, *connection.front.node.controller.commands_to_fix_layout()]
     requests = [(TOPOLOGY_GROUP, topology_request(command)) for command in commands]
-    return ask_groups(connection, requests, write=True)[:count]
+    replies = ask_groups(connection, requests, write=True)
+    connection.front.node.wait_for_topology()
+    return replies[:count]
 
 
 def _parse_nodes(args: Sequence[bytes]) -> tuple[int, ...]:

@@ -144,6 +144,7 @@ def cut(coordinator: Coordinator) -> dict[int, int]:
     while TOPOLOGY_GROUP not in indexes:
         others = [group.group_id for group in node.groups if group.group_id not in indexes]
         indexes |= _read_indexes(node, others or [TOPOLOGY_GROUP])
+    node.wait_for_topology()
     if node.group_of_slot != slot_map:
         raise CommandError(_CHANGED)
     return indexes

@@ -16,6 +16,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import NOT_INTEGER
 from redraft.node.peers.heartbeat import Contact
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.cluster.cluster_addresses import (
     ClusterAddress,
     NodeRoles,
@@ -36,7 +37,7 @@ from redraft.server.node_commands.info.server_version import has_shards_by_prima
 from redraft.server.node_commands.slot_stats import slot_stats
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Encoded, Status, Text, Value, encode
-from redraft.server.sessions.handler import Handler, Reply
+from redraft.server.sessions.handler import Handler, Reply, in_task, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.cluster_map import Member
 from redraft.topology.slots import SLOTS
@@ -225,12 +226,15 @@ def _bumpepoch(connection: Session, _args: list[bytes]) -> Value:
     return Status(f"STILL {connection.front.node.cluster.epoch}")
 
 
+@in_task
 def _saveconfig(connection: Session, _args: list[bytes]) -> Value:
-    """CLUSTER SAVECONFIG: save the topology.  Only changes of slot ownership can still be unsaved."""
-    try:
-        connection.front.node.save_topology()
-    except OSError as failure:
-        raise CommandError(f"ERR error saving the cluster node config: {failure.strerror}") from None
+    """CLUSTER SAVECONFIG: save the topology.  Only changes of slot ownership can still be unsaved.
+
+    A transaction can't wait, and the node saves those changes within a second anyway.
+    """
+    save = connection.front.node.save_topology
+    if connection.may_wait and (failure := wait_for(connection, BlockedOn.GROUPS, save)):
+        raise CommandError(f"ERR error saving the cluster node config: {failure.strerror}")
     return Status("OK")
 
 

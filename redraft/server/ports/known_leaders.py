@@ -101,7 +101,7 @@ class KnownLeaders:
             changed |= self._follow_leader(self._unchecked.pop())
         if changed:
             followed = self._voted - self._led
-            if node.node_id in self._reachability.broken:
+            if node.node_id in self._reachability.impaired:
                 followed = {each for each in followed if self._reachability.can_serve(node.node_id, each)}
             self.led, self.followed = tuple(sorted(self._led)), tuple(sorted(followed))
         return changed
@@ -179,12 +179,14 @@ class KnownLeaders:
         return bool(leader) and node.heartbeat.contact(leader).answers
 
     def listed_voters(self, group: Group) -> tuple[int, ...]:
-        """Return a group's voters, except for those that a broken link keeps from serving it."""
+        """Return a group's voters, except for those that sickness or a broken link keeps from serving it."""
         known = self._reachability
-        if not known.broken:
+        if not known.impaired:
             return group.voters
         return tuple(
-            each for each in group.voters if each not in known.broken or known.can_serve(each, group.group_id)
+            each
+            for each in group.voters
+            if each not in known.impaired or known.can_serve(each, group.group_id)
         )
 
     def last_leader(self, group: int) -> Member | None:

@@ -151,7 +151,7 @@ class Faults:
         cluster.network.conditions, cluster.network.intercept = NetworkConditions(), None
         cluster.network.unblock(sorted(cluster.network.blocked))
         for number, machine in cluster.machines.items():
-            machine.sync_latency_us = (50, 1000)
+            machine.sync_latency_us, machine.disk_hangs = (50, 1000), False
             machine.files.capacity = BOUNDLESS
             machine.files.sync_fails_in = 0
             machine.files.failing = None

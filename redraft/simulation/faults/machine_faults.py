@@ -31,6 +31,8 @@ HOUR_MS = 3_600_000.0
 ERRORS = (errno.ENOSPC, errno.EMFILE, errno.EIO, errno.EINVAL, errno.ENOBUFS, errno.ENOMEM)
 """The errno values with which system calls may fail."""
 READS = frozenset(("open", "read"))
+HANG_PROBABILITY = 0.3
+"""The probability that a slow disk stops altogether."""
 
 
 class MachineFaults:
@@ -228,13 +230,14 @@ class MachineFaults:
             self._context.schedule((10, 50, 200), partial(kind, tries - 1))
 
     def slow_disk(self) -> None:
-        """Make syncs slow for a while."""
+        """Make syncs slow for a while, or make them hang."""
         number = self._context.victim()
         machine = self._context.cluster.machines[number]
-        self._context.cluster.trace_event(number, "disk is slow")
+        machine.disk_hangs = self._context.rng.random() < HANG_PROBABILITY
+        self._context.cluster.trace_event(number, "disk hangs" if machine.disk_hangs else "disk is slow")
         machine.sync_latency_us = self._context.rng.choice(((5 * MS, 20 * MS), (50 * MS, 300 * MS)))
 
         def end() -> None:
-            machine.sync_latency_us = (50, 1000)
+            machine.sync_latency_us, machine.disk_hangs = (50, 1000), False
 
-        self._context.schedule((200, 1000), end)
+        self._context.schedule((1000, 6000) if machine.disk_hangs else (200, 1000), end)

@@ -13,6 +13,8 @@ from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.reachability import Reachability
+from redraft.node.peers.sickness import Sickness
+from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.raft import election, replication
 from redraft.raft.state import State
@@ -284,4 +286,25 @@ def leader_stays_behind_broken_link() -> Iterator[None]:
 @mutation("a node is a group's primary only while it reaches the leader")
 def cut_off_primary_keeps_its_clients() -> Iterator[None]:
     with replaced(Reachability, can_serve=lambda known, node, _group: known.is_up(node)):
+        yield
+
+
+# ---- sick nodes ----
+
+
+@mutation("a sick node hands over its groups")
+def sick_leader_stays() -> Iterator[None]:
+    with replaced(LeaderBalance, _can_lead=True):
+        yield
+
+
+@mutation("a disk read that doesn't end makes a node sick")
+def hung_read_goes_unnoticed() -> Iterator[None]:
+    with replaced(Prefetcher, oldest_unfinished=lambda _self: 0):
+        yield
+
+
+@mutation("a node is sick only if most of its fellows do better")
+def every_slow_node_is_sick() -> Iterator[None]:
+    with replaced(Sickness, _stands_out=lambda _self, level: level > 1):
         yield

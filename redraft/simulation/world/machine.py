@@ -172,6 +172,7 @@ class Machine:
         "chunk_keys",
         "clock",
         "corrupted",
+        "disk_hangs",
         "file_format",
         "files",
         "has_disk_engine",
@@ -201,6 +202,8 @@ class Machine:
         """The duration of a turn; all inputs that arrive meanwhile are handled in the next one."""
         self.sync_latency_us = (50, 1000)
         """The shortest and longest duration of a disk write, including its sync."""
+        self.disk_hangs = False
+        """Whether no write of the log or the worker ends."""
         self.chunk_keys = rng.choice((0, 1, 2))
         """The most keys per snapshot chunk, or 0 for the production limit."""
         self.has_disk_engine = False
@@ -690,7 +693,9 @@ class Process:
             self._events.after(self.machine.rng.randrange(low, high), self._disk)
 
     def _disk(self) -> None:
-        if self.alive and not self.paused:
+        if self.alive and self.machine.disk_hangs:
+            self._events.after(TICK_MS * MS, self._disk)
+        elif self.alive and not self.paused:
             self._disk_scheduled = False
             self._run_guarded(self._step_disk)
 
@@ -716,6 +721,7 @@ class _WatchedLog:
         "has_group",
         "has_reserved_room",
         "has_room",
+        "progress",
         "uncache",
     )
 
@@ -729,6 +735,7 @@ class _WatchedLog:
         self.free_bytes = process.log.free_bytes
         self.has_reserved_room = process.log.has_reserved_room
         self.has_room = process.log.has_room
+        self.progress = process.log.progress
         self.uncache = process.log.uncache
 
     def flush(self) -> int:

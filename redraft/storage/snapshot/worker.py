@@ -31,6 +31,7 @@ class Lane(IntEnum):
     """The lane for all jobs that write to a store, close a store or write snapshot files."""
     SENDING = 1
     RECEIVING = 2
+    TOPOLOGY = 3
 
 
 class Worker:

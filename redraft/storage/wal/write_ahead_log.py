@@ -317,10 +317,9 @@ class WriteAheadLog:
         """The sequence number of the last flushed batch."""
         return self._sequence
 
-    @property
-    def durable_sequence(self) -> int:
-        """The sequence number of the last batch that `take_durable` has reported as durable."""
-        return self._durable
+    def progress(self) -> tuple[int, int, int]:
+        """Return the last durable and the last flushed sequence number, and the address after the latter."""
+        return self._durable, self._sequence, self._batch.start
 
     def sync_times(self) -> Histogram:
         """Return the histogram of the log's sync durations."""

@@ -39,15 +39,27 @@ def after(*commands: Command) -> Topology:
     return topology
 
 
+def run_now(job, done):
+    try:
+        job()
+    except OSError as error:
+        done(error)
+    else:
+        done(None)
+
+
 class Following(TopologyCache):
     """The cache of a node that begins with the initial topology."""
 
     def __init__(self, memory: MetadataInMemory, node_id: int = 1, hosted: tuple[int, ...] = ()) -> None:
-        super().__init__(memory, node_id, hosted)
+        super().__init__(memory, node_id, hosted, run_now)
         self.current = FIRST
 
     def follow(self, topology: Topology) -> None:
-        self.update(self.current, change_of(self.current, topology), topology)
+        if self.can_wait(self.current, change_of(self.current, topology)):
+            self.defer(topology)
+        else:
+            self.save(topology, lambda _error: None)
         self.current = topology
 
 
@@ -103,6 +115,8 @@ def test_topology_cache_saves_when_the_node_stops() -> None:
     saved = cluster.memories[1].topology
     assert saved is None or not saved.migrations, "the save was not delayed"
     cluster.nodes[1].hand_over()
+    assert not cluster.nodes[1].drained
+    cluster.settle()
     saved = cluster.memories[1].topology
     assert saved is not None
     assert saved.migrations
@@ -120,8 +134,9 @@ def test_topology_cache_retries_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) 
     with monkeypatch.context() as disk:
         disk.setattr(memory, "save_topology", full)
         remembering.try_to_save()
-        with pytest.raises(OSError, match="No space"):
-            remembering.save()
+        errors = []
+        remembering.save(after(MOVE), errors.append)
+        assert [each.errno for each in errors] == [errno.ENOSPC]
     assert memory.topology is None
     remembering.try_to_save()
     assert memory.topology == after(MOVE)

@@ -4,6 +4,7 @@ import pytest
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
 from redraft.commands import semantics
+from redraft.node.peers.sickness import Sickness
 from redraft.server.monitoring.checks import LINKING_MS, SURVEY_MS, Checks
 from redraft.topology.state import Place
 from tests.support.node.cluster_in_memory import Cluster, Link
@@ -44,6 +45,12 @@ class Checked(Cluster):
         self.run(5000)
 
 
+@pytest.fixture
+def never_sick(monkeypatch):
+    """Lets a stuck disk stand for a node that is merely behind."""
+    monkeypatch.setattr(Sickness, "judge", lambda _self: None)
+
+
 def elected(**arguments):
     cluster = Checked(**arguments)
     cluster.elect()
@@ -69,6 +76,7 @@ def test_a_group_without_a_majority_leaves_the_nodes_ready_even_one_that_restart
     )
 
 
+@pytest.mark.usefixtures("never_sick")
 def test_a_node_has_to_catch_up_in_a_group_whose_majority_returns():
     cluster = elected(size=5, groups=2)
     cluster.place({1: (3, 4, 5), 2: (1, 2, 3)})
@@ -89,6 +97,7 @@ def test_a_node_has_to_catch_up_in_a_group_whose_majority_returns():
     assert cluster.unready() == {}
 
 
+@pytest.mark.usefixtures("never_sick")
 def test_a_restarted_node_is_ready_and_relied_on_only_when_it_has_caught_up():
     cluster = elected()
     cluster.crash(3)
@@ -199,6 +208,7 @@ def test_what_may_pass_goes_before_what_is_final():
     assert verdict_of_machine({0: final, 1: waits, 2: waits}) == Verdict("processes 1 and 2: later")
 
 
+@pytest.mark.usefixtures("never_sick")
 def test_a_node_that_replaces_a_dead_one_is_ready_once_it_votes():
     cluster = elected(size=5)
     cluster.place({1: (1, 2, 3)})

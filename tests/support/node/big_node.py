@@ -173,6 +173,7 @@ def follow(node: Node, command: Command) -> float:
     applier.semantics, applier.applied_index = NEWEST, before.epoch  # as an entry does, without a log
     begun = time.thread_time()
     applier._carry_out(encode_command(command))
+    node.topology.cache._submit = lambda _job, done: done(None)
     node.topology.applied()
     node.divisions.begin_possible()
     spent = time.thread_time() - begun
@@ -181,7 +182,7 @@ def follow(node: Node, command: Command) -> float:
 
 
 def saved(topology: Topology, parent: Path) -> dict[str, float]:
-    """The time until a new placement is on disk: the loops of the nodes that it concerns wait for it."""
+    """The time until a new placement is on disk.  The nodes that it concerns act on it only then."""
     directory = DataDirectory.open(parent / "saved")
     directory.save_semantics(NEWEST)
     times = []

@@ -32,7 +32,7 @@ from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_of
 from redraft.storage.snapshot.store import SnapshotStore
-from redraft.storage.snapshot.worker import Worker
+from redraft.storage.snapshot.worker import Lane, Worker
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Topology
 from redraft.topology.role import ClusterRole
@@ -179,6 +179,9 @@ class Disk:
 
     def take_durable(self) -> int:
         return self._durable_lsn
+
+    def progress(self) -> tuple[int, int, int]:
+        return self._durable_lsn, self._lsn, 0
 
     def has_room(self, size: int) -> bool:
         return not self.full and size <= self.room
@@ -464,7 +467,12 @@ class Cluster:
         if self.rng.random() < 0.5 and self.workers[number].step():
             self.workers[number].take_done()
             moved = True
-        moved |= node.flush() is NextFlush.NOW
+        saves = self.workers[number]._jobs[Lane.TOPOLOGY]
+        if not saves.empty():  # This lane goes on even if a test holds up the others.
+            self.workers[number]._run_job(*saves.get())
+            self.workers[number].take_done()
+            moved = True
+        moved |= node.flush() is NextFlush.NOW or not saves.empty()
         waiting = any(link.queue for (_, to), link in self.links.items() if to not in self.paused)
         return moved or waiting or self.disks[number].works
 

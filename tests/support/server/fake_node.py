@@ -403,9 +403,11 @@ class FakeNode:
     def leader_of(self, group: int) -> int:
         return self.led_by[group]
 
-    def save_topology(self) -> None:
-        if self.disk_error is not None:
-            raise self.disk_error
+    def save_topology(self, done: Callable[[OSError | None], None]) -> None:
+        done(self.disk_error)
+
+    def wait_for_topology(self) -> None:
+        """The topology needs no saving."""
 
     def reconfigure(self, config: Config) -> None:
         self.config = config

@@ -30,7 +30,6 @@ class LogFigures:
     disk_bytes = live_bytes = 0
     sync_times = Histogram
     sequence = property(lambda self: self._disk._lsn)
-    durable_sequence = property(lambda self: self._disk.take_durable())
 
     def __init__(self, disk):
         self._disk = disk
