@@ -79,6 +79,9 @@ static bool write_value(map m, PyObject *name_object, PyObject *value, item **ol
         *old = table_write(m.table, (hashed_key){name, m.slot, crc32_of(name)}, it);
         return true;
     }
+    /* A short command such as BITOP can build a huge value, so large members pay for freeing by their size. */
+    enum { BYTES_PER_FREED_ITEM = 1024 };
+    free_garbage(&m.table->garbage, bytes.size / BYTES_PER_FREED_ITEM);
     node **members = table_open_members(m.table, m.slot, m.id);
     *old = member_write(members, name, it);
     if (m.table->cache) cache_member_written(m.table->cache, m.slot, m.id, name, *old, it);

@@ -311,6 +311,10 @@ UNSYNCED_BYTES_MAX: Final = 32 * MIB
 """The entries that may queue behind an unfinished sync before a node's leaders stop proposing more."""
 APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
+HALF_CLOSED_MS: Final = 1000
+"""How long a costly read runs before the node checks whether a client that has stopped sending has gone."""
+SCAN_DELETED_MAX: Final = 2000
+"""The deleted keys or members that one step of a scan passes over, which takes about 2 ms."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16
 """The number of expired fields that a command removes from a large hash when it comes across them.
 

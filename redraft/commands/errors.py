@@ -76,11 +76,20 @@ DISK_FULL: Final = (
 NOT_CURRENT: Final = (
     "CLUSTERDOWN This node can't confirm the cluster's users with a quorum, so it lets nobody in"
 )
+ABANDONED: Final = b"ERR The read was canceled because its client has gone"
 NO_QUORUM: Final = b"TIMEOUT no answer from a quorum in time; outcome unknown"
 PARTLY_EXECUTED: Final = b"TIMEOUT not all groups have executed the command; outcome unknown"
 
 NOT_EXECUTED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM")
 """The error codes that guarantee that a command was not executed and is safe to retry."""
+
+SERVER_CODES: Final = frozenset((
+    b"BUSY", b"BUSYGROUP", b"BUSYKEY", b"CLUSTERDOWN", b"CROSSSLOT", b"DENIED", b"ERR", b"EXECABORT", b"GONE",
+    b"INVALIDOBJ", b"IOERR", b"LOADING", b"MISCONF", b"MOVED", b"NOAUTH", b"NOGROUP", b"NOMASTERLINK",
+    b"NOPERM", b"NOPROTO", b"NOQUORUM", b"NOSCRIPT", b"NOTBUSY", b"NOTOWNER", b"OOM", b"READONLY", b"TIMEOUT",
+    b"TRYAGAIN", b"UNBLOCKED", b"WRONGPASS", b"WRONGTYPE",
+))  # fmt: skip
+"""The codes of the server's own errors, as opposed to those that scripts invent."""
 
 
 def locked_for_group(group: int) -> bytes:

@@ -126,8 +126,8 @@ class Replica:
 
         See `redraft.node.control.divisions`.
         """
-        self.delays_writes = False
-        """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
+        self.delays_writes: set[str] = set()
+        """What request batches wait for: "eviction" or "expiry", while it falls behind the writers."""
         self.lagging_indexes = 0
         """The number of search indexes that must catch up before the replica applies more entries.
 
@@ -425,6 +425,10 @@ class Replica:
         applier = self.applier
         if abs(applier.clock_ms - applier.clock_offset_ms - median_wall_ms) <= STEP_MS:
             self._known_time = (applier.clock_ms, now_ms)
+
+    def delay_writes(self, cause: str, *, delays: bool) -> None:
+        """Add a cause to `delays_writes`, or remove it."""
+        (self.delays_writes.add if delays else self.delays_writes.discard)(cause)
 
     def enqueue(self, batch: bytes) -> None:
         """Queue a request batch for the next entry."""

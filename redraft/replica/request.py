@@ -13,7 +13,7 @@ The group treats it as one connection.  If any of its commands needs more than a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Protocol
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
 from redraft.base.long_reply import LongReply, Reply, whole
@@ -30,6 +30,14 @@ SEARCH_HEAD = b"*3\r\n$7\r\nREDRAFT\r\n$6\r\nSEARCH\r\n"
 
 See `redraft.search.cluster.messages`.
 """
+
+
+class Client(Protocol):
+    """Whoever waits for a read: a connection, or a request on whose behalf the read is made."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for the reply any more."""
 
 
 class Request:
@@ -69,6 +77,8 @@ class Request:
     """The id of the connection if CLIENT TRACKING must recognize that connection's own writes, or 0."""
     is_bundle = False
 
+    client: Client | None = None
+
     connections = 1
     """The number of client connections whose commands the request contains."""
 
@@ -79,6 +89,11 @@ class Request:
         self.proto = proto
         self.write = write
         self.submitted_ms = 0.0
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client has gone, so that a costly read should fail instead of taking its next turn."""
+        return self.client is not None and self.client.is_abandoned
 
     def complete(self, replies: list[bytes]) -> None:
         """Deliver `count` replies in the order of the commands; called exactly once."""

@@ -21,7 +21,7 @@ from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4, RELEASE_0_5
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
-from redraft.replica.request import Request
+from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import optimistic, reads, writes
 from redraft.transactions.batches import Batches, Execute
@@ -114,10 +114,10 @@ class Coordinator:
         write.absent = tuple(absent)
         self.start(write)
 
-    def read_keyspace(self, command: ClientCommand, then: Then) -> None:
+    def read_keyspace(self, command: ClientCommand, then: Then, client: Client | None = None) -> None:
         """Execute DBSIZE or KEYS outside MULTI, where they needn't see a snapshot of all groups."""
         transaction = Transaction(self.node, self.start, [command], then)
-        transaction.is_keyspace_read = True
+        transaction.is_keyspace_read, transaction.client = True, client
         self.start(transaction)
 
     def submit(self, request: Request) -> None:

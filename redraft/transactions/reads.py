@@ -186,7 +186,7 @@ def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
 
     def ask(words: Sequence[bytes]) -> dict[int, bytes]:
         requests = {group: for_slots(own, words) for group, own in slots.items()}
-        return _checked(send_all(node.submit, requests, reroutes=True).result())
+        return _checked(send_all(node.submit, requests, reroutes=True, client=transaction.client).result())
 
     reply = merge_replies(command.row.name, list(ask(command.words).values()))
     commits = {group: int(count[1:-2]) for group, count in ask([COMMITS]).items()}

@@ -19,6 +19,7 @@ from redraft.commands.command import CommandKind
 from redraft.commands.errors import KEYS_KEPT_CHANGING, KEYS_KEPT_LOCKED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
+from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.delegation import Delegation
@@ -121,6 +122,7 @@ class Transaction(Retries):
     __slots__ = (
         "absent",
         "branches",
+        "client",
         "commands",
         "counted",
         "delegation",
@@ -182,6 +184,7 @@ class Transaction(Retries):
         """Whether the transaction stands for a divided write, which runs instead if it is refused."""
         self.stays_divided = False
         """Whether this write was refused on a workspace, and must not be tried there again."""
+        self.client: Client | None = None
         self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()

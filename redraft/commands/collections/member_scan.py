@@ -1,6 +1,6 @@
 """HSCAN, SSCAN and ZSCAN, which iterate over a collection in the order of its members' hashes.
 
-A cursor is the hash to continue from, and 0 starts and ends an iteration.  Cursors are the same on every
+A cursor is the hash to continue from, and 0 starts and ends an iteration.  A cursor is valid on every
 engine and replica.  Members with equal hashes are returned together, so a member that exists throughout the
 iteration is returned exactly once.  A packed collection is returned whole, in stored order, as in Redis.
 """
@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from redraft.accel.glob import compile_pattern
+from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
@@ -66,7 +67,8 @@ def scan_members(
         count = min(limit, collection.member_count)
         collection.hold(count)
         ctx.keyspace.budget.spend(count * collection.member_bytes // BYTES_PER_STEP)
-        hashed, next_hash = _read_rows(collection, hash_, limit)
+        end_hash = _end_of_step(collection, hash_, limit) if ctx.allows_long_reads else _HASHES_END
+        hashed, next_hash = _read_rows(collection, hash_, end_hash, limit)
         rows = [(name[collection.name_at :], value) for name, value in hashed]
     ctx.keyspace.budget.spend(len(rows) * SCANNED_STEPS)
     replies: list[bytes] = []
@@ -76,22 +78,36 @@ def scan_members(
     return array([bulk(b"%d" % (next_hash % _HASHES_END)), array(replies)])
 
 
-def _read_rows(collection: Collection, hash_: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int]:
-    """Return `limit` members starting at a hash, and the hash to continue from.
+def _end_of_step(collection: Collection, hash_: int, limit: int) -> int:
+    """Return the hash at which a scan stops even with too few members, because deleted ones are work too."""
+    prefix, end = collection.prefix, collection.end
+    name = collection.members.horizon(_lower_bound(prefix, hash_), limit + SCAN_DELETED_MAX)
+    return _HASHES_END if name is None or (end is not None and name >= end) else _hash_after(collection, name)
+
+
+def _read_rows(
+    collection: Collection, hash_: int, end_hash: int, limit: int
+) -> tuple[list[tuple[bytes, bytes]], int]:
+    """Return `limit` members with hashes in [hash_, end_hash), and the hash to continue from.
 
     Further members that have the same hash as the last member are included too.
     """
-    members, prefix, end = collection.members, collection.prefix, collection.end
+    members, prefix = collection.members, collection.prefix
+    end = collection.end if end_hash == _HASHES_END else _lower_bound(prefix, end_hash)
     rows = members.range(_lower_bound(prefix, hash_), end, limit=limit)
     if len(rows) < limit:
-        return rows, _HASHES_END
+        return rows, end_hash
     last = rows[-1][0]
-    next_hash = int.from_bytes(last[len(prefix) : collection.name_at], "big") + 1
-    if next_hash == _HASHES_END:
-        return rows + members.range(last + b"\0", end), _HASHES_END
+    next_hash = _hash_after(collection, last)
+    if next_hash == end_hash:
+        return rows + members.range(last + b"\0", end), end_hash
     low = _lower_bound(prefix, next_hash)
     rows += members.range(last + b"\0", low)
-    return rows, next_hash if members.range(low, end, limit=1) else _HASHES_END
+    return rows, next_hash if members.range(low, end, limit=1) else end_hash
+
+
+def _hash_after(collection: Collection, name: bytes) -> int:
+    return int.from_bytes(name[len(collection.prefix) : collection.name_at], "big") + 1
 
 
 def _lower_bound(prefix: bytes, hash_: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Executes KEYS in slices, while still listing the keys of a single point in time.
+"""Executes KEYS and RANDOMKEY in slices, while still listing the keys of a single point in time.
 
 The listing is a long read (`redraft.commands.collections.long_read`).  It observes every write ahead of its
 position, and records whether the key existed at the start.  If slots are flushed or change owner, it raises
@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from redraft.accel.glob import matching_texts
-from redraft.base.databases import PREFIX_BYTES
+from redraft.base.databases import PREFIX_BYTES, name_of
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.long_read import Slices, reply_of
-from redraft.commands.collections.member_reader import SlicedReader
+from redraft.commands.collections.member_reader import MembersGoneError, SlicedReader
 from redraft.commands.generic.database_commands import keys_in
-from redraft.commands.reply import array_head, encode_pieces
-from redraft.storage.engine.interface import POSITION_END
+from redraft.commands.reply import array_head, bulk, encode_pieces
+from redraft.storage.engine.interface import POSITION_END, Skips
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
@@ -43,6 +43,18 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
             if not listing.slots:
                 return reply_of(array_head(count), pieces)
             yield
+
+
+def nth_key(keyspace: Keyspace, slot: int, database: int, nth: int) -> Slices:
+    """Reply with one of a database's keys in a slot, yielding between slices."""
+    with _Listing(keyspace, [slot]) as listing:
+        while listing.slots:
+            keys = list(keys_in(database, listing.read()))
+            if nth < len(keys):
+                return bulk(name_of(keys[nth]))
+            nth -= len(keys)
+            yield
+    raise MembersGoneError  # The choice fell on an unfinished upload, so the command starts again.
 
 
 class _Listing(SlicedReader):
@@ -87,9 +99,9 @@ class _Listing(SlicedReader):
             left = max(1, min(left, SLICE_BYTES * keyspace.key_count // (keyspace.data_bytes + 1)))
         starts = list(self._starts(left))
         engine.load_slots(starts, left + 1)
-        scanned = []
+        scanned, skips = [], Skips()
         for slot, position in starts:
-            keys, following = engine.scan(slot, position, max(left, 1))
+            keys, following = engine.scan(slot, position, max(left, 1), skips)
             scanned.append((slot, keys, following))
             left -= len(keys)
             if following != POSITION_END:

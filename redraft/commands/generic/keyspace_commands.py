@@ -4,7 +4,7 @@ A node wraps such a command in REDRAFT SLOTS, which names the slots that the gro
 transaction, the command covers all the group's slots.  For a database other than 0, the database's key prefix
 is appended as an extra argument (`redraft.base.databases`).
 
-A SCAN cursor is `slot << 48 | position`.  It is the same on every engine and replica, so it survives a
+A SCAN cursor is `slot << 48 | position`.  It is valid on every engine and replica, so it survives a
 failover.  A group scans consecutive slots until it reaches one that it does not own.  It then returns the
 cursor, and the client's next call is routed to that slot's group.
 """
@@ -38,9 +38,9 @@ from redraft.commands.generic.database_commands import (
     slots_with_keys,
     swapdb,
 )
-from redraft.commands.generic.key_listing import list_keys
+from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END
+from redraft.storage.engine.interface import POSITION_END, Skips
 from redraft.storage.keyspace.expiry import expire_all, is_alive
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_slots
@@ -76,7 +76,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     keyspace, engine = ctx.keyspace, ctx.keyspace.engine
     engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
     stored: list[bytes] = []
-    owned = keyspace.slots
+    owned, skips = keyspace.slots, Skips() if ctx.allows_long_reads else None
     first = index = bisect_left(owned, slot)
     while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and len(stored) < limit:
         if slot in keyspace.transactions.locked:
@@ -84,10 +84,11 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
         if not (size := engine.slot_size(slot)) or not keyspace.databases.in_slot(database, slot, size):
             slot, position, index = slot + 1, 0, index + 1
             continue
-        keys, position = engine.scan(slot, position, limit - len(stored))
+        keys, position = engine.scan(slot, position, limit - len(stored), skips)
         stored += keys
-        if position == POSITION_END:
-            slot, position, index = slot + 1, 0, index + 1
+        if position != POSITION_END:
+            break
+        slot, position, index = slot + 1, 0, index + 1
     keyspace.budget.spend(len(stored) * SCANNED_STEPS + index - first)
     found = [key for key in keys_in(database, stored) if pattern is None or pattern.match(name_of(key))]
     if type_wanted is not None or keyspace.expiring_count:
@@ -158,7 +159,7 @@ def _stored_keys(ctx: Context, database: int, slot: int) -> Iterable[bytes]:
     return sorted(found) if ctx.write else found
 
 
-def randomkey(ctx: Context, args: list[bytes]) -> bytes:
+def randomkey(ctx: Context, args: list[bytes]) -> Reply:
     """RANDOMKEY.
 
     Key counts include the hidden keys of unfinished uploads.  If the random index falls on such a key, the
@@ -172,6 +173,8 @@ def randomkey(ctx: Context, args: list[bytes]) -> bytes:
     chosen = ctx.random.below(count)
     for slot, size in chain(slots_with_keys(ctx, database), slots_with_keys(ctx, database)):
         if chosen < size:
+            if ctx.allows_long_reads and ctx.keyspace.engine.is_mostly_deleted(slot):
+                return long_read(ctx, nth_key(ctx.keyspace, slot, database, chosen))
             if (
                 size > SMALL_MAX
                 and ctx.semantics >= semantics.RELEASE_0_2

@@ -206,7 +206,7 @@ class Checkpoints:
             engine.shrinkage.note(
                 replica.data_bytes, is_stored=engine.durable_index == replica.applier.applied_index
             )
-            if engine.shrinkage.is_due:
+            if engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing):
                 self._due.add(replica.group.group_id)
         self._collecting.start()
 
@@ -233,5 +233,7 @@ class Checkpoints:
 
 def _due_ms(replica: Replica) -> float:
     engine = replica.disk
-    is_busy = engine is not None and (engine.checkpointing or engine.has_garbage or engine.shrinkage.is_due)
+    is_busy = engine is not None and (
+        engine.checkpointing or engine.has_garbage or engine.shrinkage.is_due or engine.slows_reads
+    )
     return ALWAYS if is_busy else NEVER

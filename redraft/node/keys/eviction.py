@@ -4,6 +4,9 @@ A node over its limit asks each group's leader to evict the same fraction.  The 
 so repeated requests and requests from several replicas are harmless.  The leader proposes one entry of keys
 at a time (`redraft.replica.state.eviction`).  Meanwhile, clients may refill only part of the freed space, so
 writes can't outrun eviction.
+
+A node that has nothing to evict asks the leaders to remove expired keys at once.  It rejects writes only if
+it is still over its limit without the keys that had expired when it got there.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.group_gateway import GroupGateway
@@ -22,6 +26,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.scheduler import Event, defer, wait
 from redraft.node.transport.keyspace_messages import EvictRequest
+from redraft.node.transport.node_messages import ExpireUrgently
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import Sampler
 
@@ -29,6 +34,8 @@ KEPT_FREE_DIVISOR: Final = 4
 """Until a group reaches its target size, writes may not refill 1/4 of the space that eviction frees."""
 REQUEST_MS: Final = 250.0
 """How long an eviction request stays valid.  A node repeats it at every tick while over its limit."""
+EXPIRY_PROGRESS_MS: Final = 1000.0
+"""A node over its limit stops waiting for the removal of expired keys if it hasn't shrunk in this time."""
 
 
 class Eviction:
@@ -57,13 +64,20 @@ class Eviction:
         """Maps each evicting group to its latest target size in bytes and the time of that request."""
         self.shrinking: dict[int, Event[None]] = {}
         """Maps each evicting group to an event that is notified whenever the group applies entries."""
+        self._over_since_ms: float | None = None
+        """The wall clock when the node was first measured over its limit, or None if it has room."""
+        self._progress = (0, 0.0)
+        """The smallest excess in bytes since then, and its monotonic time."""
+        health.awaits_expiry = self._awaits_expiry
 
     def ask_for_room(self) -> None:
-        """Ask the groups' leaders to evict keys if this node is over `maxmemory`."""
+        """Ask the groups' leaders to evict or expire keys if this node is over `maxmemory`."""
         context, limit = self._context, self._context.share.maxmemory
-        if not (limit and context.evicts) or (excess := self._health.used_bytes() - limit) <= 0:
+        if not limit or (excess := self._health.used_bytes() - limit) <= 0:
+            self._over_since_ms = None
             return
-        sizes = self._health.evictable_sizes()
+        if not (sizes := self._health.evictable_sizes()):
+            self._ask_for_expiry()
         total = sum(sizes.values())
         for group, size in sizes.items():
             request = EvictRequest(max(0, size * (total - excess) // total))
@@ -73,6 +87,35 @@ class Eviction:
                 self.on_request(context.node_id, group, request)
             elif not self._health.is_lagging:  # A lagging node's sizes are out of date.
                 self._links.send(route[0], group, request)
+
+    def _ask_for_expiry(self) -> None:
+        for group, leader in self._with_expired_keys(self._heartbeat.wall_ms()).items():
+            if leader == self._context.node_id:
+                self._gateways[group].expire_keys(is_urgent=True)
+            elif self._context.semantics >= RELEASE_0_5:
+                self._links.send(leader, group, ExpireUrgently())
+
+    def _awaits_expiry(self, excess: int) -> bool:
+        now_ms = self._context.now_ms()
+        if self._over_since_ms is None or excess < self._progress[0]:
+            self._progress = excess, now_ms
+        if self._over_since_ms is None:
+            self._over_since_ms = self._heartbeat.wall_ms()
+        is_shrinking = now_ms - self._progress[1] < EXPIRY_PROGRESS_MS
+        return is_shrinking and bool(self._with_expired_keys(self._over_since_ms))
+
+    def _with_expired_keys(self, wall_ms: float) -> dict[int, int]:
+        """Return the leader of each group in which keys that expired by `wall_ms` count toward the limit."""
+        context = self._context
+        if not context.config.active_expire or context.role.is_standby:
+            return {}
+        return {
+            group: route[0]
+            for group, replica in context.awake.replicas.items()
+            if (replica.disk is None or context.evicts)
+            and replica.may_expire(int(wall_ms) + replica.applier.clock_offset_ms)
+            and (route := self._gateways[group].find_route()) is not None
+        }
 
     def on_request(self, _peer: int, group: int, message: EvictRequest) -> None:
         """Set a group's target size and start evicting keys, if this node is its leader."""
@@ -113,7 +156,7 @@ class Eviction:
             size, target = replica.stored_bytes, self._asked[group][0]
             if size <= target or not (self._context.evicts and self._health.has_room(0)):
                 return
-            replica.delays_writes = size > ceiling
+            replica.delay_writes("eviction", delays=size > ceiling)
             if gateway.route is not None and gateway.route == gateway.find_route():
                 # Propose client writes first, since they would otherwise wait for the eviction entry.
                 gateway.writes.propose(replica)
@@ -136,6 +179,6 @@ class Eviction:
 
     def _end(self, group: int, replica: Replica) -> None:
         del self.shrinking[group], self._asked[group]
-        replica.delays_writes = False
+        replica.delay_writes("eviction", delays=False)
         if group in self._gateways:
             self._work.touch(self._gateways[group])

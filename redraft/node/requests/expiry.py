@@ -4,18 +4,24 @@ The leader's entries remove keys in order of expiry time.  A read can't delete a
 expired key also needs an entry.  It submits a WATCH of its keys, which is logged like a client's write and
 removes exactly those keys, however many others expired earlier.  A read that names no keys, such as KEYS,
 asks the leader for its regular expiry entries instead.
+
+Removal is background work with a rate limit, so a mass expiry doesn't disturb clients.  An entry that leaves
+expired keys behind shows a *backlog*.  If writers add to a backlog, or a node is over `maxmemory`, removal
+runs at full speed and writes wait for it.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
+from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import EXPIRE_KEYS_MAX, KIB
 from redraft.base.resp import encode_request
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.questions import Submit, send
-from redraft.node.runtime.scheduler import Event, Task, wait
+from redraft.node.runtime.scheduler import Event, Task, defer, wait
 from redraft.node.transport.node_messages import ExpireRequest
 from redraft.replica.state.group_reads import keys_of_lookup
 from redraft.replica.state.request_slots import keys_of_requests
@@ -36,6 +42,38 @@ KEYS_PER_WRITE: Final = 2
 """Each client write earns credit to remove this many expired keys regardless of the rate limit."""
 CREDIT_KEYS_MAX: Final = EXPIRE_KEYS_MAX
 """The most credit, in keys, that writes can accumulate for removing expired keys without pacing."""
+GROWTH_BYTES_MAX: Final = 512 * KIB
+"""How much writers may add to a group with a backlog of expired keys before they wait."""
+REFILLED_SHARE: Final = 0.75
+"""Writers that have waited may refill this share of what was removed, so that the backlog shrinks."""
+BURST_ENTRIES_MAX: Final = 4
+"""The most expiry entries in flight while writes wait."""
+URGENT_MS: Final = 250.0
+"""How long removal stays urgent.  A node over `maxmemory` repeats its request at every tick."""
+
+
+class _Growth:
+    """What writers have added to a group beyond what was removed, since a backlog began.
+
+    Measuring the state covers every way to write.  Bytes alone would blame writers of permanent data, and
+    keys alone would make writers wait for all the fields of a huge hash.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._before = replica.expiring_count, replica.stored_bytes
+        self._keys = self._bytes = 0.0
+
+    def owed_keys(self) -> float:
+        """Measure again, and return the number of keys to remove before writes go on."""
+        replica, before = self._replica, self._before
+        keys, size = self._before = replica.expiring_count, replica.stored_bytes
+        share = REFILLED_SHARE if replica.delays_writes and size < before[1] else 1
+        self._keys = max(0, self._keys + share * (keys - before[0]))
+        self._bytes = max(0, self._bytes + share * (size - before[1]))
+        if not self._keys:
+            self._bytes = min(self._bytes, GROWTH_BYTES_MAX)
+        return self._keys * (1 - GROWTH_BYTES_MAX / self._bytes) if self._bytes > GROWTH_BYTES_MAX else 0
 
 
 class Expiry:
@@ -51,39 +89,64 @@ class Expiry:
         self._budget = node.context.pacer.budget(pins_log=False, is_capped=False)
         self._index = 0
         """The index of the last proposed expiry entry, which must be applied before the next is proposed."""
+        self._cutoff_ms = 0
+        """The group's clock in that entry."""
+        self._urgent_until_ms = -inf
         self.writes_proposed: Event[None] = Event()
-        """Notified by the gateway when all pending client writes have been proposed."""
+        """Notified by the gateway after it has proposed the client writes that it can."""
         self.applied: Event[None] = Event()
         """Notified by the gateway when the replica has applied entries."""
 
     # ---- at the leader ----
 
-    def remove_due_keys(self, replica: Replica) -> None:
-        """Start removing up to EXPIRE_KEYS_MAX expired keys.
+    def remove_due_keys(self, replica: Replica, *, is_urgent: bool) -> None:
+        """Start removing up to EXPIRE_KEYS_MAX expired keys, or all of them if a node needs the memory.
 
-        A removal that is already running gets a fresh quota, and takes one step without waiting for pending
-        client writes.
+        A removal that is already running gets a fresh quota.
         """
-        self._keys_left = EXPIRE_KEYS_MAX
+        context, self._keys_left = self._node.context, EXPIRE_KEYS_MAX
+        if is_urgent:
+            self._urgent_until_ms = context.now_ms() + URGENT_MS
         if self._task is not None and not self._task.has_ended:
             self.writes_proposed.notify()
         elif replica.can_propose and replica.may_expire(self._clock_ms(replica)):
-            scheduler = self._node.context.scheduler
-            self._task = scheduler.spawn(self._remove, replica, only_while=lambda: replica.can_propose)
+            self._task = context.scheduler.spawn(
+                self._remove, replica, only_while=lambda: replica.can_propose and context.config.active_expire
+            )
 
     def _remove(self, replica: Replica) -> None:
-        """Propose expiry entries one at a time, alternating with client writes."""
-        while self._keys_left > 0:
-            clock_ms, prefetch = self._clock_ms(replica), self._group.prefetch
-            if not replica.may_expire(clock_ms):
-                return
-            if self._index <= replica.applier.applied_index and self._pay(replica):
-                if prefetch is None or prefetch.load_expiring(clock_ms):
-                    self._keys_left -= replica.expired_keys_per_entry
-                    if replica.may_expire(clock_ms):  # Loading may have shown that nothing is due.
-                        self.propose()
-                self._node.work.touch(self._group)
+        """Propose expiry entries between client writes, and delay the writes while they outrun removal."""
+        defer(partial(self._delay_writes, replica, delays=False))
+        growth: _Growth | None = None
+        while replica.may_expire(self._clock_ms(replica)):
+            is_applied = self._index <= replica.applier.applied_index
+            if is_applied:
+                growth = (growth or _Growth(replica)) if replica.may_expire(self._cutoff_ms) else None
+                if growth is None and self._keys_left <= 0:
+                    return
+            is_urgent = self._node.context.now_ms() < self._urgent_until_ms
+            owed = 0 if growth is None else inf if is_urgent else growth.owed_keys()
+            self._delay_writes(replica, delays=owed > 0)
+            if is_applied and owed:
+                self._load_and_propose(
+                    replica, ceil(min(owed / replica.expired_keys_per_entry, BURST_ENTRIES_MAX))
+                )
+            elif self._keys_left > 0 and self._has_turn(replica) and (is_urgent or self._pay(replica)):
+                self._load_and_propose(replica, 1)
             wait(self.writes_proposed)
+
+    def _delay_writes(self, replica: Replica, *, delays: bool) -> None:
+        if delays != ("expiry" in replica.delays_writes):
+            replica.delay_writes("expiry", delays=delays)
+            self._node.work.touch(self._group)
+
+    def _load_and_propose(self, replica: Replica, entries: int) -> None:
+        clock_ms, prefetch = self._clock_ms(replica), self._group.prefetch
+        if prefetch is None or prefetch.load_expiring(clock_ms):
+            self._keys_left -= entries * replica.expired_keys_per_entry
+            if replica.may_expire(clock_ms):  # Loading may have shown that nothing is due.
+                self.propose(entries)
+        self._node.work.touch(self._group)
 
     def _pay(self, replica: Replica) -> bool:
         """Charge the last expiry entry to the rate limit, and return whether another entry is allowed.
@@ -98,18 +161,25 @@ class Expiry:
         self._budget.spend(int(max(entries, 0) * ENTRY_BYTES))
         return True
 
-    def propose(self) -> None:
-        """Propose an entry that removes expired keys, unless one is in flight or client writes go first.
+    def propose(self, entries: int = 1) -> None:
+        """Propose entries that remove expired keys, unless some are in flight or client writes go first."""
+        replica = self._group.replica
+        if replica is not None and replica.can_propose and self._has_turn(replica):
+            self._cutoff_ms = self._clock_ms(replica)
+            for _ in range(entries):
+                replica.propose_expiry(self._cutoff_ms)
+            self._index = replica.raft.last_index
+            self._node.work.touch(self._group)
+
+    def _has_turn(self, replica: Replica) -> bool:
+        """Return whether an expiry entry may be next in the log.
 
         A small write waits until no entry is in flight, so back-to-back expiry entries would starve it.
         """
-        replica = self._group.replica
-        if replica is None or not replica.can_propose or self._index > replica.applier.applied_index:
-            return
-        if self._index != replica.raft.last_index or not (self._group.proposals.pending or replica.batches):
-            replica.propose_expiry(self._clock_ms(replica))
-            self._index = replica.raft.last_index
-            self._node.work.touch(self._group)
+        has_writes = (self._group.proposals.pending or replica.batches) and not replica.delays_writes
+        return self._index <= replica.applier.applied_index and not (
+            has_writes and self._index == replica.raft.last_index
+        )
 
     def reset(self) -> None:
         """Abandon the removal of expired keys, because the leader or the replica's state has changed."""

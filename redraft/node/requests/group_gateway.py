@@ -13,6 +13,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.peer_replies import ForwardedRead
@@ -23,10 +24,10 @@ from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN, prefetch_for
 from redraft.node.requests.write_path import WritePath
 from redraft.node.startup.steady_wall_clock import SteadyWallClock
-from redraft.node.transport.node_messages import ForwardRead
+from redraft.node.transport.node_messages import CancelRead, ForwardRead
 from redraft.raft.core import LEADER
 from redraft.replica.proposals import Proposals
-from redraft.replica.read_index import ReadIndexQueue
+from redraft.replica.read_index import ReadBatch, ReadIndexQueue
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, refuse_all
 from redraft.topology.cluster_map import Group
@@ -114,6 +115,10 @@ class GroupGateway(GroupQueues):
         """Execute reads that a peer has forwarded, in the same way as local reads."""
         self.submit(ForwardedRead(self, self.submit, self._services.links, peer, message))
 
+    def on_cancel_read(self, peer: int, message: CancelRead) -> None:
+        """Mark reads that a peer has forwarded as abandoned."""
+        self.read_queue.awaited.discard((peer, message.request_id))
+
     def pump(self) -> None:
         """Advance the queued requests: propose or forward writes, and obtain a read index for reads."""
         if self._services.context.drains_writes:
@@ -131,7 +136,7 @@ class GroupGateway(GroupQueues):
                 return
             if reads.pending or reads.followers:
                 self.reads.confirm(replica)
-            if self.expiry.writes_proposed.waiters and not (self.proposals.pending or replica.batches):
+            if self.expiry.writes_proposed.waiters:
                 self.expiry.writes_proposed.notify()
         else:
             if self.proposals.pending:
@@ -231,13 +236,23 @@ class GroupGateway(GroupQueues):
             for request in (*self.read_queue.take_pending(), *self.proposals.close()):
                 request.fail(self.refusal)
         self.writes.time_out(now_ms)
+        forwarded = [*self.read_queue.forwarded.values()]
         self.reads.time_out(now_ms)
+        if forwarded and self.route is not None and self._services.context.semantics >= RELEASE_0_5:
+            self._cancel_abandoned(forwarded, self.route[0])
         self._work.touch(self)
 
-    def expire_keys(self) -> None:
+    def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
+        """Stop the forwarded reads that have just timed out, or whose clients have all gone."""
+        for batch in forwarded:
+            has_timed_out = batch.batch_id not in self.read_queue.forwarded
+            if has_timed_out or all(request.is_abandoned for request in batch.requests):
+                self._services.links.send(batch.sibling or leader, self.group_id, CancelRead(batch.batch_id))
+
+    def expire_keys(self, *, is_urgent: bool = False) -> None:
         """Start removing expired keys, if this node leads the group and active expiry is on."""
         if self.replica is not None and self._services.context.config.active_expire:
-            self.expiry.remove_due_keys(self.replica)
+            self.expiry.remove_due_keys(self.replica, is_urgent=is_urgent)
 
     def until_expiry_ms(self, replica: Replica) -> float:
         """Return how long a leader can rest before it must expire keys, assuming no new entries."""

@@ -13,6 +13,8 @@ Replies are built only as fast as they can be sent.  A connection gets about REP
 resubmits its remaining commands once the client has read those replies.  There may be very many reads that
 just wait for their turn, so they are queued without tasks.  A *trial* run with a low limit on reply size lets
 small reads go first.
+
+A large read, a long read or a query whose client has gone (`Request.is_abandoned`) fails at its next turn.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
-from redraft.commands.errors import INTERNAL_ERROR
+from redraft.commands.errors import ABANDONED, INTERNAL_ERROR
 from redraft.commands.reply import POSTPONED
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.key_usage import KeyUsage
@@ -155,6 +157,7 @@ class ReadExecutor:
     def _search(self, read: Read) -> None:
         self._remember(read)
         read.replica.applier.reads += 1
+        current_task().client = read.requests[0]
         read.requests[0].complete([self.search(read)])
 
     # ---- one try ----
@@ -316,6 +319,8 @@ class ReadExecutor:
         try:
             while True:
                 self.wait_for_turn()
+                if _fail_if_abandoned(read):
+                    return
                 end_ms = now_ms() + SLICES_MS
                 for _ in range(SLICES_PER_TURN):
                     next(slices)
@@ -361,6 +366,8 @@ class ReadExecutor:
             line.remove(read)
             read.group.read_queue.slow -= 1
             self.is_due = True
+            if not is_trial and _fail_if_abandoned(read):
+                continue
             if (obstacle := self._try(read, is_trial=is_trial)) is not None:
                 self._set_apart(read, obstacle, is_trial=is_trial)
 
@@ -377,6 +384,13 @@ class ReadExecutor:
     def _has_memory_for(self, read: Read) -> bool:
         """Return whether client memory allows a large reply now.  Replies to peers don't count toward it."""
         return isinstance(read.requests[0], ForwardedRead) or not self._context.clients.over_memory
+
+
+def _fail_if_abandoned(read: Read) -> bool:
+    (request,) = read.requests
+    if is_abandoned := request.is_abandoned:
+        request.fail(error(ABANDONED))
+    return is_abandoned
 
 
 def _long_read_in(replies: Iterable[Reply]) -> LongRead | None:

@@ -6,7 +6,7 @@ Every Ping and Pong carries the result to the peers as flags.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Final
 
@@ -40,9 +40,11 @@ def has_backlog(replica: Replica) -> bool:
 class Health:
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
-        "_shortfalls", "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
-        "sickness", "stall_level", "stalls",
+        "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "is_lagging", "over_memory",
+        "request_memory", "sickness", "stall_level", "stalls",
     )  # fmt: skip
+    awaits_expiry: Callable[[int], bool]
+    """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
 
     def __init__(
         self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica], stalls: Stalls
@@ -112,7 +114,8 @@ class Health:
         self.request_memory = max(config.request_memory or free // 2, REQUEST_MEMORY_BYTES_MIN)
         excess = self.used_bytes() - self._context.share.maxmemory if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
-        self.over_memory = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
+        is_over = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
+        self.over_memory = is_over and (self.over_memory or not self.awaits_expiry(excess))
 
     def _lacks_volatile_keys(self, excess: int) -> bool:
         """Return whether a volatile policy has too few keys, at average size, to evict a large excess."""

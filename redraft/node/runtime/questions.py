@@ -11,7 +11,7 @@ from msgspec import Struct
 from redraft.commands.errors import NOT_EXECUTED
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.scheduler import Event
-from redraft.replica.request import TRYAGAIN, Request
+from redraft.replica.request import TRYAGAIN, Client, Request
 from redraft.replica.topology_applier import topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, Command
 
@@ -71,7 +71,7 @@ class Answer(Struct, gc=False):
 class Question(Request):
     """An internal command for one group, whose answer is passed to `then`.  `Request` has the options."""
 
-    __slots__ = ("_then", "author", "goes_first", "reroutes", "uses_reserve")
+    __slots__ = ("_then", "author", "client", "goes_first", "reroutes", "uses_reserve")
 
     def __init__(
         self,
@@ -85,11 +85,12 @@ class Question(Request):
         reroutes: bool = False,
         uses_reserve: bool = False,
         goes_first: bool = False,
+        client: Client | None = None,
     ) -> None:
         # Every step of a transaction comes through here, so skip the call to Request.__init__.
         self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
         self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
-        self.goes_first = goes_first
+        self.goes_first, self.client = goes_first, client
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
@@ -148,6 +149,7 @@ def send_all(
     author: int = 0,
     reroutes: bool = False,
     goes_first: bool = False,
+    client: Client | None = None,
 ) -> Round:
     """Send one command to each of several groups."""
     answers = Round(commands)
@@ -163,6 +165,7 @@ def send_all(
                 author=author,
                 reroutes=reroutes,
                 goes_first=goes_first,
+                client=client,
             )
         )
     return answers

@@ -26,6 +26,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from greenlet import getcurrent, greenlet
 
 from redraft.base.limits import SCRIPT_SLICE_MS
+from redraft.replica.request import Client
 
 SPARE_STACKS_MAX: Final = 256
 """The most task stacks kept for reuse.  Creating a stack takes as long as a short script or a disk read."""
@@ -74,7 +75,7 @@ class Task:
     """A handle to a function that runs on its own stack, as returned by `Scheduler.spawn`."""
 
     __slots__ = (
-        "deferred", "event", "is_cancelled", "is_waiting", "may_write", "only_while", "scheduler",
+        "client", "deferred", "event", "is_cancelled", "is_waiting", "may_write", "only_while", "scheduler",
         "slice_end_ms", "stack",
     )  # fmt: skip
     may_write: bool
@@ -89,6 +90,8 @@ class Task:
         self.event: Event[Any] | None = None
         """The event that the task is waiting for, if any."""
         self.deferred: list[Action] = []
+        self.client: Client | None = None
+        """The client for which the task reads, if the work should stop when that client has gone."""
 
     @property
     def has_ended(self) -> bool:

@@ -13,8 +13,8 @@ client:
   client has read them.  Release 0.1 doesn't know this reply, and always gets complete answers.
 
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
-ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply and BrokenLinks that of 0.5.
-ClusterRole carries the newest cluster role that the sender knows.
+ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
+ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.
 """
 
 from __future__ import annotations
@@ -106,6 +106,16 @@ class ExpireRequest(msgspec.Struct, frozen=True, gc=False):
     """Asks the leader to log the removal of expired keys, because a read found one at `clock_ms`."""
 
     clock_ms: int
+
+
+class CancelRead(msgspec.Struct, array_like=True):
+    """Says that nobody waits for the ForwardRead with this `request_id` any more."""
+
+    request_id: int
+
+
+class ExpireUrgently(msgspec.Struct, array_like=True):
+    """Asks the leader to remove expired keys ahead of writes, because the sender is over `maxmemory`."""
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):
@@ -202,6 +212,8 @@ NodeMessage: TypeAlias = (
     | ReadIndexRequest
     | ReadIndexReply
     | ExpireRequest
+    | CancelRead
+    | ExpireUrgently
     | Wait
     | Wake
     | CancelWait

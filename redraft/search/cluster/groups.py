@@ -19,10 +19,10 @@ from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError, error
-from redraft.commands.errors import KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
+from redraft.commands.errors import ABANDONED, KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
 from redraft.commands.reply import bulk
 from redraft.node.runtime.questions import Answer, Question, Round, Status
-from redraft.node.runtime.scheduler import sleep, wait
+from redraft.node.runtime.scheduler import current_task, sleep, wait
 from redraft.replica.request import SEARCH_HEAD
 from redraft.search.cluster.group_query import TOO_SLOW, WAIT_MS, answer
 from redraft.search.cluster.messages import GroupReply, GroupRequest, encode_selection
@@ -56,6 +56,7 @@ class _Answers(Round):
     def __init__(self, groups: Iterable[int], need: Callable[[int], None]) -> None:
         super().__init__(groups)
         self._need = need
+        self.client = current_task().client
 
     def take(self, group: int, answer: Answer) -> None:
         try:
@@ -161,12 +162,14 @@ class Groups:
             )
         return answers
 
-    def _send_to(self, group: int, request: GroupRequest, until_ms: float, answers: Round) -> None:
+    def _send_to(self, group: int, request: GroupRequest, until_ms: float, answers: _Answers) -> None:
         """Send a request to one group, and retry on TRYAGAIN.  The other groups' answers stay valid."""
         node = self._node
 
         def take(answered: Answer) -> None:
-            if answered.has_error(b"-CLUSTERDOWN") and node.has_leader(group):
+            if answers.client is not None and answers.client.is_abandoned:
+                answered = Answer(error(ABANDONED))
+            elif answered.has_error(b"-CLUSTERDOWN") and node.has_leader(group):
                 answered = Answer(error(TOO_SLOW))  # A forwarded read has timed out.
             if answered.has_error(b"-TRYAGAIN") and answers.waiters and node.now_ms() < until_ms:
                 node.scheduler.call_later(partial(self._send_to, group, request, until_ms, answers))
@@ -174,6 +177,8 @@ class Groups:
                 answers.take(group, answered)
 
         request.timeout_ms = until_ms - node.now_ms()
-        question = _SearchQuestion(group, SEARCH_HEAD + bulk(msgpack.encode(request)), take, write=False)
+        question = _SearchQuestion(
+            group, SEARCH_HEAD + bulk(msgpack.encode(request)), take, write=False, client=answers.client
+        )
         question.works_until_ms = until_ms
         node.submit(question)

@@ -34,7 +34,7 @@ from redraft.search.cluster.pause import TimeSlices
 from redraft.search.index.documents import Document, read_document
 from redraft.search.index.index import Index
 from redraft.search.model.schema import Definition
-from redraft.storage.engine.interface import POSITION_END
+from redraft.storage.engine.interface import POSITION_END, Skips
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import NEVER, next_expiry_of
 from redraft.topology.slots import ranges_of
@@ -231,7 +231,8 @@ class LiveIndex:
         """Return a batch of keys from each (slot, position), and the positions at which to resume."""
         engine = self._keyspace.engine
         engine.load_slots(starts, BATCH_KEYS + 1)
-        pages = {slot: engine.scan(slot, position, BATCH_KEYS) for slot, position in starts}
+        skips = Skips()
+        pages = {slot: engine.scan(slot, position, BATCH_KEYS, skips) for slot, position in starts}
         rest = [(slot, position) for slot, (_, position) in pages.items() if position != POSITION_END]
         return [key for keys, _ in pages.values() for key in keys], rest
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from redraft.base.resp import CommandError
+from redraft.commands.errors import ABANDONED
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.scheduler import Event, wait
+from redraft.node.runtime.scheduler import Event, current_task, wait
 
 SLICE_MS: Final = 3.0
 PAUSES_PER_SLICE: Final = 2000
@@ -36,10 +38,15 @@ class TimeSlices:
         return self._pauses > PAUSES_PER_SLICE or self._node.now_ms() > self._end_ms
 
     def wait_in_line(self, *, goes_first: bool = False) -> None:
-        """Wait for a later slice, after `is_over` has returned True.  Work that delays writes goes first."""
+        """Wait for a later slice, after `is_over` has returned True.  Work that delays writes goes first.
+
+        Raises CommandError if the task runs a query whose client has gone.
+        """
         turn: Event[None] = Event()
         self._line.insert(0 if goes_first else len(self._line), turn)
         wait(turn)
+        if (client := current_task().client) is not None and client.is_abandoned:
+            raise CommandError(ABANDONED)
 
     def _hand_out(self) -> None:
         while self._end_ms is None or self._line:

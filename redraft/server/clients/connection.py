@@ -44,6 +44,7 @@ from redraft.base.limits import (
     CLIENT_RESERVE_SHARE,
     CLIENTS_READ_BYTES_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
+    HALF_CLOSED_MS,
     HTTP_WARNING_MS,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
@@ -98,10 +99,10 @@ class Connection:
     """A client's connection.  `number` is its CLIENT ID.  `Session` implements the abstract methods."""
 
     __slots__ = (
-        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
-        "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls", "clients",
-        "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port", "proto",
-        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "__weakref__", "_execute", "_has_large_replies", "_is_probed", "_is_taking", "_pushed", "_timer",
+        "_wait", "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls",
+        "clients", "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port",
+        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -140,6 +141,7 @@ class Connection:
         self.calls: Calls | None = None  # The statistics record of the commands in flight.
         # While commands are being started, the connection isn't idle, even if they have already replied.
         self._is_taking = False
+        self._is_probed = False  # Whether `is_abandoned` has sent its urgent byte.
         self._has_large_replies = False  # Whether the last replies were too large for the fast path.
         self.output = OutputBuffer(sock)
         # Messages to send before the next reply, or at the end of the flush cycle.
@@ -163,6 +165,24 @@ class Connection:
     def hung_up(self) -> bool:
         """Whether the client has closed its sending side or has disconnected."""
         return self.reader.hung_up
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client has gone.
+
+        A client that has closed its socket looks like one that has only stopped sending, as `nc` does.  After
+        HALF_CLOSED_MS it gets one byte of urgent data, which an open socket leaves out of its stream, and
+        which a closed socket answers with a reset.  A second such byte could put the first into the stream.
+        """
+        if self.closed or not self.hung_up or self.clients.now_ms - self.active_ms <= HALF_CLOSED_MS:
+            return self.closed
+        if not self._is_probed and self.sock.family != socket.AF_UNIX:
+            self._is_probed = True
+            with suppress(OSError), socket.fromfd(self.fd, self.sock.family, socket.SOCK_STREAM) as below_tls:
+                below_tls.send(b"\n", socket.MSG_OOB | socket.MSG_DONTWAIT)
+        errors = select.poll()
+        errors.register(self.fd, select.POLLHUP | select.POLLERR)
+        return bool(errors.poll(0))
 
     @property
     def input_bytes(self) -> int:
@@ -518,6 +538,7 @@ class Connection:
         self.memory.buffered_bytes += output.waiting - before
         reader = self.reader
         if rest or reader.readable or reader.unscanned or reader.ahead or self.rest_of_scan:
+            self.active_ms = self.clients.now_ms
             self.clients.schedule(self)
         else:
             self.join_fast_path()

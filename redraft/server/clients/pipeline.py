@@ -21,7 +21,7 @@ from typing import Final
 from redraft.accel.scan import GroupCommands
 from redraft.base.long_reply import Reply, whole
 from redraft.node.runtime.questions import Submit
-from redraft.replica.request import Request
+from redraft.replica.request import Client, Request
 
 POINTER_BYTES: Final = 8
 
@@ -29,17 +29,24 @@ POINTER_BYTES: Final = 8
 class Part(Request):
     """The commands of a pipeline for one group."""
 
-    __slots__ = ("author", "is_complete", "on_replies", "replies", "reroutes", "then")
+    __slots__ = ("author", "client", "is_complete", "on_replies", "replies", "reroutes", "then")
     takes_long_replies = True
     then: Callable[[Part], None]
     """The callback for the group's reply.  It is called once, and must be set before each submission."""
 
-    def __init__(self, commands: GroupCommands, proto: int, author: int = 0, reroutes: bool = True) -> None:
+    def __init__(
+        self,
+        commands: GroupCommands,
+        proto: int,
+        author: int = 0,
+        reroutes: bool = True,
+        client: Client | None = None,
+    ) -> None:
         # This is a hot path, so it skips the call to Request.__init__.
         self.group, self.data, self.count, self.write = commands
         self.proto, self.author, self.reroutes, self.submitted_ms = proto, author, reroutes, 0.0
         self.replies: deque[Reply] = deque()
-        self.is_complete = False
+        self.is_complete, self.client = False, client
         self.on_replies: Callable[[Part, Sequence[Reply]], Sequence[Reply]] | None = None
         """An optional filter that receives the group's replies and returns those to send to the client."""
 
@@ -123,7 +130,12 @@ def fan_out(parts: list[Part], submit: Submit, then: Callable[[list[bytes]], obj
 
 
 def single_commands(
-    requests: Sequence[tuple[int, bytes]], proto: int, *, write: bool, author: int = 0
+    requests: Sequence[tuple[int, bytes]],
+    proto: int,
+    *,
+    write: bool,
+    author: int = 0,
+    client: Client | None = None,
 ) -> list[Part]:
     """Return a single-command `Part` for each (group, encoded command) pair."""
-    return [Part((group, data, 1, write), proto, author) for group, data in requests]
+    return [Part((group, data, 1, write), proto, author, client=client) for group, data in requests]

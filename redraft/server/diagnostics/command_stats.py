@@ -19,6 +19,7 @@ from redraft.accel.usage import KeyRanges, count_commands, notable_replies
 from redraft.base.long_reply import Reply, head_of, join_replies, whole
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
+from redraft.commands.errors import SERVER_CODES
 from redraft.commands.reply import NULL_ARRAY
 from redraft.commands.table.all_commands import ROWS, find_row
 from redraft.node.node_api import NodeApi
@@ -30,7 +31,7 @@ from redraft.transactions.folded_transactions import transactions_in
 from redraft.transactions.workspace import Workspace
 
 ERROR_CODES_MAX: Final = 128
-"""The most distinct error codes that are counted, because scripts can invent any number of them."""
+"""Beyond this many error codes, only the server's own are added, because scripts can invent any number."""
 PRECISION_BITS: Final = 5
 """The number of significant bits that latency histograms keep of each duration."""
 SEARCHED_BYTES_MAX: Final = 256 << 10
@@ -238,7 +239,8 @@ class CommandStats:
         `row` is None for an unknown command.
         """
         code = found[1] if (found := _CODE.match(reply)) else b"ERR"
-        self.errors[code if code in self.errors or len(self.errors) < ERROR_CODES_MAX else b"ERR"] += 1
+        is_named = code in SERVER_CODES or code in self.errors or len(self.errors) < ERROR_CODES_MAX
+        self.errors[code if is_named else b"ERR"] += 1
         is_rejected = _REJECTED.match(reply) is not None and not (
             row is not None and row.group == "scripting" and b" script: " in reply
         )

@@ -130,7 +130,10 @@ class FastPath:
     def _continue_pipeline(self, connection: Session, inflight: Sequence[tuple[int, bytes | None]]) -> None:
         """Take over a pipeline in flight.  `inflight` has each command's group, and its reply or None."""
         counts = Counter([group for group, reply in inflight if reply is None])
-        parts = {group: Part((group, b"", count, False), connection.proto) for group, count in counts.items()}
+        parts = {
+            group: Part((group, b"", count, False), connection.proto, client=connection)
+            for group, count in counts.items()
+        }
         received: deque[Reply] = deque([reply for _, reply in inflight if reply is not None])
         order = [parts[group].replies if reply is None else received for group, reply in inflight]
         connection.block(BlockedOn.GROUPS)
@@ -313,6 +316,11 @@ class FastPath:
                 connection.leave_fast_path()
                 connection.send_replies([unsent])
 
+    def has_gone(self, number: int) -> bool:
+        """Return whether the client with this id has gone."""
+        connection = self._front.connections.get(number)
+        return connection is None or connection.is_abandoned
+
     def request_of(self, number: int, group: int) -> Part:
         """Detach a connection, and return the request that takes the place of its share of a bundle."""
         connection = self._front.connections.get(number)
@@ -359,6 +367,10 @@ class Bundle(Request):
                     self._fast_path.update_watch(commands.connection)
         self._fast_path.reply(self, sent)
         self._fast_path.count(self, replies)
+
+    @property
+    def is_abandoned(self) -> bool:
+        return all(self._fast_path.has_gone(member[0]) for member in MEMBER.iter_unpack(self.members))
 
     def named(self, requests: bytes) -> bytes:
         """Rewrite requests from this bundle so that a scan also finds the keys inside transactions."""

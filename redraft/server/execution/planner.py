@@ -127,11 +127,11 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         is_unusual = is_suspect or len(requests) >= LONG_REQUEST_BYTES or MARK in requests
         Planner(connection, _scanned(connection.port.scanner, data, offset), is_suspect, is_unusual).resume()
     elif group:
-        part = Part((group, requests, count, writes == 1), connection.proto)
+        part = Part((group, requests, count, writes == 1), connection.proto, client=connection)
         _submit_plain(connection, requests, [part], [part.replies] * count)
     else:
         by_group, positions = scanner.partition(data, offset)
-        parts = [Part(commands, connection.proto) for commands in by_group]
+        parts = [Part(commands, connection.proto, client=connection) for commands in by_group]
         _submit_plain(connection, requests, parts, [parts[at].replies for at in positions])
 
 
@@ -332,7 +332,14 @@ class Planner:
         for group, commands in by_group.items():
             data = b"".join([command.request for command in commands])
             write = KIND_WRITE in [command.kind for command in commands]
-            parts.append(Part((group, data, len(commands), write), connection.proto, connection.author))
+            parts.append(
+                Part(
+                    (group, data, len(commands), write),
+                    connection.proto,
+                    connection.author,
+                    client=connection,
+                )
+            )
             queues[group] = parts[-1].replies
         connection.block(BlockedOn.GROUPS)
         order = list(map(queues.__getitem__, groups))

@@ -251,7 +251,10 @@ class _Redirection(LightTask):
         for group, commands in by_group.items():
             data = b"".join([command.data for command in commands])
             part = Part(
-                (group, data, len(commands), self._request.write), self._request.proto, reroutes=False
+                (group, data, len(commands), self._request.write),
+                self._request.proto,
+                reroutes=False,
+                client=self._request,
             )
             part.then = partial(self._receive, answered[group])
             if has_priority:
@@ -283,7 +286,7 @@ class _Redirection(LightTask):
         """Send the parts of a split command to their groups without a transaction, and merge the replies."""
         answered: list[list[bytes]] = []
         fan_out(
-            single_commands(requests, self._request.proto, write=self._request.write),
+            single_commands(requests, self._request.proto, write=self._request.write, client=self._request),
             self._node.submit,
             partial(self._receive, answered),
         )

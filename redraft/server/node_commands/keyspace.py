@@ -69,7 +69,9 @@ def read_all(connection: Session, args: list[bytes]) -> Value | Reply:
         return Reply.LATER
     connection.block(BlockedOn.GROUPS)
     command = ClientCommand(encode_request(args), connection.proto)
-    connection.front.coordinator.read_keyspace(command, lambda outcome: connection.reply(outcome.reply))
+    connection.front.coordinator.read_keyspace(
+        command, lambda outcome: connection.reply(outcome.reply), connection
+    )
     return Reply.LATER
 
 

@@ -12,6 +12,7 @@ from redraft.base.long_reply import LongReply
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import INTERNAL_ERROR, OVER_MEMORY, READ_ONLY
+from redraft.node.runtime.scheduler import current_task
 from redraft.node.transport.client_messages import ReadCursor
 from redraft.search.catalog import UNKNOWN_INDEX, find
 from redraft.search.model.arguments import Arguments
@@ -87,6 +88,8 @@ def _query(
             _authorize(connection, args, definition, READ)
             return method(connection.front.search)(definition, args, connection.proto)
 
+        if connection.may_wait:
+            current_task().client = connection
         if (reply := connection.front.index_catalog.using(args[1], reply_for)) is None:
             raise CommandError(missing or b"No such index " + args[1][:NAME_BYTES_MAX])
         return _value_of(reply)

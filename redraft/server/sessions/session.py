@@ -219,7 +219,7 @@ class Session(Connection):
         """
         self.block(BlockedOn.GROUPS)
         fan_out(
-            single_commands(requests, self.proto, write=write, author=self.author),
+            single_commands(requests, self.proto, write=write, author=self.author, client=self),
             self.front.node.submit,
             then,
         )

@@ -20,7 +20,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import chain, islice
 from typing import Final, TypeVar
 
@@ -28,6 +28,7 @@ import msgspec
 
 from redraft.accel.by_slot import SlotNumbers, by_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.storage.engine.checkpoint_batch import CheckpointBatch
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.storage.engine.disk_member_map import DiskMemberMap
@@ -36,9 +37,11 @@ from redraft.storage.engine.interface import (
     KEYS,
     POSITION_BYTES,
     POSITION_END,
+    UNLIMITED,
     Cached,
     Engine,
     Rows,
+    Skips,
     pack_position,
 )
 from redraft.storage.engine.layered_store import LayeredStore
@@ -69,6 +72,12 @@ MEMTABLE_BYTES_MAX: Final = 32 << 20
 """The default memtable size at which a checkpoint is due.  Writes stall at twice this size."""
 TOMBSTONES_MAX: Final = SLOTS
 """The maximum number of tombstones that one `collect_garbage` call processes."""
+GARBAGE_STEP_BYTES: Final = 1 << 20
+"""The bytes of a checkpoint that add fewer rows than one step of garbage collection deletes."""
+DELETED_RATIO: Final = 8
+"""A slot is mostly deleted if its memtables have this many names for each of its keys."""
+SKIPPED_ROWS_MAX: Final = 100_000
+"""A checkpoint is due when reads have passed over this many deleted names, which takes about 0.1 s."""
 LAZY_COPY_BYTES_MIN: Final = 1 << 20
 """The size from which a collection is copied lazily, by the next checkpoint, instead of immediately."""
 LAZY_COPIES_MAX: Final = 16
@@ -177,21 +186,29 @@ class DiskEngine(LayeredStore, Engine):
         self.table.write_uncached(slot, KEYS, keys, records)
         self.sizes[slot] += len(keys)
 
-    def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
+    def scan(
+        self, slot: int, start: int, limit: int, skips: Skips | None = None, /
+    ) -> tuple[list[bytes], int]:
         assert limit > 0
         keys: list[bytes] = []
-        position = start
+        position, skips = start, skips or Skips(UNLIMITED)
         for name, value in self._merged(
             slot, KEYS, (pack_position(start), None), False, self._names_prefix(slot)
         ):
-            if value is None:
-                continue
             here = int.from_bytes(name[:POSITION_BYTES], "big")
-            if len(keys) >= limit and here != position:
+            is_full = len(keys) >= limit
+            if here != position and (skips.left <= 0 or (is_full and value is not None)):
                 return keys, here
-            keys.append(name[POSITION_BYTES:])
-            position = here
+            if value is None:
+                skips.left -= 1
+            else:
+                keys.append(name[POSITION_BYTES:])
+            position = position if is_full else here
         return keys, POSITION_END
+
+    def is_mostly_deleted(self, slot: int, /) -> bool:
+        written = sum(each.rank(slot, KEYS, None) for each in (self._memtable, self._immutable) if each)
+        return written > SCAN_DELETED_MAX + DELETED_RATIO * self.sizes[slot]
 
     def _names_prefix(self, slot: int) -> bytes:
         """Return the prefix to list a slot's keys from, preferring record heads if all keys have one."""
@@ -414,6 +431,11 @@ class DiskEngine(LayeredStore, Engine):
         return self.dirty_bytes > self.memtable_bytes_max
 
     @property
+    def slows_reads(self) -> bool:
+        """Whether the memtable's deleted names have cost reads so much that a checkpoint should drop them."""
+        return self.skipped_rows > SKIPPED_ROWS_MAX
+
+    @property
     def write_stalled(self) -> bool:
         return self.dirty_bytes > self.stall_bytes
 
@@ -478,8 +500,15 @@ class DiskEngine(LayeredStore, Engine):
             self.store.recover(self._batch.size if self._batch is not None else 0)
 
     def write_checkpoint(self) -> None:
-        """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError."""
+        """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError.
+
+        Constant checkpoints leave `collect_garbage` no time, so each first deletes as much as it will add.
+        """
         assert self._batch is not None
+        with suppress(OSError):  # The checkpoint may still fit, and reports the error otherwise.
+            for _ in range(0, self._batch.size, GARBAGE_STEP_BYTES):
+                if self._tombstones:
+                    self._delete_below_tombstones()
         self._batch.write(self.store)
 
     def finish_checkpoint(self) -> None:
@@ -494,6 +523,7 @@ class DiskEngine(LayeredStore, Engine):
         self._batch = self._immutable = None
         self.table.set_memtables(self._memtable, None)
         self.durable_index = batch.index
+        self.skipped_rows = 0
         self._tombstones += batch.tombstones
         self._must_reclaim |= RECLAIM_KEY in batch.metadata
 

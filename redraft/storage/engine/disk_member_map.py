@@ -134,6 +134,9 @@ class DiskMemberMap(MemberMap):
         names, values, rest = self._store.slice(*self._place, bounds, names_max, bytes_max, reverse=reverse)
         return names, values if with_values else [], rest
 
+    def horizon(self, low: bytes, deleted_max: int, /) -> bytes | None:
+        return None if self.has_ranks() else self._store.horizon(*self._place, low, deleted_max)
+
     def count(self, low: bytes = b"", high: bytes | None = None) -> int:
         if self.has_ranks():
             return self._whole.count(low, high)

@@ -23,6 +23,7 @@ from redraft.storage.engine.interface import (
     MemberMap,
     ReadView,
     Rows,
+    Skips,
     rank_range,
     scan_name,
     scan_position,
@@ -51,7 +52,9 @@ class HashEngine(Engine):
     def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         self.table.write_many(slot, KEYS, keys, records)
 
-    def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
+    def scan(
+        self, slot: int, start: int, limit: int, _skips: Skips | None = None, /
+    ) -> tuple[list[bytes], int]:
         assert limit > 0
         first = self.table.position_rank(slot, start)
         keys = self._keys(slot, first, first + limit)

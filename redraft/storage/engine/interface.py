@@ -25,6 +25,7 @@ import msgspec
 
 from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
+from redraft.base.limits import SCAN_DELETED_MAX
 
 T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
@@ -68,6 +69,15 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     keys: Sequence[bytes]
     records: Sequence[bytes]
     id: int = 0
+
+
+class Skips(msgspec.Struct, gc=False):
+    """The number of deleted keys that a scan may still pass over, in all its slots together.
+
+    Replicas differ in the deleted keys that they still hold, so a log entry must not limit its scans.
+    """
+
+    left: int = SCAN_DELETED_MAX
 
 
 class MemberMap(ABC):
@@ -178,6 +188,13 @@ class MemberMap(ABC):
     def copy_from(self, source: MemberMap) -> None:
         """Fill this new collection with the members of another collection in the same engine."""
         self.store_many(*source.columns())
+
+    def horizon(self, _low: bytes, _deleted_max: int, /) -> bytes | None:
+        """Return a name up to which a range read passes over few deleted names, or None for the whole map.
+
+        Replicas differ in this name, so a log entry must not use it.
+        """
+        return None
 
     def scan(self, low: bytes, names_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
         """Return names from `low` on with their values, and the name to continue from (None at the end).
@@ -302,12 +319,18 @@ class Engine(ABC):
         """Store keys that are known to be new, without looking them up or caching them."""
 
     @abstractmethod
-    def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
+    def scan(
+        self, slot: int, start: int, limit: int, skips: Skips | None = None, /
+    ) -> tuple[list[bytes], int]:
         """Return the keys of a slot from scan position `start` on, and the position to continue from.
 
-        Returns at least `limit` keys unless the slot ends first; keys with the same position come together.
-        The position to continue from is POSITION_END at the end of the slot.
+        Returns at least `limit` keys unless the slot ends or `skips` runs out first.  Keys with the same
+        position come together.  The position to continue from is POSITION_END at the end of the slot.
         """
+
+    def is_mostly_deleted(self, _slot: int, /) -> bool:
+        """Return whether finding even a few of a slot's keys takes long, because of the deleted ones."""
+        return False
 
     @abstractmethod
     def scan_records(self, slot: int, low: bytes, keys_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:

@@ -25,6 +25,8 @@ from redraft.storage.stores.disk_store import DiskStore, StoreView, Write
 
 SCAN_NAMES_MAX: Final = 2000
 """The maximum number of names that one `slice` reads, which takes about 2 ms."""
+SKIPPED_ROWS_FREE: Final = 100
+"""The deleted names that each range read may pass over without bringing the next checkpoint closer."""
 
 
 class LayeredStore:
@@ -61,6 +63,8 @@ class LayeredStore:
         """
         self._written_uncached: set[tuple[int, int]] = set()
         """The uncached collections that have writes in the memtable."""
+        self.skipped_rows = 0
+        """The number of deleted names that range reads have passed over since the last checkpoint."""
 
     def _new_table(self, twin: type = PythonTable) -> Table:
         return Table() if self.in_c else twin()
@@ -127,7 +131,20 @@ class LayeredStore:
         """
         stored = StoredLayer(self.reader, prefix or self.state.prefix(slot, number))
         ranges = [layer.iterate(*bounds, reverse=reverse) for layer in (*self._layers(slot, number), stored)]
-        return newest_of(ranges, reverse=reverse) if len(ranges) > 1 else ranges[0]
+        return self._counted(newest_of(ranges, reverse=reverse)) if len(ranges) > 1 else ranges[0]
+
+    def _counted(self, rows: Iterator[Write]) -> Iterator[Write]:
+        deleted = 0
+        for row in rows:
+            if row[1] is None:
+                deleted += 1
+                self.skipped_rows += deleted > SKIPPED_ROWS_FREE
+            yield row
+
+    def horizon(self, slot: int, number: int, low: bytes, deleted_max: int) -> bytes | None:
+        """Implement `MemberMap.horizon`, assuming that every name in a memtable may be a deleted one."""
+        layers = [each for each in self._layers(slot, number) if isinstance(each, MemtableLayer)]
+        return min(filter(None, [each.name_after(low, deleted_max) for each in layers]), default=None)
 
     def iterate(
         self, slot: int, number: int, low: bytes = b"", high: bytes | None = None, reverse: bool = False

@@ -59,6 +59,12 @@ class MemtableLayer:
             names, values = self._table.read(self._slot, self._number, first, end, UNLIMITED, reverse, True)
             yield from zip(map(scan_name, names) if self._number == KEYS else names, values, strict=True)
 
+    def name_after(self, low: bytes, count: int) -> bytes | None:
+        """Return the name of the member that is `count` writes after `low`, or None if there are fewer."""
+        at = self._rank(low) + count
+        names, _ = self._table.read(self._slot, self._number, at, at + 1, UNLIMITED, False, False)
+        return names[0] if names else None
+
     def _rank(self, bound: bytes | None) -> int:
         if bound is None or self._number != KEYS:
             return self._table.rank(self._slot, self._number, bound)

@@ -87,6 +87,7 @@ def test_loss_of_another_node_cures_nothing(site):
 def test_node_steps_aside_although_another_of_four_is_down():
     cluster = Cluster(size=4, groups=4)
     cluster.elect()
+    cluster.run(500)
     cluster.crash(4)
     cluster.run(2000)
     cluster.disks[1].stuck = True

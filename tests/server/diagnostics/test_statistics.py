@@ -10,8 +10,10 @@ import pytest
 
 from redraft.replica.state.group_transactions import YES
 from redraft.server.clients.connection import FAST_PATH
+from redraft.server.diagnostics.command_stats import ERROR_CODES_MAX
 from tests.support.server.harness import request
 from tests.support.server.locks import lock, step
+from tests.support.server.served_cluster import ServedCluster
 
 # Lines are pipelines.  The keys "b", "c" and "a" are in three groups.
 TRAFFIC = {
@@ -95,3 +97,14 @@ def test_an_error_counts_when_its_command_had_to_wait_for_a_lock(site):
     assert client.reply().startswith(b"-ERR")
     found = counters(client.ask("INFO", "all").decode())
     assert (found["cmdstat_incr"], found["cmdstat_incr failed"], found["errorstat_ERR"]) == (1, 1, 1)
+
+
+def test_error_codes_of_scripts_do_not_crowd_out_those_of_the_server():
+    with ServedCluster(size=1, groups=1) as served:
+        client = served.client()
+        for number in range(ERROR_CODES_MAX + 2):
+            client.call("EVAL", "return redis.error_reply(ARGV[1])", 0, f"JOB{number} is locked")
+        client.call("SET", "text", 1)
+        client.call("LPOP", "text")
+        client.call("EVAL", "return redis.call('LPOP', 'text')", 0)
+        assert client.info("errorstat_WRONGTYPE") == client.info("errorstat_ERR") == "count=2"

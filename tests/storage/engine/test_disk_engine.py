@@ -429,3 +429,14 @@ def test_expiry_queue_on_disk_agrees_with_the_one_in_memory(open_store: OpenStor
     due = [key for key in stored_keys(engine) if key[SLOT_BYTES:][:1] == b"e"]
     assert len(due) == pair.disk.expiring_count, "replaced deadlines take no space"
     engine.close()
+
+
+def test_garbage_does_not_pile_up_under_constant_checkpoints(open_store: OpenStore) -> None:
+    engine = DiskEngine(open_store())
+    for number in range(1, 9):
+        engine.members(1, number).put(b"n", b"v")
+        if number > 1:
+            engine.drop_members(1, number - 1)
+        write_checkpoint(engine)
+    assert engine.written_tombstones - engine.collected_tombstones == 1
+    engine.close()

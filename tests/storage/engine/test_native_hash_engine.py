@@ -327,6 +327,14 @@ def test_garbage_does_not_pile_up_between_ticks():
     assert not ctx.keyspace.engine.table.free_garbage(1000)
 
 
+def test_garbage_does_not_pile_up_behind_large_members():
+    engine = HashEngine()
+    for number in range(1, 21):
+        engine.members(0, number).put(b"piece", bytes(64 << 10))
+        engine.drop_members(0, number)
+    assert not engine.table.free_garbage(1)
+
+
 def test_engine_takes_over_the_garbage_of_a_read_view():
     """So closing the view does not free a deleted collection at once."""
     engine, names = HashEngine(), [b"%d" % number for number in range(3 * LAZY_FREE_MAX)]

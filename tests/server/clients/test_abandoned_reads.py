@@ -1,0 +1,73 @@
+"""Costly reads stop when their client has gone, on whichever node they run."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+
+from redraft.base.limits import HALF_CLOSED_MS
+from redraft.node.requests.read_executor import ReadExecutor
+from redraft.node.runtime.scheduler import sleep
+from tests.support.server.served_cluster import ServedCluster
+
+READS = {
+    "union": ["SUNION", *["set"] * 100],
+    "keys": ["KEYS", "*"],
+    "query": ["FT.AGGREGATE", "i", "*", "LOAD", 1, "@n"],
+}
+
+
+@pytest.fixture(scope="module")
+def site():
+    """Each of `READS` takes hundreds of ticks.  Each group has a leader, followers and a node without it."""
+    with ServedCluster(size=4, groups=2) as site, pytest.MonkeyPatch.context() as patch:
+        client = site.client()
+        client.call("SADD", "set", *(f"m{number}" for number in range(200)))
+        client.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+        client.call("EVAL", "for n = 1, 600 do redis.call('HSET', '{set}' .. n, 'n', n) end", 0)
+        for node in site.fronts:
+            site.client(node).call("FT.SEARCH", "i", "*")
+        for name, value in {
+            "commands.collections.collection.LONG_READ_MEMBERS": 50,
+            "commands.collections.member_reader.SLICE_MEMBERS": 50,
+            "commands.generic.keyspace_commands.LONG_READ_MEMBERS": 50,
+            "commands.generic.key_listing.SLICE_MEMBERS": 1,
+            "commands.generic.key_listing.KEYS_PER_SLOT": 1,
+            "node.requests.read_executor.SLICES_PER_TURN": 1,
+            "search.cluster.pause.PAUSES_PER_SLICE": 4,
+        }.items():
+            patch.setattr(f"redraft.{name}", value)
+        patch.setattr(ReadExecutor, "wait_for_turn", lambda _self: sleep())
+        yield site
+
+
+def running(site):
+    return sum(
+        each.read_queue.slow for node in site.cluster.nodes.values() for each in node.gateways.values()
+    )
+
+
+@pytest.mark.parametrize("read", READS)
+def test_running_and_queued_reads_stop_when_their_clients_close(site, read):
+    clients = [site.client(node) for node in site.fronts]
+    for client in clients:
+        client.post(*READS[read])
+    site.run(HALF_CLOSED_MS + 100)
+    assert running(site) >= len(clients)
+    for client in clients:
+        client.sock.close()
+    site.run(200)
+    assert not running(site)
+    assert all(client.connection.closed for client in clients)
+
+
+def test_half_closed_client_gets_its_replies_however_long_they_take(site):
+    client = site.client()
+    for words in (READS["keys"], ["SCARD", "set"]):
+        client.post(*words)
+    client.sock.shutdown(socket.SHUT_WR)
+    site.cluster.run(HALF_CLOSED_MS)
+    assert len(client.next()) == 601
+    assert client.next() == 200
+    assert client.connection._is_probed
