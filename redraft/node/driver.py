@@ -1,8 +1,7 @@
 """Connects a node's logic to the real event loop, its timer, the log writer and the worker thread.
 
-The driver also hides replica state from Python's garbage collector with `gc.freeze`.  These objects are
-long-lived, yet every full collection would visit them.  With 1,000,000 expiring keys, freezing cuts the pause
-from 40-75 ms to 3-13 ms.
+The driver also hides the objects that exist at startup from Python's garbage collector with `gc.freeze`,
+which shortens full collections.  Whatever is replaced later must therefore have no reference cycles.
 """
 
 from __future__ import annotations
@@ -56,8 +55,7 @@ class Driver:
     """Calls a node's `tick` and `flush` from the event loop, and adapts the tick rate to the load."""
 
     __slots__ = (
-        "_dozes", "_failed", "_installed", "_node", "_reactor", "_ticks", "_timers", "clients_are_quiet",
-        "sleep_ms",
+        "_dozes", "_failed", "_node", "_reactor", "_ticks", "_timers", "clients_are_quiet", "sleep_ms",
     )  # fmt: skip
 
     def __init__(
@@ -71,7 +69,6 @@ class Driver:
         """Attach a node to the event loop.  `failed` receives any fatal error before files are closed."""
         self._failed = failed
         self._node = node
-        self._installed = node.hosted.installed_count
         self._reactor = reactor
         self._timers = node.work.timers
         self._dozes = False
@@ -137,10 +134,6 @@ class Driver:
         self._node.context.pacer.tick_delays.add(int(self._reactor.tick_delay_s * 1e6))
         for tick in self._ticks:
             tick()
-        installed = self._node.hosted.installed_count
-        if installed != self._installed:
-            self._installed = installed
-            gc.freeze()  # The objects of a newly installed snapshot are long-lived too.
         self._plan_tick()
 
     def _stays_quiet(self) -> bool:

@@ -213,6 +213,10 @@ class Applier:
         self.keyspace.hits, self.keyspace.misses = old.keyspace.hits, old.keyspace.misses
         self.keyspace.transactions.releases = old.keyspace.transactions.releases
 
+    def close(self) -> None:
+        """Detach the observers that refer back to a discarded state, so that its last user frees it."""
+        self.keyspace.changes = self.keyspace.tracker = None
+
     def _apply_rare(self, entry: Entry, results: list[BatchResult]) -> None:
         if entry.kind == _BATCHES:
             self._apply_filtered(self.guard.incident(entry.index).skipped, entry.data, results)

@@ -43,6 +43,7 @@ class KeyWatch:
 
     def close(self) -> None:
         self._recorder.unwatch(self, self._prefixes)
+        self._on_stale = lambda: None  # The callback refers to the owner of this watch.
 
     def matching(self, keys: Iterable[bytes]) -> dict[bytes, None]:
         """Filter stored key names, returning those in database 0 that match a watched prefix."""

@@ -187,6 +187,7 @@ class HostedReplicas:
         replica.raft.restore(index, term, configuration)
         self.before_release(replica)
         self.before_log_loss(replica)
+        replica.applier.close()
         replica.applier, replica.opened_log = applier, range(index + 1, index + 1)
         self.watch(replica)
         self.installed_count += 1
@@ -200,7 +201,8 @@ class HostedReplicas:
     def reload(self, replica: Replica) -> None:
         """Discard a replica's state and load it again from disk.  Raises as `ReplicaLoader.reload` does."""
         self.before_release(replica)
-        replica.applier = self._loader.reload(replica)
+        old, replica.applier = replica.applier, self._loader.reload(replica)
+        old.close()
         self.watch(replica)
         self._gateways[replica.group.group_id].state_replaced()
         self._work.stepped(replica)
@@ -259,4 +261,5 @@ class HostedReplicas:
         self._awake.remove(replica)
         self._work.discard_replica(replica, gateway)
         gateway.replica_removed()
+        replica.applier.close()
         self._leaders.removed(group)

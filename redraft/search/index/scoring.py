@@ -119,15 +119,17 @@ def scores(
             result[rows.searchsorted(numbers)] += weight * SCORERS[scorer](counts)
             pause()
 
-    def add(clause: Clause, within: BitMap, weight: float) -> None:
+    # A recursive closure would be a reference cycle, which keeps the query's documents and replica in memory.
+    pending: list[tuple[Clause, BitMap, float]] = [(query.filter, BitMap(array("I", rows.tobytes())), 1)]
+    while pending:
+        clause, within, weight = pending.pop()
+        if isinstance(clause, And) and clause is not query.filter:
+            within = within & match(clause)  # The clause's siblings share the bitmap.
         weight = min(weight * clause.weight, 1e100)
         fields = clause.fields if isinstance(clause, Term) else None
         for term in _terms(clause, query.language):
             found = match(term) if isinstance(term, Tags) else texts.rows_of(term, fields, pause)
             add_term(term, found & within, weight)
-        for part in _parts(clause):
-            add(part, within & match(part) if isinstance(part, And) else within, weight)
+        pending += [(part, within, weight) for part in _parts(clause)][::-1]
         pause()
-
-    add(query.filter, BitMap(array("I", rows.tobytes())), 1)
     return result

@@ -118,7 +118,7 @@ class DiskEngine(LayeredStore, Engine):
         self.sizes = SlotNumbers(self.state.slot_sizes)
         """The number of keys in each slot."""
         self.slot_size = self.sizes.__getitem__
-        self.expiry_queue: DiskExpiryQueue = DiskExpiryQueue(self)
+        self.expiry_queue: DiskExpiryQueue = DiskExpiryQueue(weakref.proxy(self))
         self.shrinkage = Shrinkage()
         self._batch: CheckpointBatch | None = None
         """The checkpoint in progress, or None."""
@@ -625,6 +625,7 @@ class DiskEngine(LayeredStore, Engine):
     def close(self) -> None:
         self.close_read_view()
         self._release_copies()
+        self.member_cache.clear()  # Its entries refer back to it.
         self.store.close()
 
     # ---- loading ----
