@@ -5,6 +5,7 @@
 #include "batch.h"
 #include "overlay.h"
 #include "record_heads.h"
+#include "relocate.h"
 #include "survey.h"
 
 typedef struct {
@@ -437,6 +438,16 @@ METHOD(free_garbage, 1) {
     return as_number(args[0], &limit) ? PyBool_FromLong(free_garbage(&t->garbage, limit)) : NULL;
 }
 
+METHOD(relocate, 6) {
+    walk_position at;
+    uint64_t part, parts, work;
+    if (!as_number(args[0], &at.slot) || !as_number(args[1], &at.tree) || !as_number(args[2], &at.rank)) return NULL;
+    if (!as_number(args[3], &part) || !as_number(args[4], &parts) || !as_number(args[5], &work)) return NULL;
+    if (t->cache || part >= parts) return PyErr_Format(PyExc_ValueError, "a cache, or no such part");
+    if (!table_relocate(t, &at, part, parts, work)) Py_RETURN_NONE;
+    return Py_BuildValue("KKK", (unsigned long long)at.slot, (unsigned long long)at.tree, (unsigned long long)at.rank);
+}
+
 METHOD(execute, 8) {
     slice data, limits;
     Py_ssize_t stop;
@@ -485,7 +496,7 @@ static PyMethodDef methods[] = {
     ROW(limit_keys), ROW(survey), ROW(uncached), ROW(keys_in_store), ROW(fill), ROW(trim),
     ROW(use_heads), ROW(fill_heads), ROW(forget_heads), ROW(stored_keys),
     ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
-    ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
+    ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(relocate), ROW(execute), ROW(expire_due),
     {0},
 };
 

@@ -113,8 +113,6 @@ const node *tree_leaf(const node *n, size_t rank, int *index) {
 
 /* ---- changing nodes ---- */
 
-static size_t node_bytes(int capacity) { return sizeof(node) + (size_t)capacity * sizeof(entry); }
-
 static node *new_node(bool is_leaf, int capacity, const entry *entries, int count) {
     node *n = allocate_block(node_bytes(capacity));
     *n = (node){.references = 1, .count = (uint8_t)count, .capacity = (uint8_t)capacity, .is_leaf = is_leaf};

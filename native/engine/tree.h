@@ -42,6 +42,7 @@ typedef struct {
     node *first;
 } garbage;
 
+static inline size_t node_bytes(int capacity) { return sizeof(node) + (size_t)capacity * sizeof(entry); }
 static inline size_t tree_size(const node *tree) { return tree ? tree->size : 0; }
 
 static inline node *tree_retain(node *tree) {

@@ -174,6 +174,14 @@ class Table:
     def free_garbage(self, limit: int, /) -> bool:
         """Free about `limit` deleted keys and members; return whether there are more."""
 
+    def relocate(
+        self, slot: int, tree: int, rank: int, part: int, parts: int, work: int, /
+    ) -> tuple[int, int, int] | None:
+        """Move some blocks to the current allocator (`native/engine/relocate.h`).
+
+        Start at (0, 0, 0).  Returns the (slot, tree, rank) to continue from, or None at the end.
+        """
+
     def execute(
         self,
         context: object,

@@ -33,6 +33,8 @@ from redraft.storage.engine.python_table import PythonTable
 
 LAZY_FREE_MAX: Final = 5000
 """The number of keys or members that one `lazy_free` call frees, which takes about 1 ms."""
+RELOCATE_WORK: Final = 100_000
+"""The work in one step of `relocate`: at most 8,000 items or 3 MB, which take a few milliseconds."""
 READ_AHEAD: Final = 1000
 """The number of keys that `items` copies at a time, since its caller may stop early."""
 CHUNK_BYTES_MAX: Final = 4 << 20
@@ -113,6 +115,17 @@ class HashEngine(Engine):
 
     def lazy_free(self) -> bool:
         return self.table.free_garbage(LAZY_FREE_MAX)
+
+    def relocate(self, part: int, parts: int) -> Iterator[None]:
+        """Move one of `parts` shares of the data to the current allocator, yielding after each step.
+
+        Shared blocks can't move, so the steps do nothing while a read view is open.
+        """
+        position: tuple[int, int, int] | None = (0, 0, 0)
+        while position is not None:
+            if self._read_view is None and not self.lazy_free():
+                position = self.table.relocate(*position, part, parts, RELOCATE_WORK)
+            yield
 
     def open_read_view(self) -> ReadView:
         assert self._read_view is None, "one read view at a time"

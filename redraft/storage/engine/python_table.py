@@ -168,6 +168,9 @@ class PythonTable:
     def free_garbage(self, _limit: int) -> bool:
         return False
 
+    def relocate(self, *_position_and_limits: int) -> None:
+        """End the walk at once.  Moving blocks in memory has no effect on a table's contents."""
+
 
 class PythonCache(PythonTable):
     """The simplest valid cache for a disk engine (`native/engine/cache.h`), which is always empty."""
