@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from redraft.base.resp import encode_request
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
-from redraft.search.cluster import pause, query_memory
+from redraft.search.cluster import group_query, pause, query_memory
 from redraft.server.frontend import FrontEnd
 
 SEARCH, AGGREGATE = b"FT.SEARCH i * LIMIT 0 30", b"FT.AGGREGATE i * LOAD *"
@@ -36,6 +38,11 @@ def filled(client, monkeypatch):
 def test_results_are_limited_by_request_memory(filled, monkeypatch, line, memory):
     monkeypatch.setattr(NodeApi, "request_memory", memory)
     assert str(filled.call(*line.split())).startswith("OOM The results exceed")
+
+
+def test_failed_allocation_ends_only_the_query(filled, monkeypatch):
+    monkeypatch.setattr(group_query, "pack", Mock(side_effect=MemoryError))
+    assert str(filled.call(*SEARCH.split())).startswith("OOM The node has no memory left")
 
 
 def test_cursors_are_limited_by_request_memory(shared_site, filled):

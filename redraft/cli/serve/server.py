@@ -36,6 +36,7 @@ from redraft.cli.serve.rejoining import RetiredError
 from redraft.cli.serve.supervision import FAILED, REMOVED, RETIRED, SIGNALLED, Supervision
 from redraft.cli.serve.supervisor import supervise
 from redraft.cli.serve.wiring import serve
+from redraft.node.allocator import limit_arenas
 from redraft.node.startup.data_directory import address_of, other_owner
 from redraft.node.startup.machine_directory import check_alone
 from redraft.node.transport.security import Security
@@ -93,6 +94,7 @@ def server(
         return _run_supervised(Supervision(process))
     config, flags, serving = _configure(flags, file or config_file, port)
     load = partial(load_config, flags, file=file or config_file, environ=os.environ)
+    limit_arenas(on_disk=config.engine != "hash")
     start_logging(config)
     for note in config.notes:
         log.warning("%s", note)
@@ -160,6 +162,7 @@ def _run_supervised(supervision: Supervision) -> int:
     load = partial(supervision.load, os.environ)
     try:
         config = load()
+        limit_arenas(on_disk=config.engine != "hash")
         start_logging(config)
     except ConfigError as error:
         supervision.say(FAILED, str(error))

@@ -27,7 +27,7 @@ _HELP: Final = help_text(b"MEMORY", (
     b"MALLOC-STATS",
     b"    Nothing: the allocator tells none.",
     b"PURGE",
-    b"    Nothing: memory that is free is given back by itself.",
+    b"    Return unused memory to the operating system.",
     b"USAGE <key> [SAMPLES <count>]",
     b"    The bytes that a key takes, an estimate.",
 ))  # fmt: skip
@@ -38,7 +38,7 @@ def memory(ctx: Context, args: list[bytes]) -> bytes:
     subcommand = args[1].lower()
     if subcommand == b"usage":
         return _usage(ctx, args)
-    if subcommand == b"purge":
+    if subcommand == b"purge":  # The front end purges.  Scripts and earlier releases still send it here.
         return OK
     return {b"help": _HELP, b"doctor": _NO_DIAGNOSIS, b"malloc-stats": _NO_ALLOCATOR}[subcommand]
 

@@ -70,7 +70,7 @@ _MEMORY = (
     _server("memory|stats", 2, since="4.0.0", summary="Returns a breakdown of this node's memory usage",
             tips=_MEMORY_EVERYWHERE, semantics=semantics.RELEASE_0_2),
     _server("memory|purge", 2, since="4.0.0",
-            summary="Has no effect, because free memory is released automatically", tips=_EVERYWHERE,
+            summary="Returns this node's unused memory to the operating system", tips=_EVERYWHERE,
             handler=memory_usage.memory),
     _server(
         "memory|usage", -3, "readonly", (2, 2, 1), "RO",

@@ -21,6 +21,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.requests.request_router import RequestRouter
 from redraft.node.runtime.context import NodeContext
+from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.engine.interface import Cached
 
@@ -84,6 +85,7 @@ class MemoryBudget:
         checkpoints: Checkpoints,
     ) -> None:
         self._context = context
+        self._replicas = replicas
         self._fixed_bytes = context.awake.total(_fixed_bytes)
         self._lacking = context.awake.total(_lacking_followers)
         self._links = links
@@ -116,7 +118,14 @@ class MemoryBudget:
     ) -> None:
         """Start using the real system's memory limits, and managing the given heap and caches."""
         self._read_system, self._log_cache, self._block_cache = read_system, log_cache, block_cache
-        self._feedback = HeapFeedback(heap)
+        keys_bytes = self._context.awake.total(statistics.used_bytes)
+        self._feedback = HeapFeedback(
+            heap,
+            self._context.scheduler,
+            self._replicas,
+            used_bytes=lambda: keys_bytes() + sum(self.parts().values()),
+            resident_bytes_max=lambda: self.system.container,
+        )
         self.system = read_system()
         self.review()
 
@@ -159,11 +168,30 @@ class MemoryBudget:
     def read_system(self) -> None:
         """Reread the system's memory limits, because a container can be resized."""
         self.system = self._read_system()
+        self.check_heap(even_if_idle=True)
 
-    def check_heap(self) -> None:
-        """Reduce the usable budget by the memory that heap fragmentation wastes."""
+    def has_room(self, size: int) -> bool:
+        """Return whether `size` more bytes fit under the limits that the kernel sets for this process."""
+        return self._feedback is None or self._feedback.has_room(size)
+
+    def purge(self) -> None:
+        """Start returning all unused memory to the kernel, for MEMORY PURGE."""
+        if self._feedback is not None:
+            self._feedback.purge.start(1.0 if self._context.config.engine == "hash" else None)
+
+    @property
+    def is_purging(self) -> bool:
+        return self._feedback is not None and self._feedback.purge.is_running
+
+    def check_heap(self, *, even_if_idle: bool = False) -> None:
+        """Purge a fragmented heap, or with a disk engine, reduce the usable budget by what it wastes."""
         config, feedback = self._context.config, self._feedback
-        if feedback is not None and config.engine != "hash" and not config.engine_memory_bytes:
+        if feedback is None:
+            return
+        if config.engine == "hash":
+            if even_if_idle or self._context.awake.replicas:
+                feedback.purge_if_due()
+        elif not config.engine_memory_bytes:
             withholds_more = feedback.check(self._context.now_ms(), self.bytes)
             self._withheld_bytes = feedback.withheld_bytes
             if withholds_more:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from msgspec import Struct, msgpack
+from msgspec import Struct
 
+from redraft.base.packing import pack
 from redraft.base.resp import CommandError
 from redraft.node.runtime.scheduler import Scheduler
 from redraft.search.model.limits import (
@@ -69,7 +70,7 @@ class Cursors:
             return b""
         cursor = self._close(cursor_id)
         cursor.count = count or cursor.count
-        return msgpack.encode(Page(0, []) if count is None else self._next_page(cursor_id, cursor))
+        return pack(Page(0, []) if count is None else self._next_page(cursor_id, cursor))
 
     def _next_page(self, cursor_id: int, cursor: Cursor) -> Page:
         page, size_bytes = Page(cursor.total, [], 0), 0

@@ -13,6 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from redraft.base.long_reply import LongReply, Reply, pieces_of
+from redraft.base.packing import pack
 from redraft.commands import reply
 from redraft.search.aggregate.cursors import Cursor, Cursors, Page
 from redraft.search.aggregate.plan import KEY, SCORE, Plan
@@ -40,7 +41,7 @@ def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors
         rows = step.run(rows, budget)
         total = total if isinstance(step, Apply | Arrange) else len(rows)
     budget.used_bytes = 0  # Start counting again, because each row is freed as it is encoded.
-    packed = [budget.charge(msgpack.encode(row)) for row in budget.drain(rows)]
+    packed = [budget.charge(pack(row)) for row in budget.drain(rows)]
     if plan.cursor is None:
         return Page(total, packed)
     size_bytes = sum(map(len, packed)) + len(packed) * VALUE_OVERHEAD_BYTES

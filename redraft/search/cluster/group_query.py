@@ -18,6 +18,7 @@ from msgspec import Raw, msgpack
 
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.errors import CorruptionError
+from redraft.base.packing import pack
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import INTERNAL_ERROR, SLOT_LOCKED, SLOT_MIGRATING
 from redraft.commands.reply import REFUSED
@@ -54,7 +55,7 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
         until_ms = indexes.node.now_ms() + request.timeout_ms
         method = GroupQuery.select if request.selection else GroupQuery.figures
         return indexes.query_memory.run(
-            lambda need: msgpack.encode(method(GroupQuery(indexes, read, request, until_ms, need))), until_ms
+            lambda need: pack(method(GroupQuery(indexes, read, request, until_ms, need))), until_ms
         )
     except CommandError as refused:
         return REFUSED if refused.reply == error(SLOT_MIGRATING) else refused.reply
@@ -115,6 +116,8 @@ class GroupQuery:
                 continue
             found = self._run_selection()
             if (hits := self._load_hits(found.hits, changes)) is not None:
+                self._loaded.clear()  # This makes room for the encoded reply.
+                self._indexes.query_memory.require(self._hits_bytes + self._loaded_bytes)
                 return GroupReply(
                     self._applier.applied_index,
                     found,
@@ -203,7 +206,7 @@ class GroupQuery:
                 is_late = is_late or self._has_changed(missing, changes)
                 for hit in batch:
                     hit.values = self._loaded[hit.key]
-            encoded.append(Raw(msgpack.encode(batch)))
+            encoded.append(Raw(pack(batch)))
             self._pause()
         return None if is_late else encoded[::-1]
 

@@ -3,6 +3,8 @@
 Large queries form a queue, and the oldest may always grow to the limit.  Any other query that runs out of
 room frees its results and restarts once it is the oldest.  No query therefore holds memory while it waits, or
 runs more than twice.
+
+`request_memory` is only an estimate, so a query also fails once the kernel's limits leave no room for it.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ COPIES: Final = 3
 SMALL_BYTES: Final = 128 << 10
 """The result size up to which a query is exempt from memory accounting and never waits."""
 CROWDED: Final = b"TRYAGAIN Too many large queries are running"
+_NO_ROOM: Final = b"OOM The node has no memory left for the results: use LIMIT, or load fewer fields"
 _TOO_LARGE: Final = b"OOM The results exceed %d bytes (see request_memory): use LIMIT, or load fewer fields"
 
 _Result = TypeVar("_Result")
@@ -42,6 +45,11 @@ class QueryMemory:
         """
         return min(self._bytes_max, self._node.request_memory // COPIES)
 
+    def require(self, size: int) -> None:
+        """Raise CommandError unless the process can allocate `size` more bytes."""
+        if size > SMALL_BYTES and not self._node.memory.has_room(size):
+            raise CommandError(_NO_ROOM)
+
     def run(self, query: Callable[[Callable[[int], None]], _Result], until_ms: float) -> _Result:
         """Run `query` within the memory limit.
 
@@ -56,10 +64,11 @@ class QueryMemory:
             if size > self.bytes_max:
                 raise CommandError(_TOO_LARGE % self.bytes_max)
             is_first = next(iter(line), None) is task
-            line[task] = size
+            grown, line[task] = size - line.get(task, 0), size
             is_crowded = len(line) > 1 and 2 * sum(line.values()) > self.bytes_max
             if not is_first and (is_crowded or node.clients.over_memory):
                 raise CommandError(CROWDED)
+            self.require(grown)
 
         try:
             try:
@@ -73,5 +82,7 @@ class QueryMemory:
             ):
                 raise CommandError(CROWDED)
             return query(need)
+        except MemoryError:
+            raise CommandError(_NO_ROOM) from None
         finally:
             line.pop(task, None)

@@ -52,7 +52,7 @@ from redraft.server.diagnostics.command_stats import KEY_RANGES
 from redraft.server.execution import command_checks, long_commands, queued_commands, script_calls
 from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.queued_commands import Way
-from redraft.server.node_commands import HANDLERS, is_memory_stats
+from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
 from redraft.server.sessions import subscriptions
@@ -379,7 +379,7 @@ class Planner:
         if number < 0:
             return error(missing_command(split_request(command.sent)))
         row = COMMANDS[number]
-        if command.kind != KIND_SLOW and not (row.subcommands and is_memory_stats(number, command.sent)):
+        if command.kind != KIND_SLOW and not (row.subcommands and is_about_node_memory(number, command.sent)):
             return self._route(command)
         if not row.accepts(command.argc):
             return error(wrong_arity(row.name))

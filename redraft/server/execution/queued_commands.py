@@ -49,7 +49,7 @@ from redraft.server.execution.long_commands import (
     TRANSACTION_COPIES,
     has_room_for_transaction,
 )
-from redraft.server.node_commands import HANDLERS, is_memory_stats
+from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import login_name, parse_hello
 from redraft.server.node_commands.scripting import QueuedScripts
@@ -183,7 +183,7 @@ def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
     row, port = COMMANDS[command.number], connection.port
     if command.number in script_calls.CALLS:  # A script's keys aren't all known until it runs.
         return script_calls.redirect(connection, command.request) or SEVERAL
-    if row.kind is CommandKind.LOCAL or is_memory_stats(command.number, command.request):
+    if row.kind is CommandKind.LOCAL or is_about_node_memory(command.number, command.request):
         return 0
     write = row.kind is CommandKind.WRITE
     if not row.all_groups:

@@ -69,7 +69,7 @@ HANDLERS: dict[bytes, Handler] = {
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"debug": debug.debug,
     b"info": sections.info,
-    b"memory": memory.memory_stats,  # Groups execute the other MEMORY subcommands.
+    b"memory": memory.memory,  # Groups execute the other MEMORY subcommands.
     b"migrate": migrate.migrate,
     b"monitor": diagnostics.monitor,
     b"role": sections.role,
@@ -80,7 +80,8 @@ HANDLERS: dict[bytes, Handler] = {
 def machine_command(row_name: bytes) -> MachineCommand | None:
     """Return the handler of a command or subcommand if all processes of a machine execute it."""
     name, _, subcommand = row_name.partition(b"|")
-    handler = SUBCOMMANDS[name].get(subcommand) if name in SUBCOMMANDS else HANDLERS.get(name)
+    handlers = memory.SUBCOMMANDS if name == b"memory" else SUBCOMMANDS.get(name)
+    handler = handlers.get(subcommand) if handlers else HANDLERS.get(name)
     return handler if isinstance(handler, MachineCommand) else None
 
 
@@ -95,8 +96,9 @@ def execute_for_peer(front: Services, words: list[bytes]) -> Result:
         return None
 
 
-def is_memory_stats(number: int, request: bytes) -> bool:
-    """Return whether a request is MEMORY STATS, the only MEMORY subcommand that the node answers itself."""
-    return number == COMMAND_IDS[b"memory"] and [word.lower() for word in split_request(request)[1:]] == [
-        b"stats"
-    ]
+def is_about_node_memory(number: int, request: bytes) -> bool:
+    """Return whether a request is one of the MEMORY subcommands that the node answers itself."""
+    if number != COMMAND_IDS[b"memory"]:
+        return False
+    words = split_request(request)
+    return len(words) == 2 and words[1].lower() in memory.SUBCOMMANDS

@@ -14,6 +14,7 @@ from redraft.base.system_memory import SystemMemory
 from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.node.memory import engine_caches, memory_budget
 from redraft.node.memory.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.simulation.campaign import Failure, run_seeds
@@ -27,6 +28,7 @@ from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.fake_heap import FakeHeap
 
 BUDGET = 16 * MIB
 VALUE = b"v" * (64 * KIB)
@@ -221,23 +223,11 @@ def test_followers_that_lack_entries_share_one_window() -> None:
     )
 
 
-class FakeHeap:
-    """Has `free` bytes that it can return."""
-
-    def __init__(self) -> None:
-        self.size = self.free = 0
-
-    def resident_bytes(self) -> int:
-        return self.size + self.free
-
-    def trim(self) -> None:
-        self.free = 0
-
-
 def test_growth_of_the_heap_beyond_the_budget_is_withheld() -> None:
     """Not free pages, and not again while the heap stays as it is; room gives it back."""
     heap, times = FakeHeap(), count(0, CHECK_MS)
-    feedback, limit = HeapFeedback(heap), BUDGET + INTERPRETER_BYTES
+    feedback = HeapFeedback(heap, Scheduler(float), {}, used_bytes=int, resident_bytes_max=int)
+    limit = BUDGET + INTERPRETER_BYTES
     heap.size, heap.free = limit, 8 * MIB
     assert not feedback.check(next(times), BUDGET)
     heap.size += 2 * MIB

@@ -1,4 +1,4 @@
-"""The `memory` section of INFO, and MEMORY STATS.
+"""The `memory` section of INFO, MEMORY STATS and MEMORY PURGE.
 
 `used_memory` is the estimate that `maxmemory` limits.
 """
@@ -10,13 +10,16 @@ import resource
 from typing import Final
 
 from redraft.commands.reply import double
+from redraft.node.runtime.scheduler import wait_until
 from redraft.replica import statistics
 from redraft.replica.stored_scripts import EVALUATED, LIBRARIES, LOADED
-from redraft.server.protocol.resp_encoder import Encoded, Value
-from redraft.server.sessions.handler import Requester
+from redraft.server.protocol.resp_encoder import OK, Encoded, Value
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, Requester, begin_wait
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP
 
+PURGE_WAIT_MS: Final = 2000.0
+"""How long MEMORY PURGE waits before it replies.  A longer purge continues in the background."""
 _PAGE_BYTES: Final = resource.getpagesize()
 _STATS: Final = {
     "peak.allocated": "used_memory_peak",
@@ -84,6 +87,7 @@ def memory_fields(connection: Requester) -> dict[str, object]:
         "mem_fragmentation_bytes": resident - used,
         "mem_clients_normal": front.memory.held_bytes,
         "mem_allocator": "libc",
+        "active_defrag_running": int(front.node.memory.is_purging),
     }
 
 
@@ -110,3 +114,22 @@ def memory_stats(connection: Session, _args: list[bytes]) -> Value:
         each.key_count for group in node.groups if (each := node.replicas.get(group.group_id)) is not None
     )
     return stats | {"keys.count": keys, "keys.bytes-per-key": node.used_bytes() // keys if keys else 0}
+
+
+def _await_purge(connection: Session, _args: list[bytes], _parts: list[None]) -> Value:
+    budget = connection.front.node.memory
+    if connection.may_wait and budget.is_purging:
+        begin_wait(connection)
+        wait_until(lambda: not budget.is_purging, PURGE_WAIT_MS)
+    return OK
+
+
+SUBCOMMANDS: Final[dict[bytes, Handler]] = {
+    b"purge": MachineCommand(lambda front, _args: front.node.memory.purge(), _await_purge),
+    b"stats": memory_stats,
+}
+
+
+def memory(connection: Session, args: list[bytes]) -> Value | Reply:
+    """MEMORY PURGE|STATS."""
+    return SUBCOMMANDS[args[1].lower()](connection, args)
