@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -60,3 +61,13 @@ def take_lock(path: Path, mode: int) -> int:
         os.close(lock)
         raise
     return lock
+
+
+def file_versions(paths: Iterable[Path | None]) -> dict[Path, tuple[int, int, int]]:
+    """Return a value that changes when one of the files is written or replaced, even behind a symlink."""
+    versions = {}
+    for path in filter(None, paths):
+        with suppress(OSError):
+            found = path.stat()
+            versions[path] = found.st_ino, found.st_size, found.st_ctime_ns
+    return versions

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import signal
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +18,7 @@ from redraft.base.address import ALL_ADDRESSES, Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
+from redraft.base.files import file_versions
 from redraft.cli.client.credentials import local_credentials
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.status_report import read_report
@@ -28,16 +28,6 @@ from redraft.node.startup.data_directory import is_formed, saved_topology
 from redraft.tools.status import NodeRow
 
 TIMEOUT_S: Final = 10.0
-RELOADED_FILES: Final = (
-    "tls_cert_file",
-    "tls_key_file",
-    "tls_client_cert_file",
-    "tls_client_key_file",
-    "tls_ca_cert_file",
-    "cluster_secret_file",
-    "cluster_other_secret_file",
-)
-"""The settings whose files a server reads again at SIGHUP."""
 
 log = logging.getLogger("redraft.pod")
 
@@ -49,7 +39,8 @@ class Server:
         self._config = config
         self._socket_path = config.unixsocket or socket_path
         self._process = ChildProcess()
-        self._file_versions = self._read_file_versions()
+        self._secret_files = config.cluster_secret_file, config.cluster_other_secret_file
+        self._file_versions = file_versions(self._secret_files)
 
     def is_member(self) -> bool:
         """Return whether the data directory records that the node belongs to a cluster."""
@@ -93,22 +84,14 @@ class Server:
         self._process.signal(signal.SIGHUP)
 
     def reload_changed_files(self) -> None:
-        """Reload the server if a certificate or secret file has changed.
+        """Reload the server if a cluster secret has changed.  It watches its certificates itself.
 
         The kubelet updates a mounted Secret without sending a signal.
         """
-        before, self._file_versions = self._file_versions, self._read_file_versions()
+        before, self._file_versions = self._file_versions, file_versions(self._secret_files)
         if before != self._file_versions:
-            log.info("a certificate or a cluster secret has changed: reloading")
+            log.info("a cluster secret has changed: reloading")
             self.reload()
-
-    def _read_file_versions(self) -> dict[Path, tuple[int, int]]:
-        versions = {}
-        for path in filter(None, (getattr(self._config, name) for name in RELOADED_FILES)):
-            with suppress(OSError):
-                found = path.stat()
-                versions[path] = found.st_ino, found.st_mtime_ns
-        return versions
 
     async def members(self) -> list[NodeRow]:
         """Return the members of the cluster; raises NoAnswerError."""

@@ -249,6 +249,7 @@ async def _run(
         await nursery.start(_stop_on_signal, stop, supervision)
         _log_start(config)
         await nursery.start(_reload_on_signal, security, load)
+        nursery.start_soon(security.follow_files)
         if watch is not None:
             nursery.start_soon(watch, stop)
         await serve(_with_possible_clients(config), stop, security, supervision, serving)

@@ -199,3 +199,34 @@ def test_reload_takes_over_only_what_was_edited(ca: Authority) -> None:
     security.update(config.changed(tls_cluster="yes"))
     security.reload(config.changed(cluster_secret=NEW))
     assert (security.config.tls_cluster, security.config.cluster_secret) == ("yes", NEW)
+
+
+async def test_renewed_certificate_is_loaded_once_its_key_matches(
+    ca: Authority,
+    tmp_path: Path,
+    nursery: trio.Nursery,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The files are symlinks that are swapped, as in Kubernetes, but one at a time."""
+    monkeypatch.setattr("redraft.node.transport.security.CHECK_S", 0)
+    monkeypatch.setattr("redraft.node.transport.security.SETTLE_S", 0)
+    old, new, certificate, key = ca.issue(), ca.issue(), tmp_path / "tls.crt", tmp_path / "tls.key"
+
+    def swap(path: Path, target: Path) -> None:
+        (tmp_path / "next").symlink_to(target)
+        (tmp_path / "next").replace(path)
+
+    swap(certificate, old)
+    swap(key, old)
+    security, used = Security(Config()), []
+    nursery.start_soon(security.follow_files)
+    await trio.lowlevel.checkpoint()
+    security.update(Config(**ca.settings(tls_cert_file=certificate, tls_key_file=key)))
+    security.watch(lambda: used.append(security.contexts))
+    swap(certificate, new)
+    await until(lambda: "keeping the current certificates" in caplog.text)
+    assert used == [security.contexts]
+    swap(key, new)
+    await until(lambda: len(used) == 2)
+    assert used[0] is not used[1] is security.contexts
