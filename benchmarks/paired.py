@@ -62,6 +62,7 @@ class Zones:
 
     name: str
     members: tuple[Zone, ...]
+    wire_pid: int = 0
 
     def of(self, node: int) -> Zone:
         return self.members[node % len(self.members)]
@@ -119,7 +120,9 @@ def open_zones(loopback: bool, rtt_ms: float, sync_ms: float, count: int = NODES
         ip(f"link set slow mtu {MTU} txqueuelen 10000")
         wire = subprocess.Popen([f"{built}/wire", str(round(rtt_ms / 2 * 1e6))], stdin=device)
         stack.callback(stack.enter_context(wire).kill)
-        yield Zones(f"{count} zones, round trip {rtt_ms:g} ms, sync +{sync_ms:g} ms", tuple(members))
+        yield Zones(
+            f"{count} zones, round trip {rtt_ms:g} ms, sync +{sync_ms:g} ms", tuple(members), wire.pid
+        )
 
 
 class Contender(SpeaksRedis):
@@ -306,6 +309,8 @@ class DefaultCluster(Contender):
         def is_settled() -> bool:
             status = self.status()
             if status.migrations or any(each.reconfiguring for each in status.groups):
+                return False
+            if any(each.sick or not each.alive for each in status.nodes):
                 return False
             if spread:
                 return all(each.leader == each.voters[0] for each in status.groups)

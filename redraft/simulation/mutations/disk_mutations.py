@@ -24,8 +24,6 @@ from redraft.storage.snapshot import file_writer, store
 from redraft.storage.snapshot.file_writer import FileWriter
 from redraft.storage.snapshot.format import Footer, ModifiedIndexes, SessionState
 from redraft.storage.wal.recovery import Recovery
-from redraft.topology.changes import Change
-from redraft.topology.records import GROUP_ID, Topology
 
 # ---- the log ----
 
@@ -241,10 +239,8 @@ def unreadable_snapshot_taken_for_damaged() -> Iterator[None]:
 
 @mutation("a node that can't save the topology goes on, and tries again")
 def unsaved_topology_ends_node() -> Iterator[None]:
-    def save(follower: TopologyFollower, change: Change, topology: Topology) -> bool:
-        follower._lifecycle.remove_replicas(change.groups.gone(follower.current.groups, GROUP_ID))
-        follower.cache.update(follower.current, change, topology)
-        return True
+    def give_up(_follower: TopologyFollower, error: Exception) -> None:
+        raise error
 
-    with replaced(TopologyFollower, _save=save):
+    with replaced(TopologyFollower, _retry_later=give_up):
         yield

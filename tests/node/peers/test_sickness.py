@@ -91,7 +91,7 @@ def test_node_steps_aside_although_another_of_four_is_down():
     cluster.crash(4)
     cluster.run(2000)
     cluster.disks[1].stuck = True
-    cluster.change(2, ChangeSettings((("maxmemory", "1gb"),)))
+    cluster.call(2, [b"SET", b"b", b"1"], write=True)
     assert cluster.leader(1) == 1
     assert cluster.run(4000, until=lambda: cluster.leader(1) in (2, 3))
 

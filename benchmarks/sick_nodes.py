@@ -1,0 +1,150 @@
+"""`python -m benchmarks.sick_nodes`: what the clients of healthy nodes see while one node half works.
+
+Three nodes in three zones use `rocksdb`, with more data than they can cache.  A client at each healthy node
+sends writes, reads and scripts.  The run fails if one gets an error or waits for five seconds.  Needs root.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+import click
+import redis
+
+from benchmarks.load import Route
+from benchmarks.paired import LOOPBACK, DefaultCluster, Zones, open_zones, zone_options
+from benchmarks.systems import NODES
+from tests.support.cluster.harness import connect
+
+FLAGS: Final = ("--engine", "rocksdb", "--memory-budget", "32mb", "--groups", "1", "--controller", "no")
+KEYS, VALUE_BYTES = 6000, 10_000
+WAIT_S_MAX: Final = 5.0
+PAUSE_S: Final = 0.02
+RUNNING_S, STOPPED_S = 0.005, 0.195
+"""A starved process gets 2.5% of a core, in the way that a CPU quota hands it out."""
+
+
+class Patient:
+    """The node in one zone.  Each method makes it sick for `seconds`."""
+
+    def __init__(self, cluster: DefaultCluster, zone: int, switches: Path, seconds: float) -> None:
+        self._cluster, self._zone, self._switches, self._seconds = cluster, zone, switches, seconds
+
+    def hang(self, kind: str) -> None:
+        switch = self._switches / str(self._zone) / kind
+        switch.touch()
+        time.sleep(self._seconds)
+        switch.unlink()
+
+    def starve(self) -> None:
+        end_s = time.monotonic() + self._seconds
+        while time.monotonic() < end_s:
+            for number, duration_s in ((signal.SIGSTOP, STOPPED_S), (signal.SIGCONT, RUNNING_S)):
+                os.kill(self._cluster.processes[self._zone].pid, number)
+                time.sleep(duration_s)
+
+    def lose_packets(self) -> None:
+        os.kill(self._cluster.zones.wire_pid, signal.SIGRTMIN + self._zone)
+        time.sleep(self._seconds)
+        os.kill(self._cluster.zones.wire_pid, signal.SIGRTMIN + self._zone)
+
+
+SICKNESSES: Final[dict[str, Callable[[Patient], None]]] = {
+    **{kind: partial(Patient.hang, kind=kind) for kind in ("syncs", "writes", "reads")},
+    "cpu": Patient.starve,
+    "link": Patient.lose_packets,
+}
+
+
+@contextmanager
+def with_hung_disks(zones: Zones) -> Iterator[tuple[Zones, Path]]:
+    """Preload `hung_disk.c` into the servers, and yield the directory that has its switches for each zone."""
+    with tempfile.TemporaryDirectory() as folder:
+        source, library = Path(__file__).with_name("hung_disk.c"), f"{folder}/hung_disk"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+        members = []
+        for number, zone in enumerate(zones.members):
+            Path(folder, str(number)).mkdir()
+            *launcher, preload = zone.server
+            variables = preload.replace("=", f"={library}:", 1), f"HUNG_DISK={folder}/{number}"
+            members.append(replace(zone, server=(*launcher, *variables)))
+        yield replace(zones, members=tuple(members)), Path(folder)
+
+
+def use(route: Route, is_over: threading.Event, waits_s: list[float], errors: list[str]) -> None:
+    """Send one request after another, and record how each has fared."""
+    with connect(route.port, host=route.host) as client:
+        while not is_over.wait(PAUSE_S):
+            key, began_s = random.randrange(KEYS), time.monotonic()
+            script = "EVAL", "return redis.call('INCR', KEYS[1])", 1, "counter"
+            try:
+                client.execute_command(*random.choice([("APPEND", key, "x"), ("GET", key), script]))
+            except redis.RedisError as error:
+                errors.append(str(error))
+            waits_s.append(time.monotonic() - began_s)
+
+
+def measure(
+    cluster: DefaultCluster, zone: int, make_sick: Callable[[], None]
+) -> tuple[list[float], list[str]]:
+    """Return the waits and the errors of the clients outside a zone."""
+    is_over, waits_s, errors = threading.Event(), list[float](), list[str]()
+    routes = [cluster.route(other) for other in range(NODES) if other != zone]
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(use, route, is_over, waits_s, errors) for route in routes]
+        try:
+            make_sick()
+        finally:
+            is_over.set()
+        for client in clients:
+            client.result()
+    return waits_s, errors
+
+
+@click.command(help=__doc__)
+@click.argument("names", nargs=-1, type=click.Choice(list(SICKNESSES)))
+@click.option("--seconds", default=10.0, type=click.FloatRange(1), show_default=True, help="Of each row.")
+@zone_options
+def main(names: tuple[str, ...], seconds: float, **network: Any) -> None:
+    failed = []
+    with open_zones(**network) as plain:
+        if plain is LOOPBACK:
+            raise click.ClickException("This benchmark needs zones.")
+        with (
+            with_hung_disks(plain) as (zones, switches),
+            DefaultCluster(switches, zones, flags=FLAGS) as cluster,
+        ):
+            with cluster.client() as client:
+                for first in range(0, KEYS, 50):
+                    client.mset({key: os.urandom(VALUE_BYTES) for key in range(first, first + 50)})
+            click.echo("| Sickness | At | Longest wait | Median | Requests | Errors |\n" + "| --- " * 6 + "|")
+            for name in names or SICKNESSES:
+                for offset, role in enumerate(("the leader", "a follower")):
+                    cluster.pin_leaders(spread=True)
+                    zone = (cluster.leader_of("counter") + offset) % NODES
+                    patient = Patient(cluster, zone, switches, seconds)
+                    waits_s, errors = measure(cluster, zone, partial(SICKNESSES[name], patient))
+                    figures = f"{max(waits_s):.2f} s | {median(waits_s) * 1000:.0f} ms | {len(waits_s)}"
+                    click.echo(f"| {name} | {role} | {figures} | {len(errors)} |")
+                    if errors or max(waits_s) >= WAIT_S_MAX:
+                        failed.append(" ".join([name, "at", role, *errors[:1]]))
+    if failed:
+        raise click.ClickException("These rows failed: " + "; ".join(failed))
+
+
+if __name__ == "__main__":
+    main()
