@@ -96,6 +96,17 @@ def test_node_steps_aside_although_another_of_four_is_down():
     assert cluster.run(4000, until=lambda: cluster.leader(1) in (2, 3))
 
 
+@pytest.mark.parametrize(("share", "sickness"), [(0.03, "it gets too little CPU time"), (0.9, "")])
+def test_late_node_is_sick_only_if_it_gets_no_cpu(site, share, sickness):
+    node = site.cluster.nodes[1]
+    node.context.clock.busy = share
+    for _ in range(150):
+        node.context.pacer.tick_delays.add(18_000)
+        node.context.awake.wake_all()
+        site.cluster.run(20)
+    assert node.health.sickness == sickness
+
+
 def test_frozen_node_is_not_shown_as_up(site):
     site.cluster.paused.add(1)
     site.run(1000)
