@@ -312,7 +312,8 @@ UNSYNCED_BYTES_MAX: Final = 32 * MIB
 APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
 HALF_CLOSED_MS: Final = 1000
-"""How long a costly read runs before the node checks whether a client that has stopped sending has gone."""
+HALF_CLOSED_CLIENTS_MAX: Final = 2
+"""If more clients have stopped sending, one of them HALF_CLOSED_MS ago, the node checks which have gone."""
 SCAN_DELETED_MAX: Final = 2000
 """The deleted keys or members that one step of a scan passes over, which takes about 2 ms."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16

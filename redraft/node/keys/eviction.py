@@ -19,11 +19,12 @@ from typing import Final
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
+from redraft.node.requests.expiry import GROWTH_BYTES_MAX
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.key_usage import KeyUsage
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
-from redraft.node.runtime.health import Health
+from redraft.node.runtime.health import LARGE_EXCESS, Health
 from redraft.node.runtime.scheduler import Event, defer, wait
 from redraft.node.transport.keyspace_messages import EvictRequest
 from redraft.node.transport.node_messages import ExpireUrgently
@@ -76,7 +77,8 @@ class Eviction:
         if not limit or (excess := self._health.used_bytes() - limit) <= 0:
             self._over_since_ms = None
             return
-        if not (sizes := self._health.evictable_sizes()):
+        # Once the node rejects writes, its wait is over, and deletions must not be delayed.
+        if not (sizes := self._health.evictable_sizes()) and not self._health.over_memory:
             self._ask_for_expiry()
         total = sum(sizes.values())
         for group, size in sizes.items():
@@ -92,7 +94,7 @@ class Eviction:
         for group, leader in self._with_expired_keys(self._heartbeat.wall_ms()).items():
             if leader == self._context.node_id:
                 self._gateways[group].expire_keys(is_urgent=True)
-            elif self._context.semantics >= RELEASE_0_5:
+            else:
                 self._links.send(leader, group, ExpireUrgently())
 
     def _awaits_expiry(self, excess: int) -> bool:
@@ -101,13 +103,19 @@ class Eviction:
             self._progress = excess, now_ms
         if self._over_since_ms is None:
             self._over_since_ms = self._heartbeat.wall_ms()
-        is_shrinking = now_ms - self._progress[1] < EXPIRY_PROGRESS_MS
-        return is_shrinking and bool(self._with_expired_keys(self._over_since_ms))
+        least, since_ms = self._progress
+        has_grown = excess - least > max(self._context.share.maxmemory * LARGE_EXCESS, GROWTH_BYTES_MAX)
+        is_shrinking = now_ms - since_ms < EXPIRY_PROGRESS_MS and not has_grown
+        return (
+            is_shrinking
+            and not self._health.evictable_sizes()
+            and bool(self._with_expired_keys(self._over_since_ms))
+        )
 
     def _with_expired_keys(self, wall_ms: float) -> dict[int, int]:
         """Return the leader of each group in which keys that expired by `wall_ms` count toward the limit."""
         context = self._context
-        if not context.config.active_expire or context.role.is_standby:
+        if not context.config.active_expire or context.role.is_standby or context.semantics < RELEASE_0_5:
             return {}
         return {
             group: route[0]

@@ -119,12 +119,13 @@ class HeapFeedback:
         return self._heap.resident_bytes() - INTERPRETER_BYTES - fragmentation_max * self._used_bytes()
 
     def _purge(self, fragmentation_max: float | None) -> None:
-        began_ms, before = self._now_ms(), self._excess_bytes(FRAGMENTATION_MAX)
+        began_ms = self._now_ms()
         sleep()  # The caller may be in the middle of a transaction.
         for replica in list(self._replicas.values()):
-            while replica.disk is None and replica.lazy_free():
+            while replica.disk is None and replica.lazy_free() and self._now_ms() < began_ms + BACKOFF_MS:
                 sleep()
         self._heap.trim()
+        before = self._excess_bytes(FRAGMENTATION_MAX)
         if fragmentation_max is not None and self._excess_bytes(fragmentation_max) > 0:
             self._move_keys()
         now_ms, excess = self._now_ms(), self._excess_bytes(FRAGMENTATION_MAX)

@@ -124,7 +124,7 @@ class MemoryBudget:
             self._context.scheduler,
             self._replicas,
             used_bytes=lambda: keys_bytes() + sum(self.parts().values()),
-            resident_bytes_max=lambda: self.system.container,
+            resident_bytes_max=lambda: self._context.share.by_slots(self.system.container),
         )
         self.system = read_system()
         self.review()

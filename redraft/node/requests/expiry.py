@@ -48,6 +48,8 @@ REFILLED_SHARE: Final = 0.75
 """Writers that have waited may refill this share of what was removed, so that the backlog shrinks."""
 BURST_ENTRIES_MAX: Final = 4
 """The most expiry entries in flight while writes wait."""
+DELAY_MS_MAX: Final = 1000.0
+"""The longest time for which removal holds up all of a group's writes."""
 URGENT_MS: Final = 250.0
 """How long removal stays urgent.  A node over `maxmemory` repeats its request at every tick."""
 
@@ -91,7 +93,9 @@ class Expiry:
         """The index of the last proposed expiry entry, which must be applied before the next is proposed."""
         self._cutoff_ms = 0
         """The group's clock in that entry."""
-        self._urgent_until_ms = -inf
+        self._urgent_until_ms = self._served_ms = -inf
+        self._writes = -1
+        """The group's count of writes at `_served_ms`, when writes were last applied or none was waiting."""
         self.writes_proposed: Event[None] = Event()
         """Notified by the gateway after it has proposed the client writes that it can."""
         self.applied: Event[None] = Event()
@@ -126,7 +130,7 @@ class Expiry:
                     return
             is_urgent = self._node.context.now_ms() < self._urgent_until_ms
             owed = 0 if growth is None else inf if is_urgent else growth.owed_keys()
-            self._delay_writes(replica, delays=owed > 0)
+            self._delay_writes(replica, delays=owed > 0 and self._may_delay_writes(replica))
             if is_applied and owed:
                 self._load_and_propose(
                     replica, ceil(min(owed / replica.expired_keys_per_entry, BURST_ENTRIES_MAX))
@@ -134,6 +138,13 @@ class Expiry:
             elif self._keys_left > 0 and self._has_turn(replica) and (is_urgent or self._pay(replica)):
                 self._load_and_propose(replica, 1)
             wait(self.writes_proposed)
+
+    def _may_delay_writes(self, replica: Replica) -> bool:
+        """Return False if the disk is full, or if the writes have waited for DELAY_MS_MAX and must go now."""
+        now_ms = self._node.context.now_ms()
+        if not (self._group.proposals.pending or replica.batches) or replica.applier.writes != self._writes:
+            self._served_ms, self._writes = now_ms, replica.applier.writes
+        return now_ms - self._served_ms < DELAY_MS_MAX and self._node.health.has_room(0)
 
     def _delay_writes(self, replica: Replica, *, delays: bool) -> None:
         if delays != ("expiry" in replica.delays_writes):

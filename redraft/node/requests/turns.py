@@ -55,7 +55,7 @@ class Turn(Event[None]):
             self.give_way()
             for group in self.groups:
                 group.retry()
-        return self.was_free
+        return self.was_free and not any(group.delays_writes for group in self.groups)
 
     @property
     def is_over(self) -> bool:
@@ -112,6 +112,11 @@ class Turns:
             else:
                 self._work.timers.start_soon(self.retry)
         return turn is None or self.is_taken
+
+    @property
+    def delays_writes(self) -> bool:
+        """Whether the group's writes wait for cleanup, which must not hold up a turn's other groups."""
+        return self._gateway.replica is not None and bool(self._gateway.replica.delays_writes)
 
     @property
     def _is_drained(self) -> bool:

@@ -64,7 +64,7 @@ class WritePath:
     def propose(self, replica: Replica) -> bool:
         """Turn waiting writes into log entries.  Return False if a full disk forces a leadership transfer."""
         proposals, config, raft = self.proposals, self._node.context.config, replica.raft
-        if self.turns.waiting and (replica.delays_writes or not self.turns.grant()):
+        if self.turns.waiting and not self.turns.grant():
             return True
         if ends_turn := self.turns.is_taken:
             self._end_turn(replica)

@@ -44,7 +44,6 @@ from redraft.base.limits import (
     CLIENT_RESERVE_SHARE,
     CLIENTS_READ_BYTES_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
-    HALF_CLOSED_MS,
     HTTP_WARNING_MS,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
@@ -57,6 +56,7 @@ from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
+from redraft.server.clients.half_closed import HalfClosed
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.diagnostics.audit_log import AuditLog
@@ -99,10 +99,10 @@ class Connection:
     """A client's connection.  `number` is its CLIENT ID.  `Session` implements the abstract methods."""
 
     __slots__ = (
-        "__weakref__", "_execute", "_has_large_replies", "_is_probed", "_is_taking", "_pushed", "_timer",
-        "_wait", "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls",
-        "clients", "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port",
-        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
+        "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls", "clients",
+        "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port", "proto",
+        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -141,7 +141,6 @@ class Connection:
         self.calls: Calls | None = None  # The statistics record of the commands in flight.
         # While commands are being started, the connection isn't idle, even if they have already replied.
         self._is_taking = False
-        self._is_probed = False  # Whether `is_abandoned` has sent its urgent byte.
         self._has_large_replies = False  # Whether the last replies were too large for the fast path.
         self.output = OutputBuffer(sock)
         # Messages to send before the next reply, or at the end of the flush cycle.
@@ -168,21 +167,10 @@ class Connection:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client has gone.
-
-        A client that has closed its socket looks like one that has only stopped sending, as `nc` does.  After
-        HALF_CLOSED_MS it gets one byte of urgent data, which an open socket leaves out of its stream, and
-        which a closed socket answers with a reset.  A second such byte could put the first into the stream.
-        """
-        if self.closed or not self.hung_up or self.clients.now_ms - self.active_ms <= HALF_CLOSED_MS:
-            return self.closed
-        if not self._is_probed and self.sock.family != socket.AF_UNIX:
-            self._is_probed = True
-            with suppress(OSError), socket.fromfd(self.fd, self.sock.family, socket.SOCK_STREAM) as below_tls:
-                below_tls.send(b"\n", socket.MSG_OOB | socket.MSG_DONTWAIT)
-        errors = select.poll()
-        errors.register(self.fd, select.POLLHUP | select.POLLERR)
-        return bool(errors.poll(0))
+        """Whether the client is known to have gone."""
+        return self.closed or (
+            self.hung_up and self.clients.half_closed.has_gone(self.sock, self.clients.now_ms)
+        )
 
     @property
     def input_bytes(self) -> int:
@@ -225,6 +213,7 @@ class Connection:
         self.memory.forget(self)
         self._pushed, self._withheld = [], []
         self.calls = self.rest_of_scan = self.unfinished = None
+        self.clients.half_closed.unprobed.pop(self.sock, None)
         self.clients.reactor.unregister(self.fd)
         self.sock.close()
 
@@ -330,6 +319,8 @@ class Connection:
             if self.state is CLOSED:
                 return
         if mask & _HANGUP:
+            if not reader.hung_up:
+                self.clients.half_closed.unprobed[self.sock] = self.clients.now_ms
             reader.hung_up = True  # No further event may announce the end of input, so read until EOF.
         elif not mask & _IN:
             return
@@ -538,7 +529,6 @@ class Connection:
         self.memory.buffered_bytes += output.waiting - before
         reader = self.reader
         if rest or reader.readable or reader.unscanned or reader.ahead or self.rest_of_scan:
-            self.active_ms = self.clients.now_ms
             self.clients.schedule(self)
         else:
             self.join_fast_path()
@@ -708,6 +698,7 @@ class ConnectionSet:
         self.node, self.reactor, self.by_number = node, reactor, by_number
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
+        self.half_closed = HalfClosed()
         self.turn_bytes = 0  # The number of bytes read since `paused` was last recomputed.
         self.audit = AuditLog()
         self.counters = ClientCounters(self.now_ms)

@@ -502,14 +502,14 @@ class DiskEngine(LayeredStore, Engine):
     def write_checkpoint(self) -> None:
         """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError.
 
-        Constant checkpoints leave `collect_garbage` no time, so each first deletes as much as it will add.
+        Constant checkpoints leave `collect_garbage` no time, so each then deletes as much as it has added.
         """
         assert self._batch is not None
-        with suppress(OSError):  # The checkpoint may still fit, and reports the error otherwise.
+        self._batch.write(self.store)
+        with suppress(OSError):  # The checkpoint is durable, and `collect_garbage` will try again.
             for _ in range(0, self._batch.size, GARBAGE_STEP_BYTES):
                 if self._tombstones:
                     self._delete_below_tombstones()
-        self._batch.write(self.store)
 
     def finish_checkpoint(self) -> None:
         """Drop the immutable memtable, now that the checkpoint is durable and reads can use the store."""

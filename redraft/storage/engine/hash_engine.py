@@ -123,7 +123,8 @@ class HashEngine(Engine):
         """
         position: tuple[int, int, int] | None = (0, 0, 0)
         while position is not None:
-            if self._read_view is None and not self.lazy_free():
+            if self._read_view is None:
+                self.lazy_free()
                 position = self.table.relocate(*position, part, parts, RELOCATE_WORK)
             yield
 

@@ -48,6 +48,20 @@ def test_expiry_keeps_pace_with_writers(tmp_path, engine, writer, command):
         assert cluster.nodes[1].replicas[1].expired_count > 45 * 20
 
 
+def test_deletion_passes_although_an_urgent_removal_takes_long(monkeypatch):
+    cluster = started(Cluster())
+    monkeypatch.setattr(expiry.Expiry, "_load_and_propose", lambda *_: None)
+    monkeypatch.setattr(expiry, "URGENT_MS", 60_000)
+    cluster.call(1, (b"MSETEX 50 %b PX 20" % pairs(1, 50)).split(), write=True)
+    cluster.run(100)
+    gateway = cluster.nodes[1].gateways[1]
+    gateway.expiry.propose()
+    cluster.run(20)
+    gateway.expire_keys(is_urgent=True)
+    assert gateway.replica.delays_writes
+    assert cluster.call(1, [b"DEL", b"k"], write=True, within_ms=1300) == [b":0\r\n"]
+
+
 def test_mass_expiry_stays_paced_beside_writers_of_permanent_keys():
     cluster = started(Cluster())
     cluster.call(1, (b"MSETEX 500 %b PX 20" % pairs(-1, 500)).split(), write=True)

@@ -50,24 +50,25 @@ def running(site):
 
 @pytest.mark.parametrize("read", READS)
 def test_running_and_queued_reads_stop_when_their_clients_close(site, read):
-    clients = [site.client(node) for node in site.fronts]
+    clients = [site.client(node) for node in site.fronts for _ in range(3)]
     for client in clients:
         client.post(*READS[read])
-    site.run(HALF_CLOSED_MS + 100)
-    assert running(site) >= len(clients)
+    site.run(100)
+    assert running(site) >= len(site.fronts)
     for client in clients:
         client.sock.close()
-    site.run(200)
+    site.run(HALF_CLOSED_MS + 200)
     assert not running(site)
     assert all(client.connection.closed for client in clients)
 
 
-def test_half_closed_client_gets_its_replies_however_long_they_take(site):
-    client = site.client()
-    for words in (READS["keys"], ["SCARD", "set"]):
-        client.post(*words)
-    client.sock.shutdown(socket.SHUT_WR)
-    site.cluster.run(HALF_CLOSED_MS)
-    assert len(client.next()) == 601
-    assert client.next() == 200
-    assert client.connection._is_probed
+@pytest.mark.parametrize(("count", "unprobed"), [(1, 1), (3, 0)])
+def test_half_closed_clients_get_their_replies_however_long_they_take(site, count, unprobed):
+    clients = [site.client(1) for _ in range(count)]
+    for client in clients:
+        client.post(*READS["union"][:30])
+        client.sock.shutdown(socket.SHUT_WR)
+    site.run(HALF_CLOSED_MS + 100)
+    assert running(site)
+    assert len(site.fronts[1].clients.half_closed.unprobed) == unprobed
+    assert [len(client.next()) for client in clients] == [200] * count
