@@ -105,7 +105,8 @@ def measure(node, cpu_before_s: float) -> dict[str, float]:
 
 @click.command(help=__doc__)
 @click.option("--minutes", default=120.0, show_default=True, help=f"It runs at least {ROUNDS_MIN} rounds.")
-def main(minutes: float) -> None:
+@click.option("--round-seconds", default=0.0, help="Start a round this often at most, to share the machine.")
+def main(minutes: float, round_seconds: float) -> None:
     def launcher(number: int) -> list[str]:
         return ["prlimit", f"--data={MEMORY_BYTES}", "env", f"REDRAFT_ENGINE={ENGINES[number]}"]
 
@@ -119,12 +120,14 @@ def main(minutes: float) -> None:
         for number in count():
             if number >= ROUNDS_MIN and time.monotonic() > end_s:
                 break
+            next_round_s = time.monotonic() + round_seconds
             before = [usage(node.process.pid).cpu_s for node in cluster.nodes]
             play_round(cluster, number)
             for engine, figures in zip(ENGINES, map(measure, cluster.nodes, before), strict=True):
                 print(json.dumps({"round": number, "engine": engine, **figures}), flush=True)
                 for name, figure in figures.items():
                     history[engine, name].append(figure)
+            time.sleep(max(0, next_round_s - time.monotonic()))
         administer(cluster, "digest")
     quarter, grown = number // 4, []
     for (engine, name), figures in history.items():
