@@ -119,7 +119,7 @@ class Core:
         self._cluster = cluster = world.cluster
         self._number = number
         self._node = cluster.nodes[number]
-        self._disk = cluster.disks[number]
+        self._disk, self._worker = cluster.disks[number], cluster.workers[number]
         self._links = {peer: cluster.links[number, peer] for peer in cluster.nodes if peer != number}
         self._reactor = world.enter_context(closing(Reactor()))
         self._reactor.add_flush(self._flush)
@@ -153,6 +153,8 @@ class Core:
     def _tick(self) -> None:
         self._world.call_at(self._cluster.now + TICK_MS, self._tick)
         self._input(self._node.tick, self._front.tick)
+        if self._worker.step():
+            self._input(self._worker.take_done)
 
     def _receive(self, sender: int, frames: list[tuple[int, Any]]) -> None:
         self._input(*(partial(self._node.on_frame, sender, *frame) for frame in frames))

@@ -67,7 +67,7 @@ def file_versions(paths: Iterable[Path | None]) -> dict[Path, tuple[int, int, in
     """Return a value that changes when one of the files is written or replaced, even behind a symlink."""
     versions = {}
     for path in filter(None, paths):
-        with suppress(OSError):
+        with suppress(OSError, ValueError):  # The path may have a null byte.
             found = path.stat()
             versions[path] = found.st_ino, found.st_size, found.st_ctime_ns
     return versions

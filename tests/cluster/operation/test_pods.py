@@ -81,7 +81,9 @@ def test_no_write_is_lost_in_the_life_of_the_pods(tmp_path: Path) -> None:
             renewed, log = authority.issue().read_bytes(), pods.nodes[0].process.log
             for name in ("tls.key", "tls.crt"):
                 (tmp_path / "redraft-0" / "tls" / name).write_bytes(renewed)
-            pods.wait_until(lambda: "reloaded certificates" in log.read_text(), "the certificate is reloaded")
+            pods.wait_until(
+                lambda: "reloaded the certificates" in log.read_text(), "the certificate is reloaded"
+            )
 
             # A container restarts while the API is down.
             pods.api.is_down = True

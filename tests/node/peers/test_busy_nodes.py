@@ -8,6 +8,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.commands.strings.uploads import encode_uploaded
+from redraft.node.peers.sickness import RECOVERY_MS
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import AppendEntries, Busy, RequestVote, Support, TimeoutNow, WithdrawSupport
 from redraft.replica.apply import BatchResult
@@ -218,7 +219,7 @@ def test_restarted_node_leads_once_it_has_applied(monkeypatch: pytest.MonkeyPatc
     assert cluster.run(1000, until=cluster.nodes[stopping].hand_over)
     assert cluster.leader() not in (stopping, first)
     stalled.clear()
-    assert cluster.run(10_000, until=lambda: cluster.leader() == first)
+    assert cluster.run(RECOVERY_MS + 10_000, until=lambda: cluster.leader() == first)
 
 
 @checks(raft_rules.TRANSFER_ONLY_TO_READY_NODE)

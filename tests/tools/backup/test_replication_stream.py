@@ -18,7 +18,7 @@ from redraft.tools.backup.recipient import Recipient
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.rdb_file import RdbFile
 from tests.support import campaign
-from tests.support.backup.bank import Bank
+from tests.support.backup.bank import ACCOUNTS, Bank
 from tests.support.backup.site import Site
 
 
@@ -138,6 +138,8 @@ def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, seed):
                         if verb in {"INCRBY", "DECRBY"}:
                             amount = int(words[1]) * (1 if verb == "INCRBY" else -1)
                             strings[words[0]] = str(int(strings.get(words[0], 0)) + amount)
+                        elif verb == "SET" and words[0] in ACCOUNTS:
+                            strings[words[0]] = words[1]  # A contended transaction is sent as its effect.
                         elif verb == "SET":
                             assert words[0] not in strings
                             strings[words[0]] = ""
