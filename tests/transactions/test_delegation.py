@@ -444,3 +444,14 @@ def test_backup_and_archive_have_delegated_writes(tmp_path, body):
         assert site.restored(None) == dict.fromkeys(keys, "3")
         site.back_up_changes("next")
         assert site.restored() == dict.fromkeys(keys, "3")
+
+
+def test_script_counts_as_traffic_of_its_clients_node(site):
+    """Otherwise the leader would seem to have the clients, and would never move to them."""
+    client = site.client(ORIGIN)
+    script, controllers = known(client, COUNT), [site.cluster.nodes[n].controller for n in (LEADER, ORIGIN)]
+    for each in controllers:
+        each.take_traffic()
+    with delegations(COMMITTED):
+        assert client.call(*script) == 1
+    assert [each.take_traffic().commands for each in controllers] == [0, 1]

@@ -57,6 +57,8 @@ class Totals:
     """The statistics of one command."""
 
     calls: int = 0
+    script_calls: int = 0
+    """The part of `calls` that scripts have made."""
     usec: int = 0
     rejected_calls: int = 0
     failed_calls: int = 0
@@ -171,6 +173,7 @@ class CommandStats:
             totals = self.totals[name]
             totals.rejected_calls += count * (has_failed is None)
             totals.calls += count * (has_failed is not None)
+            totals.script_calls += count * (has_failed is not None)
             totals.failed_calls += count * bool(has_failed)
         hits, misses = workspace.lookups
         self.offsets["keyspace_hits"] += hits

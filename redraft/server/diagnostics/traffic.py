@@ -2,6 +2,8 @@
 
 The measurement costs nothing per command, because it takes differences of the totals that INFO shows.  The
 share that arrived through the cluster ports is estimated from a sample of the answered batches.
+
+The commands of scripts are left out, because they may run at the leader for the clients of any node.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ class Counted(Protocol):
     """The part of a command's statistics that the traffic meter reads."""
 
     calls: int
+    script_calls: int
 
 
 class TrafficMeter:
@@ -54,7 +57,9 @@ class TrafficMeter:
     def take(self) -> Traffic:
         """Return the client traffic since the previous call."""
         totals, before = self._totals, self._before
-        commands = sum([totals[name].calls for name in _ON_KEYS.intersection(totals)])
+        commands = sum(
+            [totals[name].calls - totals[name].script_calls for name in _ON_KEYS.intersection(totals)]
+        )
         self._before, self._samples, self.to_skip = commands, 0, 0
         if commands >= before:  # A smaller total means that the statistics were reset.
             commands -= before
