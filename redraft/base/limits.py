@@ -311,6 +311,9 @@ UNSYNCED_BYTES_MAX: Final = 32 * MIB
 """The entries that may queue behind an unfinished sync before a node's leaders stop proposing more."""
 APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
+GIVEN_UP_MS: Final = 100
+GIVEN_UP_CLIENTS_MAX: Final = 16
+"""New connections take turns while a node works for more clients that hung up after waiting GIVEN_UP_MS."""
 HALF_CLOSED_MS: Final = 1000
 HALF_CLOSED_CLIENTS_MAX: Final = 2
 """If more clients have stopped sending, one of them HALF_CLOSED_MS ago, the node checks which have gone."""

@@ -219,6 +219,10 @@ class NodeApi:
         )
 
     @property
+    def reaches_all_leaders(self) -> bool:
+        return self._node.ready
+
+    @property
     def leaders_version(self) -> int:
         """A counter that changes whenever any group's leader may have changed."""
         return self._node.leaders.version

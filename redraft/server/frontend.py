@@ -213,6 +213,8 @@ class FrontEnd(Services):
             clients.use_reserve()
         if refused_bytes and self.redirects.waiting and self.redirects.retry():
             self.reactor.wake()
+        if clients.admission.waiting:
+            clients.admission.admit()
         if clients.scheduled and not clients.paused:
             clients.take_turns()
         self.peer_subscriptions.flush()
@@ -232,7 +234,12 @@ class FrontEnd(Services):
         self.chores.run(now)
         self.latency_events.add(b"event-loop", int(now - self._ticked_ms - self.tick_interval_ms()))
         self._ticked_ms = now
-        if clients.scheduled or self.redirects.waiting or self.reply_cache.waiting:
+        if (
+            clients.scheduled
+            or clients.admission.waiting
+            or self.redirects.waiting
+            or self.reply_cache.waiting
+        ):
             self.reactor.wake()
 
     def _sample(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,12 +28,12 @@ def usage(pid: int) -> Usage:
     status = dict(
         line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines() if ":" in line
     )
-    switches = sum(
-        int(line.split(":")[1])
-        for task in Path(f"/proc/{pid}/task").iterdir()
-        for line in (task / "status").read_text().splitlines()
-        if line.startswith("voluntary_ctxt_switches")
-    )
+    switches = 0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread may have ended.
+            switches += int(
+                (task / "status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]
+            )
     return Usage(
         (int(fields[11]) + int(fields[12])) / TICKS, int(status["VmRSS"].split()[0]) * 1024, switches
     )

@@ -55,6 +55,7 @@ from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
+from redraft.server.clients.admission import Admission
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
 from redraft.server.clients.half_closed import HalfClosed
 from redraft.server.clients.request_reader import RequestReader
@@ -214,6 +215,7 @@ class Connection:
         self._pushed, self._withheld = [], []
         self.calls = self.rest_of_scan = self.unfinished = None
         self.clients.half_closed.unprobed.pop(self.sock, None)
+        self.clients.admission.on_close(self)
         self.clients.reactor.unregister(self.fd)
         self.sock.close()
 
@@ -321,6 +323,7 @@ class Connection:
         if mask & _HANGUP:
             if not reader.hung_up:
                 self.clients.half_closed.unprobed[self.sock] = self.clients.now_ms
+                self.clients.admission.on_hang_up(self)
             reader.hung_up = True  # No further event may announce the end of input, so read until EOF.
         elif not mask & _IN:
             return
@@ -707,6 +710,7 @@ class ConnectionSet:
         self.reserve_end = 0
         self.waiting: dict[Connection, None] = {}  # The connections that are blocked with a `Wait`.
         self.scheduled: dict[Connection, None] = {}
+        self.admission = Admission(node, self.scheduled)
         self.pushed: list[Connection] = []
         self._http_warning_ms = -math.inf
 

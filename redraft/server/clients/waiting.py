@@ -41,6 +41,8 @@ class BlockedOn(Enum):
     """The client has changed the ACL users, and waits for the change to take effect."""
     LOGIN = "login"
     PAUSE = "pause"
+    ADMISSION = "admission"
+    """The client has connected during an overload, and waits for its turn."""
     CLUSTER_REPLY = "cluster-reply"
     SYNC = "sync"
     MEMORY = "memory"

@@ -94,8 +94,8 @@ class Session(Connection):
 
     __slots__ = (
         "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
-        "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name", "lib_version",
-        "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
+        "is_checked", "is_newcomer", "is_restricted", "last_command", "last_subcommand", "lib_name",
+        "lib_version", "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
         "subscriptions", "tracking", "transaction", "user", "wants_functions_only", "wants_rdb_only",
         "watched",
     )  # fmt: skip
@@ -126,6 +126,7 @@ class Session(Connection):
         self.user: User | None = None  # The user is None until the client has logged in.
         self.is_restricted = True  # Whether each command must pass `command_checks`.
         self.is_checked = True  # Whether commands need checks beyond the user's permissions.
+        self.is_newcomer = front.clients.admission.is_on
         self.reset()
 
     def reset(self) -> None:
@@ -161,6 +162,7 @@ class Session(Connection):
         is_checked = (
             front.scripts.long_scripts.is_busy
             or front.pause.is_on
+            or self.is_newcomer
             or self.port is front.sentinel_port
             or (front.role_in_force[0].epoch > 0 and (front.node.drains_writes or self.is_fenced))
         )

@@ -1,0 +1,71 @@
+"""New connections take turns while clients give up.  Node 1 leads the group of the key "b"."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+
+from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS
+from redraft.node.transport.node_messages import ForwardBatch
+from redraft.server.clients.admission import CALM_MS, REFUSAL
+from redraft.server.clients.waiting import BlockedOn
+from tests.support.server.served_cluster import ServedCluster
+
+
+@pytest.fixture
+def site():
+    with ServedCluster() as served:
+        yield served
+
+
+def pile_up(site, count=GIVEN_UP_CLIENTS_MAX + 1, patience_ms=2 * GIVEN_UP_MS):
+    """Let clients of node 3 hang up while their writes are stuck."""
+    link = site.cluster.links[3, 1]
+    send, clients = link.send, [site.client(3) for _ in range(count)]
+    link.send = lambda group, each: isinstance(each, ForwardBatch) or send(group, each)
+    for client in clients:
+        client.post("INCR", "b")
+    site.run(patience_ms)
+    for client in clients:
+        client.sock.close()
+    site.cycle()
+
+
+def is_held(site):
+    client = site.client(3)
+    client.post("GET", "a")
+    site.cycle()
+    return client.connection.blocked_on is BlockedOn.ADMISSION
+
+
+def test_newcomers_wait_and_those_that_hang_up_cost_nothing(site):
+    old = site.client(3)
+    pile_up(site)
+    gone, *patient = (site.client(3) for _ in range(4))
+    assert gone.call("PING") == "PONG"
+    for number, client in enumerate((gone, *patient)):
+        client.post("RPUSH", "a", number)
+    gone.sock.shutdown(socket.SHUT_WR)
+    assert gone.reply() == b"-%b\r\n" % REFUSAL
+    assert old.call("LLEN", "a") == 0
+    site.cluster.disconnect(1, 3)
+    site.cluster.connect(1, 3)
+    assert [client.next() for client in patient] == [3, 2, 1]
+    assert old.call("GET", "b") == str(GIVEN_UP_CLIENTS_MAX + 1)
+    site.run(int(CALM_MS))
+    assert not site.client(3).connection.is_newcomer
+
+
+@pytest.mark.parametrize("case", [{"count": GIVEN_UP_CLIENTS_MAX}, {"patience_ms": 0}])
+def test_few_clients_and_those_that_never_wait_hold_up_nobody(site, case):
+    pile_up(site, **case)
+    assert not is_held(site)
+
+
+def test_nobody_waits_while_a_leader_is_out_of_reach(site):
+    pile_up(site)
+    assert is_held(site)
+    site.cluster.disconnect(1, 3)
+    assert not is_held(site)
+    assert not site.fronts[3].clients.admission.waiting
