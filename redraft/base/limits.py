@@ -68,6 +68,8 @@ PIPELINES_PER_TURN: Final = 16
 """The number of pipelines served for one connection before other connections are served."""
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
+NEWCOMERS_PER_TURN: Final = 8
+"""The same during an overload, when the work that has begun needs the turns more."""
 CLIENT_READS_WITHIN_SECONDS: Final = 60
 """When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
 INDEXES_REVIEW_MS: Final = 200

@@ -14,7 +14,7 @@ resubmits its remaining commands once the client has read those replies.  There 
 just wait for their turn, so they are queued without tasks.  A *trial* run with a low limit on reply size lets
 small reads go first.
 
-A large read, a long read or a query whose client has gone (`Request.is_abandoned`) fails at its next turn.
+A queued read, a long read or a query whose client has gone (`Request.is_abandoned`) fails at its next turn.
 """
 
 from __future__ import annotations
@@ -69,6 +69,8 @@ TASKS_MAX: Final = 1024
 SEARCH_TASKS_MAX: Final = TASKS_MAX // 2
 """Search queries are rejected while there are this many read tasks.  Their origin nodes retry them."""
 TOO_MANY_SEARCHES: Final = error("TRYAGAIN Too many queries are running")
+QUEUE_MS_PER_TURN: Final = 20.0
+"""The time after which a turn starts no more reads of a queue.  A small reply can take much work."""
 TRIAL_TURNS_MAX: Final = 32
 """While reads of unknown size are queued, reads with large replies run only once in this many turns."""
 
@@ -344,7 +346,7 @@ class ReadExecutor:
     # ---- turns ----
 
     def take_turn(self) -> None:
-        """Resume the waiting read tasks and then run queued reads, each within a budget of reply bytes."""
+        """Resume the waiting read tasks and then run queued reads, within budgets of reply bytes and time."""
         self.is_due = False
         self._made_bytes = 0
         self._turns += 1
@@ -358,7 +360,8 @@ class ReadExecutor:
             self._serve(self._long, REPLIES_BYTES_PER_TURN, is_trial=False)
 
     def _serve(self, line: deque[Read], bytes_max: int, *, is_trial: bool) -> None:
-        self._made_bytes = 0
+        self._made_bytes, now_ms = 0, self._context.now_ms
+        end_ms = now_ms() + QUEUE_MS_PER_TURN
         while line and self._made_bytes < bytes_max:
             read = line[0] if is_trial else next(filter(self._has_memory_for, line), None)
             if read is None:
@@ -366,10 +369,12 @@ class ReadExecutor:
             line.remove(read)
             read.group.read_queue.slow -= 1
             self.is_due = True
-            if not is_trial and _fail_if_abandoned(read):
+            if _fail_if_abandoned(read):
                 continue
             if (obstacle := self._try(read, is_trial=is_trial)) is not None:
                 self._set_apart(read, obstacle, is_trial=is_trial)
+            if now_ms() >= end_ms:
+                return
 
     def _line_up(self, line: deque[Read], read: Read, requests: list[Request]) -> None:
         line.extend(replace(read, requests=[request]) for request in requests)

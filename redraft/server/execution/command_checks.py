@@ -75,8 +75,6 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
                 and _is_paused(connection, words)
             ):
                 return Postponed(partial(connection.block, BlockedOn.PAUSE, Wait()))
-            if connection.is_newcomer and command_of(words).uses_data:
-                return Postponed(partial(_wait_for_admission, connection))
             if number == EXEC and connection.transaction is not None:
                 _check_queue(connection, user, connection.transaction)
     except CommandError as failure:
@@ -128,12 +126,6 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
     if connection.user is None and "no_auth" not in command.flags:
         raise CommandError(NO_LOGIN)
     return None if name is None else logins.wait_for_turn(connection, name)
-
-
-def _wait_for_admission(connection: Session) -> None:
-    connection.is_newcomer = False
-    connection.set_user(connection.user)
-    connection.clients.admission.enqueue(connection)
 
 
 def _waits_for_role(connection: Session, words: list[bytes]) -> bool:

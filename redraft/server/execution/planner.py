@@ -74,6 +74,7 @@ _PLAIN: Final = frozenset(
     if kind != KIND_SLOW and not (COMMANDS[number].subcommands or COMMANDS[number].no_multi)
 )
 """The commands that need no further planning once the scanner has found their group."""
+_USING_DATA: Final = ids_of(lambda command: command.uses_data)
 _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
 _HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
 """The commands whose keys the statistics can't locate, so the planner records their key accesses."""
@@ -93,6 +94,11 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     consumed, _, _, count, group, writes, last, _, _ = scanned
     if not count:
         connection.keep_unscanned(data, scanned)
+        return
+    if connection.is_newcomer and not _USING_DATA.isdisjoint(scanner.commands()[1::COMMAND_FIELDS]):
+        connection.reader.put_back(data, offset)
+        connection.is_newcomer = False
+        connection.clients.admission.enqueue(connection)
         return
     requests, reservations = data[offset:consumed], node.reservations
     if (

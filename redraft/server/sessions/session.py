@@ -162,7 +162,6 @@ class Session(Connection):
         is_checked = (
             front.scripts.long_scripts.is_busy
             or front.pause.is_on
-            or self.is_newcomer
             or self.port is front.sentinel_port
             or (front.role_in_force[0].epoch > 0 and (front.node.drains_writes or self.is_fenced))
         )
@@ -289,7 +288,7 @@ class Session(Connection):
     def _attach(self) -> bool:
         if self.is_checked or self.transaction or self.subscriptions or self.tracking or self.no_touch:
             return False
-        if self.reply_mode or self in self.front.monitors:
+        if self.reply_mode or self.is_newcomer or self in self.front.monitors:
             return False
         self._fast_path.attach(self)
         return True
@@ -324,7 +323,7 @@ class Services:
         self.connections: dict[int, Session] = {}
         self.clients = clients = ConnectionSet(node, reactor, self.connections, refused)
         self.counters, self.memory = clients.counters, clients.memory
-        self.listeners = Listeners(node, reactor, security, self.counters, adopt)
+        self.listeners = Listeners(node, reactor, security, self.counters, clients.admission, adopt)
 
         self.leaders, bulk_max = KnownLeaders(node), node.config.proto_max_bulk_len
         self.client_port = ClientPort(self.leaders, bulk_max)

@@ -9,6 +9,7 @@ import pytest
 from redraft.base.limits import HALF_CLOSED_MS
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import sleep
+from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
 READS = {
@@ -72,3 +73,18 @@ def test_half_closed_clients_get_their_replies_however_long_they_take(site, coun
     assert running(site)
     assert len(site.fronts[1].clients.half_closed.unprobed) == unprobed
     assert [len(client.next()) for client in clients] == [200] * count
+
+
+def test_costly_reads_with_small_replies_take_turns(site, monkeypatch):
+    """They used to run in one turn, during which the node saw neither its peers nor that clients had gone."""
+    monkeypatch.setattr("redraft.storage.keyspace.budget.BATCH_STEPS", 1)
+    monkeypatch.setattr("redraft.node.requests.read_executor.QUEUE_MS_PER_TURN", 0)
+    clients, queued, take_turn = [site.client(1) for _ in range(5)], [], ReadExecutor.take_turn
+    clients[0].call("RPUSH", "numbers", *range(20))
+    monkeypatch.setattr(
+        ReadExecutor, "take_turn", lambda self: (queued.append(running(site)), take_turn(self))
+    )
+    for client in clients:
+        client.sock.sendall(request("SORT_RO", "numbers", "LIMIT", "0", "1"))
+    assert [client.next() for client in clients] == [["0"]] * 5
+    assert {1, 2, 3} <= set(queued)
