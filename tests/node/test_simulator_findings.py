@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -12,16 +13,6 @@ from redraft.topology.state import Announce, Remove
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.scenarios import in_flight, replies_of, stable_cluster
-
-
-class Stuck:
-    """A worker that does nothing."""
-
-    def step(self) -> bool:
-        return False
-
-    def close(self) -> None:
-        pass
 
 
 def test_node_with_a_full_disk_transfers_only_to_voters() -> None:
@@ -51,11 +42,12 @@ def test_replica_can_be_dropped_while_its_snapshot_is_stored() -> None:
     for key in range(40):
         assert cluster.call(1, [b"SET", b"key:%d" % key, b"x" * 4000], write=True) == [b"+OK\r\n"]
     node = cluster.start(late)
-    worker, cluster.workers[late] = cluster.workers[late], Stuck()  # type: ignore[assignment]
     receiving = node.snapshots.receiver
-    assert cluster.run(20_000, until=lambda: 1 in receiving.incoming and receiving.incoming[1].is_installing)
-    node.hosted._remove(node.replicas[1])
-    cluster.workers[late] = worker
+    with patch.object(cluster.workers[late], "step", return_value=False):
+        assert cluster.run(
+            20_000, until=lambda: 1 in receiving.incoming and receiving.incoming[1].is_installing
+        )
+        node.hosted._remove(node.replicas[1])
     assert cluster.run(2000, until=lambda: not receiving.incoming)
     assert 1 not in node.snapshots._store.newest
 

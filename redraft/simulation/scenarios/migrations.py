@@ -33,7 +33,8 @@ def await_migrations(stage: Stage) -> None:
 
     def have_ended() -> bool:
         return stage.administration.done and not any(
-            process.node.topology.current.migrations for process in stage.cluster.processes
+            process.node.topology.is_behind or process.node.topology.current.migrations
+            for process in stage.cluster.processes
         )
 
     stage.until(have_ended, "the end of the migrations")

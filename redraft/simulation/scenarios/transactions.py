@@ -252,10 +252,15 @@ def counter_behind_left_out_branch(stage: Stage) -> None:
     first, second = lists_of(stage)
     _write_until(stage, b"COMMIT")
     replies = [
-        _send_multi(stage, 1, [b"PERSIST", key], [b"INCRBY", b"counter" + first, amount])
+        _send_multi(stage, 1, [b"PERSIST", key], [b"INCRBY", b"total" + first, amount])
         for key, amount in ((b"free" + second, b"1"), (second, b"10"), (b"free" + second, b"100"))
     ]
-    _require_replies(stage, replies[-1], [b"INCRBY", b"counter" + first, b"0"])
+    stage.until(lambda: replies[0] and replies[-1], "the replies to EXEC")
+    # The transactions come from different clients, so they may commit in either order.
+    counts = [each[0].split()[-1] for each in (replies[0], replies[-1])]
+    Checker.REPLIES.require(counts in ([b":1", b":101"], [b":101", b":100"]), f"EXEC has counted {counts}")
+    latest = replies[0] if counts[0] == b":101" else replies[-1]
+    _require_replies(stage, latest, [b"INCRBY", b"total" + first, b"0"])
     stage.reconnect()
 
 
