@@ -186,8 +186,7 @@ class RaftMessages:
             if self._topology.defers(group, peer, again) or self._divisions.defers(group, peer, again):
                 return
             is_vote = type(message) is RequestVote and self._divisions.may_vote_blank(group)
-            if is_vote or type(message) is AppendEntries:
-                replica = self._add_missing(group)
+            replica = self._add_missing(group, peer, again, creates=is_vote or type(message) is AppendEntries)
         if type(message) is TimeoutNow and self._context.request_clock.is_late():
             return  # The message sat unread during a pause, so the leader has abandoned the transfer.
         if replica is not None:
@@ -197,20 +196,28 @@ class RaftMessages:
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)
 
-    def _add_missing(self, group: int) -> Replica | None:
-        return self._hosted.add_blank(group) if self._topology.may_host(group) else None
+    def _add_missing(
+        self, group: int, peer: int, again: Callable[[], None], *, creates: bool
+    ) -> Replica | None:
+        creates = creates and self._topology.may_host(group)
+        if self._hosted.defers(group, peer, again, creates=creates) or not creates:
+            return None
+        return self._hosted.add_blank(group)
 
-    def _replica_for_snapshot(self, peer: int, group: int) -> Replica | None:
+    def _replica_for_snapshot(self, peer: int, group: int, again: Callable[[], None]) -> Replica | None:
         """Return the replica that should receive a snapshot, or None if the leader must retry later."""
         replica = self._replicas.get(group)
         if replica is None:
-            return None if self._divisions.defers(group, peer, lambda: None) else self._add_missing(group)
+            is_dividing = self._divisions.defers(group, peer, lambda: None)
+            return None if is_dividing else self._add_missing(group, peer, again, creates=True)
         return None if self._divisions.lends(group) else replica
 
     def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
         """Handle a leader's snapshot offer or a chunk of its snapshot."""
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
-        replica = self._replica_for_snapshot(peer, group)
+        replica = self._replica_for_snapshot(
+            peer, group, partial(self.on_install_snapshot, peer, group, message)
+        )
         if replica is not None:
             if replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms()):
                 self._snapshots.receiver.on_message(peer, replica, message)

@@ -46,6 +46,7 @@ class NodeApi:
         self.leader_of = node.leaders.leader_of
         self.objection = node.topology.objection
         self.take_groups_with_other_leaders = node.leaders.take_changed
+        self.submit_save = node.submit_save
         self.save_topology = node.topology.save
         self.wait_for_topology = node.topology.catch_up
         self.heartbeat = node.heartbeat

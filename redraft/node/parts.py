@@ -59,7 +59,7 @@ from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
-from redraft.storage.snapshot.worker import Lane
+from redraft.storage.snapshot.worker import Lane, Submit
 from redraft.topology.map_builder import topology_group
 
 
@@ -128,6 +128,7 @@ class NodeParts:
             liveness=self.liveness,
             rng=rng,
         )
+        self.submit_save: Submit = partial(store.worker.submit, lane=Lane.METADATA)
         self.hosted = HostedReplicas(
             replicas,
             gateways,
@@ -138,6 +139,8 @@ class NodeParts:
             work=work,
             awake=context.awake,
             witness=witness or Witness(),
+            scheduler=context.scheduler,
+            submit=self.submit_save,
         )
         self.archiver = LogArchiver(context, replicas, self.requests.submit)
         self.snapshots = SnapshotScheduler(
@@ -203,7 +206,7 @@ class NodeParts:
             lifecycle=lifecycle,
             links=links,
             work=work,
-            submit=partial(store.worker.submit, lane=Lane.TOPOLOGY),
+            submit=self.submit_save,
         )
         context.share.attach(lambda: self.topology.current, replicas)
         self.topology.settings_changed = self.settings_changed

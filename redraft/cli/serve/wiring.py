@@ -171,6 +171,7 @@ async def _serve_as_one_node(
                 node.memory.attach(
                     system_memory, heap, log_cache=node_log.entry_cache, block_cache=_block_cache(config)
                 )
+                bootstrap.submit_save = node.submit_save
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, peers, reactor.wake)
                 if config.auto_join:
                     nursery.start_soon(rejoining.watch, node, reactor.wake)

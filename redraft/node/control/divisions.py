@@ -214,6 +214,8 @@ class Divisions:
             self._end(division)
         elif not self._is_possible(division):
             if division.child in self._loader.stateless:
+                if self._hosted.defers(division.child, 0, self.begin_possible, creates=True):
+                    return
                 self._hosted.give_up_state(division.child)
             self._deliver(division)
         elif parent is None:

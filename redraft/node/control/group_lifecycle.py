@@ -52,6 +52,7 @@ class GroupLifecycle:
         self._gateways = gateways
         self._services = services
         self._hosted = hosted
+        self.stop_deleted, self.delete_remains = hosted.stop_deleted, hosted.delete_remains
         self._loader = loader
         self._client = client
         self._dropping: dict[int, GroupRecord] = {}
@@ -67,11 +68,6 @@ class GroupLifecycle:
             if replica is not None:
                 gateway.replica_added(replica)
         self._loader.finish_drops()
-
-    def remove_replicas(self, gone: Iterable[int]) -> None:
-        """Remove the local replicas of deleted groups.  Call this before saving the new topology."""
-        for group in gone:
-            self._hosted.group_removed(group)
 
     def note_dropping(self, written: Iterable[GroupRecord], gone: Iterable[int]) -> None:
         """Update the set of groups that are being dropped from the changed topology records."""
@@ -108,8 +104,13 @@ class GroupLifecycle:
         self._services.work.discard(gateway)
 
     def _open(self, group: int) -> None:
-        if group in self._gateways and not self._hosted.open(self._gateways[group].group):
-            self._services.context.scheduler.call_later(partial(self._open, group), RETRY_MS)
+        again = partial(self._open, group)
+        if group not in self._gateways:
+            return
+        if self._hosted.defers(group, 0, again, creates=self._loader.begins_here(group)):
+            return
+        if not self._hosted.open(self._gateways[group].group):
+            self._services.context.scheduler.call_later(again, RETRY_MS)
 
     def forget_dropped(self, topology: Topology, now_ms: float) -> None:
         """Remove dropped groups from the topology once no request can still be in flight to them."""

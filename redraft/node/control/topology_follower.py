@@ -143,7 +143,7 @@ class TopologyFollower:
             if self.cache.can_wait(self.current, change):
                 self.cache.defer(topology)
                 self._follow(change, topology)
-            elif self._remove_replicas(change):
+            elif self._for_deleted_groups(change, self._stop_replica):
                 self._saving = topology
                 self._hurry_followers(topology)
                 self.cache.save(topology, partial(self._saved, change, topology))
@@ -151,19 +151,26 @@ class TopologyFollower:
 
     def _saved(self, change: Change, topology: Topology, error: OSError | None) -> None:
         self._saving = None
-        if error is not None:
+        # Even if the save has failed, deleting the groups that it has marked frees space for the next one.
+        are_deleted = self._for_deleted_groups(change, self._lifecycle.delete_remains)
+        if error is not None and are_deleted:
             self._retry_later(error)
-        elif self._remove_replicas(change):  # A leader's message may have created one again.
+        elif are_deleted:
             self._follow(change, topology)
         deferred, self._deferred = self._deferred, {}
         self.applied()
         for deliver in deferred.values():
             deliver()
 
-    def _remove_replicas(self, change: Change) -> bool:
-        """Remove the replicas of deleted groups, or schedule a retry and return False."""
+    def _stop_replica(self, group: int) -> None:
+        if self._lifecycle.stop_deleted(group):
+            self.cache.unmarked.add(group)
+
+    def _for_deleted_groups(self, change: Change, action: Callable[[int], None]) -> bool:
+        """Run an action for each deleted group, or schedule a retry and return False."""
         try:
-            self._lifecycle.remove_replicas(change.groups.gone(self.current.groups, GROUP_ID))
+            for group in change.groups.gone(self.current.groups, GROUP_ID):
+                action(group)
         except (OSError, DirectoryError) as error:
             self._retry_later(error)
             return False

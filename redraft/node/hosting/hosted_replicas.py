@@ -3,29 +3,40 @@
 A replica is marked as dropped on disk before it is deleted.  Its remains must never vote (`raft.membership`),
 because it acknowledged entries that it no longer has.  A later replica of the same group starts *blank*: it
 has no state, and waits for a snapshot.
+
+The worker writes the marks.  A replica stops before its mark is written, and a blank one stays blank until
+its mark is cleared, so no replica acknowledges an entry while a restart might delete it.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.wiring import unwired
+from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.node_log import NodeLog
+from redraft.node.runtime.scheduler import Action, Scheduler, sleep
 from redraft.node.startup.startup_state import NodeMetadata
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
+from redraft.storage.snapshot.worker import Submit
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
+
+RETRY_MS: Final = 500.0
+"""The delay before retrying to create a store or to write a mark."""
 
 log = logging.getLogger("redraft.node")
 
@@ -45,6 +56,8 @@ class HostedReplicas:
         work: PendingWork,
         awake: Awake,
         witness: Witness,
+        scheduler: Scheduler,
+        submit: Submit,
     ) -> None:
         self.replicas = replicas
         self._gateways = gateways
@@ -55,6 +68,12 @@ class HostedReplicas:
         self._awake = awake
         self._work = work
         self._witness = witness
+        self._scheduler = scheduler
+        self._submit = submit
+        self._deferred: dict[int, dict[int, Action]] = {}
+        """The actions that wait for a group's new store, keyed by group and then by peer."""
+        self._returning: set[int] = set()
+        """The groups whose marks are being cleared.  Their snapshots must stay on disk meanwhile."""
         self._review_incidents()
         self._failure = ""
         self.installed_count = 0
@@ -115,6 +134,30 @@ class HostedReplicas:
         self._leaders.liveness.update_support(group)
         self._work.touch(gateway)
 
+    def defers(self, group: int, peer: int, again: Action, *, creates: bool) -> bool:
+        """Return whether an action must wait until the worker has created a group's store.
+
+        `creates` says that the action would create the replica.  Each peer's latest action is repeated when
+        the store is ready, after this node's own, whose `peer` is 0.
+        """
+        if group in self._deferred:
+            self._deferred[group][peer] = again
+        elif creates and not (self._loader.storage.is_prepared(group) or self._loader.is_barred(group)):
+            self._deferred[group] = {peer: again}
+            self._scheduler.spawn(self._prepare, group)
+        return group in self._deferred
+
+    def _prepare(self, group: int) -> None:
+        try:
+            if not self._loader.is_barred(group):
+                self._loader.storage.prepare(group)
+        except OSError as error:
+            self._log_failure(f"The keys of group {group} can't be opened: {error.strerror or error}.")
+            self._scheduler.call_later(partial(self._scheduler.spawn, self._prepare, group), RETRY_MS)
+            return
+        for _peer, again in sorted(self._deferred.pop(group).items()):
+            again()
+
     def open(self, group: Group) -> bool:
         """Open or create the local replica of a newly known group, if this node should have one.
 
@@ -123,6 +166,8 @@ class HostedReplicas:
         number = group.group_id
         if number in self.replicas:
             return True  # A message from the group's leader has already created the replica.
+        if self._loader.is_barred(number):
+            return True
         try:
             replica = self._loader.open(group, first_start=self._loader.is_untouched(number))
         except DirectoryError as error:
@@ -135,6 +180,8 @@ class HostedReplicas:
 
     def add_blank(self, group: int) -> Replica | None:
         """Create an empty replica to receive the leader's snapshot.  Returns None if that fails."""
+        if self._loader.is_barred(group):
+            return None
         try:
             replica = self._loader.make_blank(self._gateways[group].group)
         except DirectoryError as error:  # The disk engine failed, and the leader will retry.
@@ -177,14 +224,20 @@ class HostedReplicas:
     def install(self, replica: Replica, applier: Applier, configuration: Configuration, term: int) -> bool:
         """Replace a replica's state with a durable snapshot.  Returns False if the snapshot is obsolete.
 
-        Raises OSError, without changing anything, if the disk is full.
+        Must be called from a task.  Raises OSError, without changing anything, if the disk is full.
         """
         group, index = replica.group.group_id, applier.applied_index
         if not self.has(replica) or not replica.raft.may_restore(index, configuration):
             return False
-        # What the replica acknowledges from now on must survive a restart.
-        self._metadata.clear_dropped(group)
-        replica.raft.restore(index, term, configuration)
+        if group in self._metadata.dropped:
+            # What the replica acknowledges from now on must survive a restart.
+            self._returning.add(group)
+            try:
+                run_job(self._submit, partial(self._metadata.clear_dropped, group))
+            finally:
+                self._returning.remove(group)
+        is_restored = replica.raft.restore(index, term, configuration)
+        assert is_restored, "a blank replica takes no entries while it waits"
         self.before_release(replica)
         self.before_log_loss(replica)
         replica.applier.close()
@@ -210,46 +263,64 @@ class HostedReplicas:
     # ---- removing replicas ----
 
     def drop(self, replica: Replica, index: int, term: int) -> bool:
-        """Delete a replica's state and log, keeping only its term, its vote and its log position.
+        """Stop a replica and begin to delete it, keeping only its term, its vote and its log position.
 
         `index` and `term` identify the committed entry as of which the group had left this node.  Returns
         False if a later configuration includes this node (whose topology may be stale), if a split or the
-        archive still needs the replica, or if the disk is full.
+        archive still needs the replica, or if a snapshot is about to initialize it.
         """
         group = replica.group.group_id
         if not replica.raft.may_retire(index, term) or self.lends(group) or self.is_log_needed(replica):
             return False
-        try:
-            self._metadata.mark_dropped(group)
-        except OSError as error:
-            self._log_failure(f"group {group} can't be dropped yet: {error.strerror or error}")
+        if group in self._returning:
             return False
-        replica.raft.retire(index, term)
         self._remove(replica)
+        self._loader.dropping.add(group)
+        self._scheduler.spawn(
+            self._finish_drop, replica, index, term, only_while=lambda: group not in self._loader.deleted
+        )
+        return True
+
+    def _finish_drop(self, replica: Replica, index: int, term: int) -> None:
+        group = replica.group.group_id
+        while group in self._loader.dropping:
+            try:
+                run_job(self._submit, partial(self._metadata.mark_dropped, group))
+                self._loader.dropping.remove(group)
+            except OSError as error:
+                self._log_failure(f"group {group} can't be dropped yet: {error.strerror or error}")
+                sleep(RETRY_MS)
+        replica.raft.retire(index, term)
+        self._log.flush()
         try:
             self._loader.delete_state(group)
         # The group is marked as dropped, so the next start removes its files.
         except DirectoryError as error:
             self._log_failure(str(error))
-        return True
 
-    def group_removed(self, group: int) -> None:
-        """Delete the local data of a group that has left the topology.
+    def stop_deleted(self, group: int) -> bool:
+        """Stop hosting a group that has left the topology, and return whether it must be marked as dropped.
 
-        The group is marked as dropped first, so that a crash can't revive it.  Raises OSError or
-        DirectoryError on failure, in which case the replica may still exist.
+        The mark keeps a crash from reviving it.  Raises DirectoryError if the replica is still needed.
         """
+        if group in self._returning:
+            raise DirectoryError(f"Group {group} is kept until its snapshot is installed.")
         if self.lends(group):
             raise DirectoryError(
                 f"Group {group} is kept until the groups that were split off it are on disk."
             )
         replica = self.replicas.get(group)
         known = replica is not None or not self._loader.is_untouched(group)
-        if known and group not in self._metadata.dropped:
-            self._metadata.mark_dropped(group)
+        self._loader.deleted.add(group)
+        self._loader.stateless.discard(group)
         if replica is not None:
             self._remove(replica)
-        self._loader.remove_leftovers(group)
+        return known and group not in self._metadata.dropped
+
+    def delete_remains(self, group: int) -> None:
+        """Delete a stopped group's data, unless it still lacks its mark.  Raises DirectoryError."""
+        if group in self._metadata.dropped or self._loader.is_untouched(group):
+            self._loader.remove_leftovers(group)
 
     def _remove(self, replica: Replica) -> None:
         group = replica.group.group_id

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from redraft.base.errors import CorruptionError
+from redraft.base.errors import ConfigError, CorruptionError
 from redraft.node.runtime.scheduler import Event, Scheduler, Task, current_task
 from redraft.storage.snapshot.worker import Submit
 
@@ -13,22 +13,23 @@ _Result = TypeVar("_Result")
 
 
 def run_job(submit: Submit, job: Callable[[], _Result]) -> _Result:
-    """Run a job in the worker and wait for its result.  Raises the job's OSError or CorruptionError.
+    """Run a job in the worker and wait for its result.
 
+    Raises the job's OSError, CorruptionError or ConfigError.
     The job still runs if the calling task is canceled.
     """
-    results: list[_Result | CorruptionError] = []
+    results: list[_Result | CorruptionError | ConfigError] = []
     ended: Event[OSError | None] = Event()
 
     def run() -> None:
         try:
             results.append(job())
-        except CorruptionError as damage:
-            results.append(damage)
+        except (CorruptionError, ConfigError) as error:
+            results.append(error)
 
     submit(run, ended.set)
     result = ended.result() or results.pop()
-    if isinstance(result, OSError | CorruptionError):
+    if isinstance(result, OSError | CorruptionError | ConfigError):
         raise result
     return result
 

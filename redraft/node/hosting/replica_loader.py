@@ -76,6 +76,18 @@ class ReplicaLoader:
         self._rng = rng
         self.stateless: set[int] = set()
         """The split-off groups that have a log here but no state, which `divisions` must recreate."""
+        self.dropping: set[int] = set()
+        """The groups whose replicas have stopped, and wait to be marked as dropped."""
+        self.deleted: set[int] = set()
+        """The groups that have left the topology since the node started."""
+
+    def is_barred(self, group: int) -> bool:
+        """Return whether a group must get no new replica, because a pending mark would apply to that too."""
+        return group in self.dropping or group in self.deleted
+
+    def begins_here(self, group: int) -> bool:
+        """Return whether this node is an initial member of a group that starts with an empty state."""
+        return bool(self._startup.initial_configuration(group).nodes)
 
     # ---- opening ----
 
@@ -244,6 +256,7 @@ class ReplicaLoader:
         return (
             self._context.node_id in self._founders(group)
             and group not in self._startup.metadata.dropped
+            and not self.is_barred(group)
             and not self._log.group(group).last_index
         )
 
@@ -267,10 +280,14 @@ class ReplicaLoader:
     # ---- staging ----
 
     def stage(self, group: Group) -> Applier:
-        """Return an empty state into which a group's snapshot can be loaded.  Raises OSError."""
+        """Return an empty state into which a group's snapshot can be loaded.
+
+        Must be called from a task.  Raises OSError.
+        """
         view = self._log.group(group.group_id)
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view)
+        self.storage.prepare(group.group_id, for_load=True)
         return self.storage.stage(group, view)
 
     # ---- removing ----

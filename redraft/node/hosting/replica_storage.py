@@ -61,6 +61,16 @@ class ReplicaStorage:
     def start(self, scheduler: Scheduler) -> None:
         """Attach the node's scheduler.  Must be called before any state is opened."""
 
+    def is_prepared(self, group: int) -> bool:  # noqa: ARG002
+        """Return whether an empty state for a group can be created without a sync."""
+        return True
+
+    def prepare(self, group: int, *, for_load: bool = False) -> None:
+        """Let the worker create the empty store that the next `open` or `stage` of a group needs.
+
+        The calling task must use the store before it waits again, or end.  Raises OSError.
+        """
+
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """Return a group's stored state and its checkpoint's header, or an empty state and None.
 
@@ -145,6 +155,7 @@ class DiskStorage(ReplicaStorage):
         self._staged: dict[int, tuple[Path, DiskEngine]] = {}
         self._busy: dict[Path, DiskEngine | DiskStore | None] = {}
         """Maps each store directory that the worker is creating or removing to what is open in it."""
+        self._prepared: dict[int, tuple[Path, DiskEngine]] = {}
         self._files = files
 
     def start(self, scheduler: Scheduler) -> None:
@@ -164,6 +175,32 @@ class DiskStorage(ReplicaStorage):
             scheduler,
             resumes=False,
         )
+
+    def is_prepared(self, group: int) -> bool:
+        return group in self._prepared
+
+    def prepare(self, group: int, *, for_load: bool = False) -> None:
+        path = self._next_path(group)
+
+        def create() -> DiskStore:
+            self._files.make_tree(path)
+            self._sync_parents(path.parent)
+            store = self._busy[path] = self._open_store(path)
+            if for_load:
+                store.bulk_load(())  # The first call may sync.
+            return store
+
+        def remove_unless_used() -> None:
+            if prepared is None:
+                self._remove(path)
+            elif self._prepared.get(group) is prepared:
+                self._close(self._prepared.pop(group))
+
+        prepared: tuple[Path, DiskEngine] | None = None
+        self._busy[path] = None
+        defer(remove_unless_used)
+        engine = DiskEngine(run_job(self._worker.submit, create), self._memory_bytes)
+        prepared = self._prepared[group] = path, engine
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """Open the store with the latest checkpoint, or create an empty one.  Raises DirectoryError."""
@@ -316,6 +353,10 @@ class DiskStorage(ReplicaStorage):
                 self._files.sync_directory(each)
 
     def _new(self, group: int) -> tuple[Path, DiskEngine]:
+        """Return a group's prepared store.  A node that is starting has none, and creates it here."""
+        if (prepared := self._prepared.pop(group, None)) is not None:
+            del self._busy[prepared[0]]
+            return prepared
         path = self._next_path(group)
         self._files.make_tree(path)
         try:

@@ -33,6 +33,7 @@ from redraft.node.startup.initial_cluster import (
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.stages import Stages, Wanted
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
+from redraft.storage.snapshot.worker import Submit, ignore
 from redraft.topology.cluster_map import Member
 from redraft.topology.records import Topology
 
@@ -78,6 +79,8 @@ class Bootstrap:
         """
         self._directory = directory
         self._own = own
+        self.submit_save: Submit | None = None
+        """Runs a save in the worker.  It is None while the node is starting, and may wait for the disk."""
         self._wanted = Wanted(
             own, tuple(cluster), groups, replication_factor, groups_given, has_users, joins, auto_join
         )
@@ -397,6 +400,12 @@ class Bootstrap:
 
     def _update_ports(self, peer: NodeDescriptor) -> None:
         """Save a founding member's current ports, which may change between starts."""
+        if self.submit_save is None:
+            self._save_ports(peer)
+        else:
+            self.submit_save(partial(self._save_ports, peer), ignore)
+
+    def _save_ports(self, peer: NodeDescriptor) -> None:
         members = tuple(
             msgspec.structs.replace(
                 each,

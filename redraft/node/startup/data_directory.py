@@ -35,6 +35,7 @@ import pwd
 import secrets
 import shlex
 import shutil
+import threading
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -221,6 +222,8 @@ class DataDirectory:
         self.identity = identity
         self.start_id = secrets.token_hex(8)
         self._lock = lock
+        self._updating = threading.Lock()
+        """Both the worker and the node's thread change fields of the identity."""
         self._topology_file = TopologyFile(path, _replace)
 
     @classmethod
@@ -248,8 +251,9 @@ class DataDirectory:
 
     def update(self, **fields: object) -> None:
         """Durably change fields of the identity, skipping the write if nothing changes."""
-        if (changed := msgspec.structs.replace(self.identity, **fields)) != self.identity:
-            self.save(changed)
+        with self._updating:
+            if (changed := msgspec.structs.replace(self.identity, **fields)) != self.identity:
+                self.save(changed)
 
     def mark_duplicate(self) -> None:
         """Durably record that this directory may be a copy of a node that is still running."""
@@ -262,7 +266,8 @@ class DataDirectory:
 
     def mark_dropped(self, group: int) -> None:
         """Durably record that a group's replica is about to be dropped."""
-        self.save(msgspec.structs.replace(self.identity, dropped=self.dropped | {group}))
+        with self._updating:
+            self.save(msgspec.structs.replace(self.identity, dropped=self.dropped | {group}))
 
     def clear_dropped(self, group: int) -> None:
         """Durably record that a dropped group has a replica here again, created from a snapshot."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Container
-from functools import partial
 from typing import Final
 
 from redraft.node.startup.startup_state import NodeMetadata
@@ -40,6 +39,8 @@ class TopologyCache:
         self._unsaved: Topology | None = None
         self._submit = submit
         self._jobs = 0
+        self.unmarked: set[int] = set()
+        """The deleted groups that must be marked as dropped before any topology is saved."""
 
     @property
     def is_saving(self) -> bool:
@@ -61,15 +62,23 @@ class TopologyCache:
 
     def save(self, topology: Topology, done: Done) -> None:
         """Save a topology that is no older than any earlier one, and call `done` with the error, or None."""
+        unmarked = sorted(self.unmarked)
+
+        def write() -> None:
+            for group in unmarked:
+                self._metadata.mark_dropped(group)
+            self._metadata.save_topology(topology)
 
         def ended(error: OSError | None) -> None:
             self._jobs -= 1
+            if error is None:
+                self.unmarked.difference_update(unmarked)
             if error is None and self._unsaved is not None and self._unsaved.epoch <= topology.epoch:
                 self._unsaved = None
             done(error)
 
         self._jobs += 1
-        self._submit(partial(self._metadata.save_topology, topology), ended)
+        self._submit(write, ended)
 
     def can_wait(self, before: Topology, change: Change) -> bool:
         """Return whether the node may act on a change before it is saved."""

@@ -25,8 +25,6 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from msgspec.structs import replace
-
 from redraft.base.cgroups import read_or_empty
 from redraft.base.system_memory import reachable_data_bytes
 from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory, explaining_errors
@@ -66,7 +64,7 @@ class WitnessFile(Witness):
         """Durably store a crash incident in the node's identity.  Raises DirectoryError."""
         super().save(incident)
         with explaining_errors(self._directory.path):
-            self._directory.save(replace(self._directory.identity, incidents=tuple(self.incidents.values())))
+            self._directory.update(incidents=tuple(self.incidents.values()))
 
     @contextmanager
     def observing(self, incident: Incident, /) -> Iterator[None]:

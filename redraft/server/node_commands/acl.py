@@ -22,7 +22,7 @@ from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
-from redraft.server.sessions.handler import Handler, MachineCommand, begin_wait, in_task
+from redraft.server.sessions.handler import Handler, MachineCommand, begin_wait, in_task, save_file
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.users import DEFAULT_USER
 
@@ -91,12 +91,13 @@ def _load(connection: Session, args: list[bytes]) -> Value:
     return change_users(connection, args, lambda _before: users)
 
 
+@in_task
 def _save(connection: Session, _args: list[bytes]) -> Value:
     front = connection.front
-    if front.config.aclfile is None:
+    if (path := front.config.aclfile) is None:
         raise CommandError(_NO_FILE)
     try:
-        save_users(front.node.users.acl.users, front.config.aclfile)
+        save_file(connection, lambda: save_users(front.node.users.acl.users, path))
     except ConfigError as failure:
         raise CommandError(f"ERR {failure}") from None
     return OK

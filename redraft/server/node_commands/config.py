@@ -46,6 +46,7 @@ from redraft.server.sessions.handler import (
     call_groups,
     in_task,
     reply_when,
+    save_file,
     wait_for,
 )
 from redraft.server.sessions.session import Services, Session
@@ -294,14 +295,18 @@ def _resetstat(front: Services, _args: list[bytes]) -> None:
     front.logins.denials.totals.clear()
 
 
+@in_task
 def _rewrite(connection: Session, _args: list[bytes]) -> Value:
-    config = connection.front.config
-    if config.file is None:
+    front = connection.front
+    if (path := front.config.file) is None:
         raise CommandError("ERR The server is running without a config file")
+
+    def rewrite() -> None:
+        names = front.machine_settings.stamps.keys() & SETTING_BY_NAME.keys()
+        rewrite_config(path, front.config, names)
+
     try:
-        rewrite_config(
-            config.file, config, connection.front.machine_settings.stamps.keys() & SETTING_BY_NAME.keys()
-        )
+        save_file(connection, rewrite)
     except ConfigError as error:
         raise CommandError(f"ERR Rewriting config file: {error}") from None
     return OK

@@ -8,6 +8,7 @@ wait arbitrarily long, the handler returns `reply_when(...)` instead, so that th
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
@@ -23,6 +24,7 @@ from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_su
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
+from redraft.node.hosting.jobs import run_job
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
@@ -31,6 +33,7 @@ from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
 from redraft.server.sessions.session import Services, Session
 from redraft.transactions.split_commands import merge_errors
 
+_SAVING = threading.Lock()
 _Result = TypeVar("_Result")
 
 
@@ -113,6 +116,23 @@ def wait_for(
     done: Event[_Result] = Event()
     start(done.set)
     return done.result()
+
+
+def save_file(connection: Session, save: Callable[[], None]) -> None:
+    """Write a configuration file in the worker, or at once in a transaction, which can't wait.
+
+    `save` must itself read what it writes, so that a delayed call can't bring back older contents.
+    """
+
+    def save_alone() -> None:
+        with _SAVING:
+            save()
+
+    if connection.may_wait:
+        begin_wait(connection)
+        run_job(connection.front.node.submit_save, save_alone)
+    else:
+        save_alone()
 
 
 def ask_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, write: bool) -> list[bytes]:

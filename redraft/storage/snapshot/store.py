@@ -92,7 +92,7 @@ class SnapshotStore:
             if name.endswith(SUFFIX) and int(name.partition("-")[0]) == group:
                 kept = name.removesuffix(SUFFIX) + SUFFIX_DAMAGED
                 self._files.rename(self.directory / name, self.directory / kept)
-        self._files.sync_directory(self.directory)
+                self._files.sync_directory(self.directory)
 
     def discard(self, group: int, path: Path) -> None:
         """Remove a finished file that is not needed, unless it is the group's newest."""

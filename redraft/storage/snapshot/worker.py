@@ -31,7 +31,8 @@ class Lane(IntEnum):
     """The lane for all jobs that write to a store, close a store or write snapshot files."""
     SENDING = 1
     RECEIVING = 2
-    TOPOLOGY = 3
+    METADATA = 3
+    """The lane for the topology, the identity and configuration files."""
 
 
 class Worker:

@@ -74,7 +74,7 @@ UNSYNCED: Final = "unsynced"
 class BTreeStore:
     """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
-    __slots__ = ("_env", "_gate", "_is_full", "_path", "_read", "_synced")
+    __slots__ = ("_env", "_gate", "_is_full", "_is_name_durable", "_path", "_read", "_synced")
 
     needs_refresh = True
     tells_waits = False
@@ -87,6 +87,8 @@ class BTreeStore:
         path.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._synced = True
+        self._is_name_durable = False
+        """Whether the directory was synced since `switch_to_copy`, which an earlier process may have run."""
         self._is_full = False
         """Whether the last write failed because the memory map was too small."""
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
@@ -173,6 +175,12 @@ class BTreeStore:
             return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
 
     def write(self, batch: Iterable[Write]) -> None:
+        if not self._is_name_durable:
+            try:
+                fsync_path(self._path)
+            except OSError as error:  # A second sync could succeed without writing anything.
+                raise StorageFailedError(f"{self._path} can't be synced: {error}; this node stops") from error
+            self._is_name_durable = True
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:
                 _write(txn, batch)
@@ -252,7 +260,7 @@ class BTreeStore:
         self.close()
         try:
             (self._path / NEW).replace(self._path / DATA)
-            fsync_path(self._path)
+            self._is_name_durable = False  # Both files have the same keys until the next write.
             self._open()
         except OSError as error:
             old.close()

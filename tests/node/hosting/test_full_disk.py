@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from redraft.node.runtime.health import Health
 from redraft.node.status import status_of
 from redraft.topology.state import Place
@@ -51,6 +53,21 @@ def test_replica_is_dropped_once_the_disk_has_space() -> None:
     cluster.memories[3].disk_full = False
     settles(cluster, 1, 1, 2, 4)
     assert cluster.memories[3].dropped == {1}
+
+
+def test_replica_is_not_recreated_while_its_mark_is_pending() -> None:
+    """The mark would make a restart delete what the new replica has acknowledged."""
+    cluster = grown()
+    write(cluster, 3)
+    node, kept = cluster.nodes[3], cluster.nodes[3].replicas[1].raft.log
+    with patch.object(cluster.memories[3], "mark_dropped", side_effect=OSError):
+        cluster.change(1, Place(1, (1, 2, 4)))
+        assert cluster.run(WITHIN_MS, until=lambda: 1 not in node.replicas)
+        cluster.change(1, Place(1, (1, 2, 3)))
+        assert not cluster.run(FULL_MS, until=lambda: 1 in node.replicas)
+        assert kept.last_index >= kept.first_index
+    settles(cluster, 1, 1, 2, 3)
+    assert not cluster.memories[3].dropped
 
 
 def test_replica_comes_back_once_the_disk_has_space() -> None:

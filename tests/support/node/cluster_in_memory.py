@@ -467,7 +467,7 @@ class Cluster:
         if self.rng.random() < 0.5 and self.workers[number].step():
             self.workers[number].take_done()
             moved = True
-        saves = self.workers[number]._jobs[Lane.TOPOLOGY]
+        saves = self.workers[number]._jobs[Lane.METADATA]
         if not saves.empty():  # This lane goes on even if a test holds up the others.
             self.workers[number]._run_job(*saves.get())
             self.workers[number].take_done()

@@ -404,6 +404,10 @@ class FakeNode:
     def leader_of(self, group: int) -> int:
         return self.led_by[group]
 
+    def submit_save(self, job: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
+        job()
+        done(None)
+
     def save_topology(self, done: Callable[[OSError | None], None]) -> None:
         done(self.disk_error)
 
