@@ -22,6 +22,7 @@ from redraft.accel.library_syncs import pace_compactions
 from redraft.base.errors import RedraftError, StorageFailedError
 from redraft.base.histogram import Histogram
 from redraft.base.limits import TICK_MS
+from redraft.base.wiring import unwired
 from redraft.node.allocator import keep_freed_memory
 from redraft.node.doze import until_next_tick_ms
 from redraft.node.flush_cycle import NOW, ON_INPUT
@@ -75,7 +76,7 @@ class Driver:
         """Whether the next tick is scheduled at the slow rate of a dozing node."""
         self.sleep_ms: float = IDLE_TICK_MS
         """The longest expected gap between the last tick and the next.  Any excess counts as a delay."""
-        self.clients_are_quiet: Callable[[], bool] = lambda: True
+        self.clients_are_quiet: Callable[[], bool] = unwired
         self._ticks: list[Callable[[], None]] = [node.tick]
         reactor.register(
             node_log.fileno(), lambda _mask: node.on_durable(), EPOLLIN | EPOLLET, filtered=False

@@ -114,7 +114,7 @@ class Applier:
         """The newest semantics version of the entries applied so far (`redraft.commands.semantics`)."""
         self.cluster_semantics = semantics.OLDEST
         """The cluster's semantics version.  Reads need it because an idle group's version lags behind."""
-        self.may_end_split: Callable[[int], bool] = lambda _child: True
+        self.may_end_split: Callable[[int], bool] | None = None
         """Given a split's new group, returns whether this parent state may delete that group's slots.
 
         The slots must stay until the new group no longer needs them to build its first state.
@@ -393,7 +393,7 @@ class Applier:
 
     def _has_to_wait(self, entry: Entry) -> bool:
         if entry.kind == EntryKind.SPLIT and (step := decode_split(entry.data)).action is Action.END:
-            self.is_waiting = not self.may_end_split(step.child)
+            self.is_waiting = self.may_end_split is not None and not self.may_end_split(step.child)
             return self.is_waiting
         return False
 

@@ -62,7 +62,7 @@ class Attempt:
         """The time on the request clock at which the attempt stops waiting for locks and leaders."""
         self.has_turn = False
         """Whether the attempt began with a turn in its groups (`redraft.node.requests.turns`)."""
-        self.on_sent: Callable[[], None] = lambda: None
+        self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
 
     def _new_commit(self) -> Commit:
@@ -145,7 +145,7 @@ class Attempt:
         answers = send_all(
             self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_turn
         )
-        if requests:
+        if requests and self.on_sent is not None:
             self.on_sent()
         if self._latch.keys:
             self._latch.end()

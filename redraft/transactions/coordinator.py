@@ -17,6 +17,7 @@ from typing import Any, Final
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
+from redraft.base.wiring import unwired
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4, RELEASE_0_5
 from redraft.node.node_api import NodeApi
@@ -62,9 +63,9 @@ class Coordinator:
         self.lock_waits = self.steps.lock_waits
         self.applied = self.lock_waits.applied
         self.recovery = Recovery(self.steps)
-        self.count_lookups: reads.CountLookups = lambda _hits, _missed: None
-        self.count_workspace: optimistic.CountWorkspace = lambda _workspace: None
-        self.run_scripts: Callable[[Delegation], None] = Delegation.decline
+        self.count_lookups: reads.CountLookups = unwired
+        self.count_workspace: optimistic.CountWorkspace = unwired
+        self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
         self._lookups = self.new_batches(
             lambda batch, done: reads.look_up(node, self.count_lookups, batch, done)

@@ -56,6 +56,7 @@ class Machine:
         with closing(MachineDirectory(self.path)) as directory:
             assignment = Assignment({"dir": str(self.path)}, None, "password")
             running = supervisor.Supervisor(count, numbers, directory, assignment, COMMAND)
+            running.on_ready = lambda: None
 
             async def stop_when_true() -> None:
                 with trio.fail_after(60):

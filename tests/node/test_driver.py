@@ -54,7 +54,9 @@ async def test_node_whose_disk_fails_hands_its_groups_over(
     ):
         patched.setattr(Disk, "take_durable", fail)
         patched.setattr(Disk, "flush", fail)
+        driver = Driver(cluster.nodes[1], reactor, events, worker)
+        driver.clients_are_quiet = lambda: True
         with pytest.raises(StorageFailedError):
-            await Driver(cluster.nodes[1], reactor, events, worker).run()
+            await driver.run()
     cluster.paused.add(1)
     assert cluster.run(cluster.config.election_timeout_ms / 5, until=lambda: cluster.leader(1) in (2, 3))

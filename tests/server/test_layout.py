@@ -15,7 +15,7 @@ from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_repor
 from redraft.node.control import controller
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
-from redraft.server.frontend import FrontEnd
+from redraft.simulation.world.stand_ins import bare_front_end
 from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.slots import SLOTS, slot_count
 from tests.rules import checks, cluster_rules
@@ -262,7 +262,7 @@ def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, 
     assert "redraft slots spread" in sentence
     assert caplog.messages.count(sentence) == 1
     gathered.reactors[4] = Reactor()
-    gathered.fronts[4] = FrontEnd(gathered.cluster.nodes[4].api, gathered.reactors[4])
+    gathered.fronts[4] = bare_front_end(gathered.cluster.nodes[4].api, gathered.reactors[4])
     assert gathered.client(1).call("REDRAFT", *command.split()) > 0
     finish_migrations(gathered)
     assert slots(gathered) == expected

@@ -17,9 +17,9 @@ from redraft.node.chores import RECOVERY_MS
 from redraft.replica.request import Request
 from redraft.replica.state.group_transactions import CHANGED, NO, YES
 from redraft.replica.state.stored_reads import ConflictError
+from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.transactions.commit import FORGET_MS, Branches, Commit, Replies
-from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
 from redraft.transactions.recovery import ABANDONED_MS, SLOW_MS
 from redraft.transactions.scripting.interpreter import AbortError
@@ -65,7 +65,7 @@ class Run:
         self, branches: Branches = BRANCHES, locked: Branches | None = None, node: Any = None
     ) -> None:
         self.node = node or FakeNode()
-        self.coordinator = Coordinator(self.node)
+        self.coordinator = bare_coordinator(self.node)
         self.sent: dict[tuple[str, int], Request] = {}
         self.result: Replies | bytes | None = None
         if node is None:
@@ -224,7 +224,7 @@ def test_committed_transaction_of_a_dead_node_is_soon_forgotten(answers: bool) -
     votes = [dead.contexts[group].keyspace.transactions.votes for group in (1, 2)]
     assert all(votes)
     leader = FakeNode(node_id=1, contexts=dead.contexts)
-    Coordinator(leader)
+    bare_coordinator(leader)
     if not answers:
         leader.silent_ms[2] = 5000.0
     for now_ms in range(0, int(ABANDONED_MS + 2 * RECOVERY_MS + 2 * FORGET_MS), 50):
@@ -310,7 +310,7 @@ def test_coordinator_that_answers_has_time_for_a_large_step(answers: bool) -> No
     run = Run(node=slow)
     slow.release(1)
     leader = FakeNode(node_id=1, contexts=slow.contexts)
-    Coordinator(leader)
+    bare_coordinator(leader)
     if not answers:
         leader.silent_ms[2] = 5000.0
     for now_ms in range(0, int(3 * ABANDONED_MS), 50):
@@ -329,7 +329,7 @@ def test_replies_are_kept_for_a_node_whose_transaction_others_have_ended() -> No
     run = Run(node=slow)
     slow.release()
     leader = FakeNode(node_id=1, contexts=slow.contexts)
-    Coordinator(leader)
+    bare_coordinator(leader)
     for now_ms in range(0, int(SLOW_MS + 3 * ABANDONED_MS), 50):
         leader.clock_ms = now_ms
         leader.tick(now_ms)
@@ -346,7 +346,7 @@ def test_unknown_group_means_no_only_if_it_is_gone(other: int, is_gone: bool) ->
     Run({1: BRANCHES[1], other: BRANCHES[2]}, node=origin)
     origin.execute(next(step for step in origin.waiting if step.group == 1))
     leader = FakeNode(node_id=1, contexts=origin.contexts)
-    Coordinator(leader)
+    bare_coordinator(leader)
     leader.silent_ms[2], leader.is_gone = 5000.0, lambda group: group < 5
     leader.transactions.steps._submit = lambda step: (
         step.fail(REFUSED) if step.group == other else leader.submit(step)

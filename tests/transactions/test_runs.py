@@ -20,8 +20,8 @@ from redraft.node.node import Node
 from redraft.node.runtime.context import NoClients
 from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
+from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Executed, Outcome
 from redraft.transactions.plan import ClientCommand
 from tests.support.campaign import seeds
@@ -36,7 +36,7 @@ class Clients(NoClients):
     """A node's clients, whose refused requests are sent again."""
 
     def __init__(self, node: Node) -> None:
-        self.redirects = Redirects(Coordinator(node.api))
+        self.redirects = Redirects(bare_coordinator(node.api))
 
     @property
     def waiting(self) -> bool:

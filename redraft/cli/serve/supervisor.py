@@ -38,6 +38,7 @@ from redraft.base.configuration.setting_types import AUTO
 from redraft.base.errors import AddressError, ConfigError, DirectoryError, RedraftError, RemovedError
 from redraft.base.limits import PROCESSES_MAX
 from redraft.base.system_cores import usable_cores
+from redraft.base.wiring import unwired
 from redraft.cli.serve.child_process import NODE_COMMAND, ChildProcess, describe_exit
 from redraft.cli.serve.lifetimes import background_tasks, notify_systemd, until_stdin_closes
 from redraft.cli.serve.logs import reopen_log_file
@@ -184,7 +185,7 @@ class Supervisor:
         self._changed = trio.Event()
         self._stop = trio.Event()
         self._is_ready = False
-        self.on_ready: Callable[[], None] = lambda: None
+        self.on_ready: Callable[[], None] = unwired
         """A callback that runs once, when the machine begins to serve."""
         self._error: RedraftError | None = None
         self._exit_code = 0

@@ -419,13 +419,13 @@ async def _run(
     _log_access(front, node)
     try:
         async with background_tasks() as nursery:
+            await nursery.start(_until_removed, node, peers)
             nursery.start_soon(driver.run)
             keep_linked = partial(
                 peers.keep_linked, on_up=node.on_link_up, on_down=node.on_link_down, on_message=node.on_frame
             )
             nursery.start_soon(keep_linked, node.context.node_id)
             nursery.start_soon(peers.search, _new_addresses(node.context.config))
-            nursery.start_soon(_until_removed, node, peers)
             if archive := node.context.config.archive_dir:
                 writer = ArchiveWriter(
                     location_of(str(archive)),
@@ -475,7 +475,7 @@ def _log_ports(config: Config) -> None:
         log.info(text, "TLS clients", config.tls_port, config.tls_primary_port, config.tls_replica_port)
 
 
-async def _until_removed(node: Node, peers: Peers) -> None:
+async def _until_removed(node: Node, peers: Peers, *, task_status: trio.TaskStatus[None]) -> None:
     """Keep connections to all members; raises RemovedError when this node is not a member any more."""
     removed = trio.Event()
 
@@ -487,6 +487,7 @@ async def _until_removed(node: Node, peers: Peers) -> None:
 
     node.topology.changed = changed
     changed()
+    task_status.started()
     await removed.wait()
     node_id, directory = node.context.node_id, node.context.config.dir
     if node.context.config.auto_join:

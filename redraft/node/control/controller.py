@@ -21,6 +21,7 @@ import msgspec
 
 from redraft.base.configuration.config import Config
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
 from redraft.node.balancer.layout import describe, why_not_spread, why_together
@@ -125,7 +126,7 @@ class Controller:
         """The value of `_news()` at the last plan if that plan was empty, and otherwise None."""
         self._nothing_remains_as_of: object = None
         self._skipped = 0
-        self.take_traffic: Callable[[], Traffic] = Traffic
+        self.take_traffic: Callable[[], Traffic] = unwired
         """A hook, set by the client front end, that returns the command counts since its last call."""
 
     # ---- inputs ----

@@ -80,7 +80,7 @@ class TopologyFollower:
         """The ids of the groups whose replicas are being moved, as a set in ascending order."""
         self.removed = False
         """Whether this node was removed from the cluster."""
-        self.changed: Callable[[], None] = _nothing
+        self.changed: Callable[[], None] = unwired
         """Called after every topology change, since members or placements may have changed."""
         self.leaders_reordered: Callable[[], None] = unwired
         """Called in the tick after a group's preferred leader has changed."""
@@ -265,7 +265,3 @@ class TopologyFollower:
         return objection(
             self.current, command, lambda node: node == own or node in peers, release_0_3=release_0_3
         )
-
-
-def _nothing() -> None:
-    """Do nothing, as the default for callbacks."""

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, NamedTuple
 
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
@@ -93,7 +94,7 @@ class Heartbeat:
 
         The value is ((term, last contact time), end of the pause).
         """
-        self.on_claims: Callable[[int], None] = lambda _version: None
+        self.on_claims: Callable[[int], None] = unwired
         """Called with the version of each LeaderClaims message as it is sent, for use in keepalives.
 
         This can't wait for a tick, because a new leader may immediately be busy with its predecessor's entry.

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
+from redraft.base.wiring import unwired
 from redraft.commands import semantics
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -47,7 +48,7 @@ class PeerQuestions:
         self._heartbeat = heartbeat
         self._asked: dict[int, _Asked] = {}
         self._last_number = 0
-        self.answer: Callable[[int, Subject], Result] = lambda _peer, _subject: None
+        self.answer: Callable[[int, Subject], Result] = unwired
         self.answer_later: dict[type[Subject], Callable[[Any, Callable[[Result], None]], None]] = {}
         """Asynchronous handlers by question type.  Each gets the question and a callback for the result."""
         self.on_link_down: list[Callable[[int], None]] = []

@@ -17,7 +17,7 @@ class PeerVitals:
         self._links = links
         # Maps each peer with an open request to the ID of the link that it was sent on.
         self._asked_on: dict[int, int] = {}
-        self.own: Callable[[], bytes] = bytes
+        self.own: Callable[[], bytes] = unwired
         self.received: Callable[[int, bytes], None] = unwired
 
     def ask(self) -> None:

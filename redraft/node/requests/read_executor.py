@@ -41,6 +41,7 @@ from redraft.base.limits import (
 )
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
+from redraft.base.wiring import unwired
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.errors import ABANDONED, INTERNAL_ERROR
@@ -112,7 +113,7 @@ class ReadExecutor:
         self._made_bytes = 0
         """The bytes of replies built since the current phase of `take_turn` began."""
         self.is_due = False
-        self.search: Callable[[Read], bytes] = lambda _read: TOO_MANY_SEARCHES
+        self.search: Callable[[Read], bytes] = unwired
         """Runs a search query inside a task and returns its reply.  The front end sets this hook."""
 
     def execute(self, read: Read) -> None:

@@ -45,14 +45,15 @@ class Turn(Event[None]):
         self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
         self.was_free = True
         self.latches = latches
-        self.give_way: Callable[[], None] = lambda: None
+        self.give_way: Callable[[], None] | None = None
         """Called when the keys turn out to be locked or reserved, to let their holder's requests pass."""
 
     def is_ready(self) -> bool:
         """Return whether the keys are free, and let all groups go on if that has just ended."""
         was_free, self.was_free = self.was_free, self.are_keys_free()
         if was_free and not self.was_free:
-            self.give_way()
+            if self.give_way is not None:
+                self.give_way()
             for group in self.groups:
                 group.retry()
         return self.was_free and not any(group.delays_writes for group in self.groups)

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.histogram import Histogram
 from redraft.base.limits import MIB
+from redraft.base.wiring import unwired
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -137,8 +138,8 @@ class Pacer:
         self.now_ms, self._wall_ms = clock.now_ms, clock.wall_ms
         self._cap = cap
         self._commit_times = commit_times
-        self.sync_times: Callable[[], Histogram] = Histogram
-        self.pace_compactions: Callable[[float], int] = lambda _bytes_per_s: 0
+        self.sync_times: Callable[[], Histogram] = unwired
+        self.pace_compactions: Callable[[float], int] = unwired
         """Sets the rate of the engines' compactions, and returns the bytes written since the last call."""
         self.has_clients = False
         self.tick_delays = Histogram()

@@ -36,6 +36,7 @@ from msgspec.structs import replace
 from redraft.base.address import Address, TlsPorts
 from redraft.base.errors import PeerRefusedError, RemovedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
+from redraft.base.wiring import unwired
 from redraft.node.transport.contacts import Contact, Contacts
 from redraft.node.transport.frames import Message
 from redraft.node.transport.handshake import (
@@ -124,7 +125,7 @@ class Peers:
         config = HandshakeConfig(secret, self._descriptor, self._check_peer)
         self._contacts = Contacts(reactor, config, self._on_stray)
         self._tls_ports = tls_ports
-        self.on_tls_ports: Callable[[int, TlsPorts | None], None] = lambda _peer, _ports: None
+        self.on_tls_ports: Callable[[int, TlsPorts | None], None] = unwired
         """Called with a peer's ID and TLS ports just before its link is reported as up."""
         self._queue_bytes_max = queue_bytes_max
         self._changed = trio.Event()
@@ -148,9 +149,9 @@ class Peers:
         self._link_down_events: dict[int, trio.Event] = {}
         self._keepalive_events: dict[int, trio.Event] = {}
         """For each peer that this node dialed, an event that is set when its keepalive or link closes."""
-        self._on_up: Callable[[int, Link], None] = _unexpected
-        self._on_down: Callable[[int], None] = _unexpected
-        self._on_message: Callable[[int, int, Message | Busy], None] = _unexpected
+        self._on_up: Callable[[int, Link], None] = unwired
+        self._on_down: Callable[[int], None] = unwired
+        self._on_message: Callable[[int, int, Message | Busy], None] = unwired
 
     def secure(self, security: Security) -> None:
         """Use new secrets and certificates, and close the links that no longer match `tls_cluster`."""
@@ -576,7 +577,3 @@ def _current_members(members: Sequence[Member]) -> dict[str, Member]:
 def _with_jitter(wait: float, usual_max: float) -> float:
     """Add jitter to a backoff above `usual_max`, so that peers that failed together retry apart."""
     return wait if wait <= usual_max else random.uniform(max(usual_max, wait / 2), wait)
-
-
-def _unexpected(*_arguments: object) -> None:
-    raise AssertionError("links exist only while keep_linked runs")

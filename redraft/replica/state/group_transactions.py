@@ -336,7 +336,8 @@ def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
     if vote is not None and vote.phase in {Phase.PREPARED, Phase.COMMITTED}:
         return _yes(vote)
     _end(ctx, transaction_id)
-    if not transactions.has_ended(transaction_id.origin, transaction_id.incarnation):
+    has_ended = transactions.has_ended
+    if has_ended is None or not has_ended(transaction_id.origin, transaction_id.incarnation):
         transactions.set(transaction_id, Vote(Phase.REFUSED))
     return NO
 

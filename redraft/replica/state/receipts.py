@@ -21,7 +21,7 @@ import msgspec
 from redraft.accel.words import split_request
 from redraft.base.resp import error
 from redraft.commands.errors import NO_QUORUM
-from redraft.storage.keyspace.group_votes import Branch, GroupVotes
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Session
 
 UNDECIDED: Final = [b"!undecided\r\n"]
 """The replies to a recall that must be repeated, because the jobs' transaction has not ended."""
@@ -54,7 +54,7 @@ def in_branches(branches: Sequence[Branch]) -> Sequence[Receipt]:
 def are_unused(votes: GroupVotes, receipts: Sequence[Receipt]) -> bool:
     """Return whether the origins still wait for all these sequence numbers, and none has a reply."""
     for each in receipts:
-        session = votes.session_awaiting(each.origin, each.incarnation, each.sequence)
+        session = _session_of(votes, each)
         if session is None or each.sequence in session.replies:
             return False
     return True
@@ -63,7 +63,7 @@ def are_unused(votes: GroupVotes, receipts: Sequence[Receipt]) -> bool:
 def store(votes: GroupVotes, receipts: Sequence[Receipt], *, is_decided: bool) -> None:
     """Use up the sequence numbers, either with their replies or until the transaction ends."""
     for each in receipts:
-        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+        if session := _session_of(votes, each):
             session.acknowledge(each.acknowledged_below)
             session.replies[each.sequence] = [each.reply] if is_decided else [*UNDECIDED]
 
@@ -71,12 +71,18 @@ def store(votes: GroupVotes, receipts: Sequence[Receipt], *, is_decided: bool) -
 def release(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:
     """Make the sequence numbers of an ending transaction unused again.  COMMIT then stores the replies."""
     for each in receipts:
-        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+        if session := _session_of(votes, each):
             session.replies.pop(each.sequence, None)
 
 
 def close(votes: GroupVotes, receipts: Sequence[Receipt]) -> None:
     """Keep committed jobs from running again, even if an operator has skipped their write set here."""
     for each in receipts:
-        if session := votes.session_awaiting(each.origin, each.incarnation, each.sequence):
+        if session := _session_of(votes, each):
             session.replies.setdefault(each.sequence, [error(NO_QUORUM)])
+
+
+def _session_of(votes: GroupVotes, receipt: Receipt) -> Session | None:
+    """Return the session that awaits a receipt.  Only a replica's keyspace has sessions."""
+    find = votes.session_awaiting
+    return None if find is None else find(receipt.origin, receipt.incarnation, receipt.sequence)

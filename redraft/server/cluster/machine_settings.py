@@ -23,7 +23,7 @@ class MachineSettings:
         self._node, self._siblings, self._value_of = node, siblings, value_of
         self.stamps: dict[str, tuple[int, int]] = {}
         """Maps a setting's name to the Unix time of its last change, in ms, and the node that made it."""
-        self.keep: Callable[[ChangedSettings], None] = lambda _changed: None
+        self.keep: Callable[[ChangedSettings], None] | None = None
         """The callback that stores the changed settings with the supervisor."""
         # Maps each up-to-date sibling to the id of the link over which it received the changes.
         self._told: dict[int, int] = {}
@@ -33,7 +33,8 @@ class MachineSettings:
         latest = max((unix_ms for unix_ms, _ in self.stamps.values()), default=0)
         self.stamps |= dict.fromkeys(names, (max(latest + 1, int(self._node.wall_ms())), self._node.node_id))
         self._told = {}
-        self.keep(self._changes())
+        if self.keep is not None:
+            self.keep(self._changes())
 
     def _changes(self) -> ChangedSettings:
         return ChangedSettings([(name, self._value_of(name), stamp) for name, stamp in self.stamps.items()])

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
+from redraft.base.wiring import unwired
 from redraft.node.node_api import NodeApi
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, Results
 from redraft.node.runtime.scheduler import Event
@@ -29,7 +30,7 @@ class Siblings:
 
     def __init__(self, node: NodeApi, reactor: Reactor) -> None:
         self._node, self._reactor = node, reactor
-        self.check_own: Callable[[Check, Callable[[Verdict], None]], None] = lambda _, then: then(Verdict())
+        self.check_own: Callable[[Check, Callable[[Verdict], None]], None] = unwired
         """The function that runs a health check on this process.  `redraft.server.monitoring` sets it."""
         node.questions.answer_later[Readiness] = self._sibling_asks
 

@@ -72,7 +72,7 @@ class Channels:
         self.changed: Counts = defaultdict(dict)
         """The subscriber counts that have changed since the owner last cleared this mapping."""
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
-        self.wants_key_events: Callable[[bool], None] = lambda _wants: None
+        self.wants_key_events: Callable[[bool], None] | None = None
         """The callback for when the node gains its first or loses its last subscriber to keyspace events."""
         self._subscriptions = self._for_key_events = 0
         self._patterns: Patterns | None = None
@@ -108,7 +108,7 @@ class Channels:
         if kind in _FOR_KEY_EVENTS:
             wanted = self._for_key_events > 0
             self._for_key_events += change * len(list(filter(_FOR_KEY_EVENTS[kind].match, names)))
-            if wanted != (self._for_key_events > 0):
+            if wanted != (self._for_key_events > 0) and self.wants_key_events is not None:
                 self.wants_key_events(not wanted)
 
     def count(self, kind: ChannelKind, name: bytes) -> int:

@@ -12,6 +12,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
+from redraft.base.wiring import unwired
 from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
@@ -357,7 +358,7 @@ class Services:
         self.scripts = ScriptRunner(coordinator, self._update_restrictions, clients.audit)
         coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
         self.index_catalog = IndexCatalog(node)
-        self.load_search: Callable[[], bool] = lambda: True
+        self.load_search: Callable[[], bool] = unwired
         """A function that returns whether search is loaded.
 
         In a real server, it starts loading in a thread.
@@ -369,7 +370,7 @@ class Services:
         self.ignored_settings: dict[str, str] = {}
         self.siblings = Siblings(node, reactor)
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
-        self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
+        self.overview: Callable[[Session, list[bytes]], Any] = unwired
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
 
     def _count_receivers(self, channel: bytes, shard: bool) -> int:

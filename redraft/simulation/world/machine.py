@@ -57,6 +57,7 @@ from redraft.simulation.world.network import Link, Message, Network
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import Server
 from redraft.simulation.world.small_chunk_engine import SmallChunkEngine
+from redraft.simulation.world.stand_ins import bare_coordinator, wire_bare_node
 from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace, format_message
 from redraft.simulation.world.violations import Checker
@@ -68,7 +69,6 @@ from redraft.storage.stores.disk_store import StoreCorruptionError
 from redraft.storage.wal import WalOptions, WriteAheadLog
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology
-from redraft.transactions.coordinator import Coordinator
 
 LOG = Path("/node/log")
 SNAPSHOTS = Path("/node/snapshots")
@@ -334,6 +334,7 @@ class Process:
                 read_threads=self.cold_reads,
                 witness=machine.witness,
             )
+        wire_bare_node(self.node)
         Checker.RECOVERY.require(
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
@@ -354,7 +355,7 @@ class Process:
             recovery.abandoned_ms = recovery.slow_ms = timeout_ms / 5
             recovery.kept_ms = timeout_ms * 2
         else:
-            clients = self.node.api.clients = _Clients(Coordinator(self.node.api))
+            clients = self.node.api.clients = _Clients(bare_coordinator(self.node.api))
             self._tick_clients = clients.retry
         self.node.heartbeat.on_claims = self.main_thread.tick
         self.node.topology.changed = self._topology_changed

@@ -17,9 +17,9 @@ from redraft.base.resp import ITEMS_PER_ELEMENT, encode_request, split_replies
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.node.transport.reactor import Reactor
-from redraft.server.frontend import FrontEnd
 from redraft.simulation.world.event_queue import EventQueue
 from redraft.simulation.world.main_thread import MainThread
+from redraft.simulation.world.stand_ins import bare_front_end
 from redraft.simulation.world.trace import Trace
 from redraft.simulation.world.violations import Checker
 
@@ -71,7 +71,7 @@ class Server:
         self._reactor = _Reactor()
         self._reactor.add_flush(self._flush_node)  # The node flushes before the front end, as in production.
         self._following = NextFlush.NOW
-        self.front = FrontEnd(host.node.api, self._reactor)
+        self.front = bare_front_end(host.node.api, self._reactor)
 
     def session(self, proto: int = 2, *, is_cluster_client: bool = False) -> Session:
         """Return a free client connection, reusing an idle one if possible, like a connection pool.

@@ -168,9 +168,9 @@ class GroupVotes:
         """Maps each slot in which several transactions hold locks to their number minus one."""
         self._shared_keys: dict[bytes, int] = {}
         """Maps each key with a shared lock to its number of holders minus one (see `shared_locks`)."""
-        self.has_ended: Callable[[int, int], bool] = lambda _origin, _incarnation: False
+        self.has_ended: Callable[[int, int], bool] | None = None
         """Returns whether a (node, incarnation) is known to have exited, so that its steps must not run."""
-        self.session_awaiting: Callable[[int, int, int], Session | None] = lambda *_batch: None
+        self.session_awaiting: Callable[[int, int, int], Session | None] | None = None
         """Returns the session of a (node, incarnation) that has not acknowledged a sequence number."""
         self._locked_keys: set[bytes] = set()
         self._locked_whole: set[int] = set()

@@ -17,8 +17,8 @@ from redraft.node.requests import large_writes, request_router
 from redraft.node.transport.node_messages import Published
 from redraft.replica.request import TRYAGAIN
 from redraft.server.execution.redirects import Redirects
+from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.topology.slot_migrations import BeginMigration
-from redraft.transactions.coordinator import Coordinator
 from tests.rules import checks, storage_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import check_counts, set_native_limits
@@ -179,7 +179,7 @@ def test_long_write_of_a_client_is_redirected() -> None:
     """Its bytes are still in the buffer into which they were read."""
     cluster = started()
     node = cluster.nodes[1]
-    node.context.clients = RedirectingClients(Coordinator(node.api))
+    node.context.clients = RedirectingClients(bare_coordinator(node.api))
     request = RecordedRequest(9, [[b"SET", b"k", bytes(20 * PART)], [b"STRLEN", b"k"]], write=True)
     request.data = cast("bytes", bytearray(request.data))
     node.requests.submit(request)
@@ -192,7 +192,7 @@ def test_short_write_to_a_group_that_is_gone_is_redirected() -> None:
     cluster = started()
     cluster.run(20_000)
     node = cluster.nodes[1]
-    node.context.clients = RedirectingClients(Coordinator(node.api))
+    node.context.clients = RedirectingClients(bare_coordinator(node.api))
     request = cluster.ask(1, [b"SET", b"k", b"1"], [b"GET", b"k"], write=True, group=9)
     assert cluster.run(5000, until=lambda: request.replies is not None)
     assert request.replies == [b"+OK\r\n", b"$1\r\n1\r\n"]
@@ -207,7 +207,7 @@ def test_upload_is_deleted_where_its_slot_has_migrated(monkeypatch: pytest.Monke
     source = cluster.nodes[1].api.group_of_slot[slot]
     leader = cluster.leader(source)
     node = cluster.nodes[leader]
-    node.context.clients = clients = RedirectingClients(Coordinator(node.api))
+    node.context.clients = clients = RedirectingClients(bare_coordinator(node.api))
     value = random.Random(1).randbytes(size)
     asked: list[RecordedRequest] = []
     original = SlotMigration._put

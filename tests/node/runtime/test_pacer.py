@@ -40,6 +40,7 @@ class Model:
             lambda: self.cap,
             self.times["commit"],
         )
+        self.pacer.pace_compactions = lambda _bytes_per_s: 0
         self.pacer.sync_times = lambda: self.times["sync"]
         self.times["loop"] = self.pacer.tick_delays
         self.budget = self.pacer.budget(pins_log=self.pins_log)

@@ -17,7 +17,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.address import AnnouncedAddress
 from redraft.node.transport.reactor import Reactor
 from redraft.server.cluster.cluster_addresses import id_of_port, replica_id
-from redraft.server.frontend import FrontEnd
+from redraft.simulation.world.stand_ins import bare_front_end
 from redraft.topology.cluster_map import Member, initial_map
 from tests.rules import checks, request_rules
 from tests.support.server.fake_node import THREE, FakeNode, keyspaces
@@ -278,7 +278,7 @@ class Trio:
         for member, three in zip(members, listeners, strict=True):
             node = FakeNode(node_id=member.node_id, members=members, contexts=contexts)
             node.led_by = {1: 1, 2: 2, 3: 3}
-            front = FrontEnd(node, self.reactor)
+            front = bare_front_end(node, self.reactor)
             for sock, port in zip(
                 three, (front.client_port, front.primary_port, front.replica_port), strict=True
             ):

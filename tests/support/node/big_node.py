@@ -26,6 +26,7 @@ from redraft.raft.messages import LeaderClaims
 from redraft.replica.sessions import Session
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.server.ports.known_leaders import KnownLeaders
+from redraft.simulation.world.stand_ins import wire_bare_node
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import initial_map
@@ -77,7 +78,7 @@ def node_of(nodes: int, groups: int, clock: Clock) -> Node:
         MetadataInMemory(),
         (own.primary_port, own.replica_port, own.peer_port),
     )
-    return Node(
+    node = Node(
         Config(),
         standing,
         1,
@@ -88,6 +89,8 @@ def node_of(nodes: int, groups: int, clock: Clock) -> Node:
         rng=random.Random(1),
         first_start=True,
     )
+    wire_bare_node(node)
+    return node
 
 
 def least(run: Callable[[], Any]) -> float:

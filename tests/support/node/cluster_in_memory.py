@@ -31,6 +31,7 @@ from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_of
+from redraft.simulation.world.stand_ins import wire_bare_node
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Lane, Worker
 from redraft.topology.cluster_map import Member, initial_map
@@ -354,6 +355,7 @@ class Cluster:
             rng=random.Random(self.rng.random()),
             first_start=self.incarnations[number] == 1,
         )
+        wire_bare_node(node)
         self.nodes[number] = node
         return node
 

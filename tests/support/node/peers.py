@@ -78,6 +78,7 @@ class Process:
         self.membership = Membership(number, incarnation, host)
         self.reactor = Reactor()
         self.peers = Peers(self.reactor, self.membership, secret=secret, queue_bytes_max=1 << 30)
+        self.peers.on_tls_ports = lambda _peer, _ports: None
         self.events: list[tuple[str, int]] = []
         self.messages: list[tuple[int, int, Message]] = []
         self.happened = trio.Condition()

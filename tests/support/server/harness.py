@@ -11,9 +11,9 @@ from typing import Any
 from redraft.base.resp import encode_request
 from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
-from redraft.server.frontend import FrontEnd
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import format_address
+from redraft.simulation.world.stand_ins import bare_front_end
 from tests.support.commands.oracle import read_reply
 from tests.support.server.fake_node import FakeNode
 
@@ -116,7 +116,7 @@ class Site:
         self.node = node or FakeNode(**settings)
         self.reactor = Reactor()
         self.reactor.add_flush(self._flush_node)
-        self.front = FrontEnd(self.node, self.reactor)
+        self.front = bare_front_end(self.node, self.reactor)
         self.clients: list[Client] = []
         self.prompt = False
 

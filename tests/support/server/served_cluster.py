@@ -8,7 +8,7 @@ import hiredis
 
 from redraft.base.limits import TICK_MS
 from redraft.node.transport.reactor import Reactor
-from redraft.server.frontend import FrontEnd
+from redraft.simulation.world.stand_ins import bare_front_end
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.server.harness import Client, request, whole_reply
 
@@ -20,7 +20,7 @@ class ServedCluster:
         self.cluster = cluster = kind(size=size, groups=groups, settings=settings)
         self.reactors = {number: Reactor() for number in cluster.nodes}
         self.fronts = {
-            number: FrontEnd(node.api, self.reactors[number]) for number, node in cluster.nodes.items()
+            number: bare_front_end(node.api, self.reactors[number]) for number, node in cluster.nodes.items()
         }
         self.clients = []
         cluster.elect()
@@ -39,7 +39,7 @@ class ServedCluster:
         self.cluster.crash(node)
         self.cluster.start(node)
         self.reactors[node] = Reactor()
-        self.fronts[node] = FrontEnd(self.cluster.nodes[node].api, self.reactors[node])
+        self.fronts[node] = bare_front_end(self.cluster.nodes[node].api, self.reactors[node])
         self.run(1500)
 
     def cycle(self):
