@@ -303,13 +303,13 @@ class HostedReplicas:
 
         The mark keeps a crash from reviving it.  Raises DirectoryError if the replica is still needed.
         """
-        if group in self._returning:
-            raise DirectoryError(f"Group {group} is kept until its snapshot is installed.")
+        replica = self.replicas.get(group)
+        if group in self._returning or (replica is not None and replica.borrows):
+            raise DirectoryError(f"Group {group} is kept until its first snapshot is in place.")
         if self.lends(group):
             raise DirectoryError(
                 f"Group {group} is kept until the groups that were split off it are on disk."
             )
-        replica = self.replicas.get(group)
         known = replica is not None or not self._loader.is_untouched(group)
         self._loader.deleted.add(group)
         self._loader.stateless.discard(group)

@@ -23,7 +23,14 @@ from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.commands import semantics
-from redraft.node.startup.data_directory import DUPLICATE, FORMAT, GATHERED_FORMAT, DataDirectory, PeerStart
+from redraft.node.startup.data_directory import (
+    DUPLICATE,
+    FORMAT,
+    GATHERED_FORMAT,
+    DataDirectory,
+    MemberRecord,
+    PeerStart,
+)
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,
@@ -402,11 +409,11 @@ class Bootstrap:
         """Save a founding member's current ports, which may change between starts."""
         if self.submit_save is None:
             self._save_ports(peer)
-        else:
+        elif self._with_ports_of(peer) != self._directory.identity.members:
             self.submit_save(partial(self._save_ports, peer), ignore)
 
-    def _save_ports(self, peer: NodeDescriptor) -> None:
-        members = tuple(
+    def _with_ports_of(self, peer: NodeDescriptor) -> tuple[MemberRecord, ...]:
+        return tuple(
             msgspec.structs.replace(
                 each,
                 primary_port=peer.primary_port,
@@ -417,8 +424,10 @@ class Bootstrap:
             else each
             for each in self._directory.identity.members
         )
+
+    def _save_ports(self, peer: NodeDescriptor) -> None:
         try:
-            self._directory.update(members=members)
+            self._directory.update(members=self._with_ports_of(peer))
         # The next handshake retries, and the saved ports matter only after a restart.
         except OSError as error:
             log.warning("the new ports of %s can't be saved yet: %s", peer.address, error)

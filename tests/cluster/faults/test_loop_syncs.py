@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cluster.harness import READY_S, Cluster
 from tests.support.cluster.operator import done, status
+from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.wait import wait_until
 from tests.support.storage.syscall_recorder import compiled
 
@@ -42,6 +43,17 @@ def change_groups(cluster: Cluster) -> None:
     )
 
 
+def change_last_port(cluster: Cluster) -> None:
+    """Restart the last node with another port, and wait until the first has saved it."""
+    port, identity = free_client_port(1), cluster.nodes[0].directory / "identity"
+    cluster.kill(cluster.nodes[-1])
+    cluster.nodes[-1].process.environment["REDRAFT_REPLICA_PORT"] = str(port)
+    cluster.restart(cluster.nodes[-1])
+    wait_until(
+        lambda: f'"replica_port":{port},' in identity.read_text(), timeout_s=READY_S, what="the port is saved"
+    )
+
+
 @pytest.mark.slow
 def test_event_loop_syncs_only_the_role(tmp_path: Path) -> None:
     """The role's sync also proves that each node's syncs are recorded."""
@@ -66,6 +78,10 @@ def test_event_loop_syncs_only_the_role(tmp_path: Path) -> None:
                 for command in ("CONFIG REWRITE", "ACL SAVE", "CLUSTER SAVECONFIG", "FLUSHALL", "SAVE"):
                     client.execute_command(*command.split())
         assert synced.read_text().splitlines() == []
+
+        change_last_port(cluster)
+        assert str(cluster.nodes[0].directory) not in synced.read_text()
+        synced.write_text("")  # The restarted node synced while it was starting.
 
         with cluster.client(0) as client:
             client.execute_command("REDRAFT", "STANDBY", "BEGIN", "owner", "source")
