@@ -23,7 +23,14 @@ from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.commands import semantics
-from redraft.node.startup.data_directory import DUPLICATE, FORMAT, GATHERED_FORMAT, DataDirectory, PeerStart
+from redraft.node.startup.data_directory import (
+    DUPLICATE,
+    FORMAT,
+    GATHERED_FORMAT,
+    DataDirectory,
+    MemberRecord,
+    PeerStart,
+)
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,
@@ -33,6 +40,7 @@ from redraft.node.startup.initial_cluster import (
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.stages import Stages, Wanted
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
+from redraft.storage.snapshot.worker import Submit, ignore
 from redraft.topology.cluster_map import Member
 from redraft.topology.records import Topology
 
@@ -78,6 +86,8 @@ class Bootstrap:
         """
         self._directory = directory
         self._own = own
+        self.submit_save: Submit | None = None
+        """Runs a save in the worker.  It is None while the node is starting, and may wait for the disk."""
         self._wanted = Wanted(
             own, tuple(cluster), groups, replication_factor, groups_given, has_users, joins, auto_join
         )
@@ -397,7 +407,13 @@ class Bootstrap:
 
     def _update_ports(self, peer: NodeDescriptor) -> None:
         """Save a founding member's current ports, which may change between starts."""
-        members = tuple(
+        if self.submit_save is None:
+            self._save_ports(peer)
+        elif self._with_ports_of(peer) != self._directory.identity.members:
+            self.submit_save(partial(self._save_ports, peer), ignore)
+
+    def _with_ports_of(self, peer: NodeDescriptor) -> tuple[MemberRecord, ...]:
+        return tuple(
             msgspec.structs.replace(
                 each,
                 primary_port=peer.primary_port,
@@ -408,8 +424,10 @@ class Bootstrap:
             else each
             for each in self._directory.identity.members
         )
+
+    def _save_ports(self, peer: NodeDescriptor) -> None:
         try:
-            self._directory.update(members=members)
+            self._directory.update(members=self._with_ports_of(peer))
         # The next handshake retries, and the saved ports matter only after a restart.
         except OSError as error:
             log.warning("the new ports of %s can't be saved yet: %s", peer.address, error)
