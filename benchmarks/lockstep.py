@@ -30,7 +30,7 @@ from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.transport.reactor import Reactor
-from redraft.server.frontend import FrontEnd
+from redraft.simulation.world.stand_ins import bare_front_end
 from tests.support.node.cluster_in_memory import Cluster, Disk
 
 PACKAGE = str(Path(redraft.__file__).parent) + "/"
@@ -123,7 +123,7 @@ class Core:
         self._links = {peer: cluster.links[number, peer] for peer in cluster.nodes if peer != number}
         self._reactor = world.enter_context(closing(Reactor()))
         self._reactor.add_flush(self._flush)
-        self._front = world.enter_context(closing(FrontEnd(self._node.api, self._reactor)))
+        self._front = world.enter_context(closing(bare_front_end(self._node.api, self._reactor)))
         self._sockets = select.poll()
         self._sockets.register(self._reactor._epoll, select.POLLIN)
         self._replies = world.enter_context(select.epoll())

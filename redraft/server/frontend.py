@@ -24,8 +24,8 @@ from redraft.base.limits import (
     SENTINEL_REPLICA_PORT_OFFSET,
 )
 from redraft.base.resp import CommandError
+from redraft.base.wiring import unwired
 from redraft.commands.table.all_commands import scan_table
-from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
@@ -75,7 +75,7 @@ class FrontEnd(Services):
         self.startup_bytes = resident_bytes()
         self._last_number = id_before_first(node.node_id, node.incarnation)
         self._commands_seen = 0
-        self.tick_interval_ms: Callable[[], float] = lambda: IDLE_TICK_MS
+        self.tick_interval_ms: Callable[[], float] = unwired
         """A function that returns the expected time between ticks.  Any excess is event-loop latency."""
         self._ticked_ms = self.now_ms
         self.chores = Periodic([
@@ -232,6 +232,7 @@ class FrontEnd(Services):
         clients = self.clients
         now = clients.now_ms = self.node.now_ms()
         self.chores.run(now)
+        clients.admission.tick()
         self.latency_events.add(b"event-loop", int(now - self._ticked_ms - self.tick_interval_ms()))
         self._ticked_ms = now
         if (

@@ -61,7 +61,7 @@ class TlsSocket:
         self.getsockname = sock.getsockname
         self.getpeername = sock.getpeername
         self.setblocking = sock.setblocking
-        self.setsockopt = sock.setsockopt
+        self.getsockopt, self.setsockopt = sock.getsockopt, sock.setsockopt
 
     # ---- the handshake ----
 

@@ -3,10 +3,11 @@
 A connection has one pipeline in flight, so only new connections can lengthen the queues.  The rules are:
 
 1. A client has *given up* if it waited for a reply and then hung up.  Its writes still run to their end.
+   A client that hangs up at once has not given up, and is never refused.
 2. While such clients pile up, new connections are *newcomers*, whose first command on data needs a place.
    Clients that have given up fill places too.  Other connections and other commands never wait.
-3. The newest newcomer goes first, because it has the most time left.  One that hangs up is refused.
-4. The places halve when a client gives up, and grow while newcomers are served quickly and others wait.
+3. The newest newcomer goes first, because it has the most time left.  One that gives up is refused.
+4. The places halve when a client gives up, and grow while newcomers are served and others wait.
 5. Nobody waits while a group has no leader, because its clients would take the places of all others.
 """
 
@@ -15,11 +16,14 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Container
+from functools import partial
 from typing import Final, Protocol
 
 from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS
 from redraft.node.node_api import NodeApi
-from redraft.server.clients.waiting import BlockedOn, Wait
+from redraft.node.transport.tls_socket import AnySocket
+from redraft.server.clients.half_closed import silence_ms
+from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 
 REFUSAL: Final = b"TRYAGAIN The node is overloaded, and the client has stopped sending. Not executed"
 PLACES_MIN: Final = 2.0
@@ -27,7 +31,7 @@ PLACES_PER_SUCCESS: Final = 0.25
 PLACE_MS: Final = 1000.0
 """The longest that a patient client keeps its place."""
 CALM_MS: Final = 5000.0
-"""How long new connections stay newcomers after the last sign of an overload."""
+"""How long new connections stay newcomers after the last client has given up."""
 _EXECUTING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT)
 
 log = logging.getLogger("redraft.server")
@@ -36,6 +40,7 @@ log = logging.getLogger("redraft.server")
 class Client(Protocol):
     """The part of a `Connection` that admission uses."""
 
+    sock: AnySocket
     active_ms: float
     blocked_on: BlockedOn | None
 
@@ -63,42 +68,61 @@ class Admission:
         return len(self._given_up) > GIVEN_UP_CLIENTS_MAX or self._node.now_ms() < self._until_ms
 
     def on_hang_up(self, client: Client) -> None:
-        if client.blocked_on in _EXECUTING and self._node.now_ms() - client.active_ms >= GIVEN_UP_MS:
+        """Note the end of a client's input.  This may close the connection."""
+        if client in self.waiting and self._has_given_up(client):
+            client.reply_and_close(REFUSAL)
+            self._prolong()
+        elif client.blocked_on in _EXECUTING and self._has_given_up(client):
             self._admitted_ms.pop(client, None)
             self._given_up.add(client)
             self._places = max(PLACES_MIN, self._places / 2)
+            if len(self._given_up) > GIVEN_UP_CLIENTS_MAX:
+                self._prolong()
 
     def on_close(self, client: Client) -> None:
         self._given_up.discard(client)
-        self._admitted_ms.pop(client, None)
+        if client in self._admitted_ms:
+            self._free_place(client)
 
     def enqueue(self, client: Client) -> None:
         """Block a newcomer until it has a place."""
-        self.waiting[client] = None
-        wait = Wait(hang_up=lambda: client.reply_and_close(REFUSAL), end=lambda: self.waiting.pop(client))
-        client.block(BlockedOn.ADMISSION, wait)
+        self.waiting[client], client.active_ms = None, self._node.now_ms()
+        client.block(BlockedOn.ADMISSION, Wait(hang_up=keep_waiting, end=partial(self.waiting.pop, client)))
         self.admit()
-        if client.hung_up and client in self.waiting:
-            client.reply_and_close(REFUSAL)
+        if client.hung_up:
+            self.on_hang_up(client)
 
     def admit(self) -> None:
         """Give the free places to newcomers.  Call this in each flush cycle while some wait."""
         now_ms = self._node.now_ms()
         for client, since_ms in list(self._admitted_ms.items()):
-            if now_ms - since_ms > PLACE_MS:
-                del self._admitted_ms[client]
-            elif client.blocked_on not in _EXECUTING and client not in self._scheduled:
-                del self._admitted_ms[client]
-                self._places += PLACES_PER_SUCCESS * (len(self.waiting) > 1)
-        while self.waiting and self._has_place():
+            if now_ms - since_ms > PLACE_MS or not self._is_executing(client):
+                self._free_place(client)
+        while self.waiting and len(self._given_up) + len(self._admitted_ms) < self._places:
             client = next(reversed(self.waiting))
             self._admitted_ms[client] = now_ms
             client.unblock()
-        if self.waiting:
-            if now_ms >= self._until_ms:
-                log.warning("clients give up waiting for their replies: new connections must take turns")
-            self._until_ms = now_ms + CALM_MS
 
-    def _has_place(self) -> bool:
-        taken = len(self._given_up) + len(self._admitted_ms)
-        return taken < self._places or not self.is_on or not self._node.reaches_all_leaders
+    def tick(self) -> None:
+        """Forget the clients that cause no more work, and release all newcomers if they need not wait."""
+        self._given_up = set(filter(self._is_executing, self._given_up))
+        if self.waiting and not (self.is_on and self._node.reaches_all_leaders):
+            for client in list(self.waiting):
+                client.unblock()
+
+    def _free_place(self, client: Client) -> None:
+        del self._admitted_ms[client]
+        if len(self.waiting) > 1:
+            self._places += PLACES_PER_SUCCESS
+
+    def _is_executing(self, client: Client) -> bool:
+        return client.blocked_on in _EXECUTING or client in self._scheduled
+
+    def _has_given_up(self, client: Client) -> bool:
+        # A busy node may find a request and the hang-up together, and then only the kernel knows the wait.
+        return max(self._node.now_ms() - client.active_ms, silence_ms(client.sock)) >= GIVEN_UP_MS
+
+    def _prolong(self) -> None:
+        if self._node.now_ms() >= self._until_ms:
+            log.warning("clients give up waiting for their replies: new connections must take turns")
+        self._until_ms = self._node.now_ms() + CALM_MS

@@ -324,6 +324,8 @@ class Connection:
             if not reader.hung_up:
                 self.clients.half_closed.unprobed[self.sock] = self.clients.now_ms
                 self.clients.admission.on_hang_up(self)
+                if self.closed:
+                    return
             reader.hung_up = True  # No further event may announce the end of input, so read until EOF.
         elif not mask & _IN:
             return

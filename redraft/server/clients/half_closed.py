@@ -10,10 +10,15 @@ from __future__ import annotations
 
 import select
 import socket
+import struct
 from contextlib import suppress
+from typing import Final
 
 from redraft.base.limits import HALF_CLOSED_CLIENTS_MAX, HALF_CLOSED_MS
 from redraft.node.transport.tls_socket import AnySocket
+
+_LAST_RECEIVED: Final = struct.Struct("52xII")
+"""The fields `tcpi_last_data_recv` and `tcpi_last_ack_recv` of Linux's `tcp_info`."""
 
 
 class HalfClosed:
@@ -32,6 +37,16 @@ class HalfClosed:
         errors = select.poll()
         errors.register(sock.fileno(), select.POLLHUP | select.POLLERR)
         return bool(errors.poll(0))
+
+
+def silence_ms(sock: AnySocket) -> int:
+    """Return the time between a TCP peer's last data and its last packet, or 0 for other sockets."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_RECEIVED.size)
+    except OSError:
+        return 0
+    data_age_ms, packet_age_ms = _LAST_RECEIVED.unpack(info)
+    return int(data_age_ms - packet_age_ms)
 
 
 def _probe(sock: AnySocket) -> None:

@@ -289,6 +289,7 @@ class Session(Connection):
     def _attach(self) -> bool:
         if self.is_checked or self.transaction or self.subscriptions or self.tracking or self.no_touch:
             return False
+        self.is_newcomer = self.is_newcomer and self.clients.admission.is_on
         if self.reply_mode or self.is_newcomer or self in self.front.monitors:
             return False
         self._fast_path.attach(self)
@@ -360,10 +361,7 @@ class Services:
         coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = unwired
-        """A function that returns whether search is loaded.
-
-        In a real server, it starts loading in a thread.
-        """
+        """A function that returns whether search is loaded, and otherwise starts loading it in a thread."""
         self.blocked_clients = BlockedClients(coordinator)
         self.rdb_sync = RdbSync(lambda sock: adopt(sock, "127.0.0.1:0", self.client_port))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.base.checks import Verdict
 from redraft.base.histogram import Histogram
 from redraft.node.balancer.load_reports import Traffic
+from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node import Node
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.read_executor import TOO_MANY_SEARCHES
@@ -29,6 +30,7 @@ def wire_bare_node(node: Node) -> None:
 def bare_front_end(node: NodeApi, reactor: Reactor) -> FrontEnd:
     """Return a front end that runs without a driver or an observer."""
     front = FrontEnd(node, reactor)
+    front.tick_interval_ms = lambda: IDLE_TICK_MS
     front.load_search = lambda: True
     front.overview = lambda _connection, _args: None
     front.siblings.check_own = lambda _check, then: then(Verdict())

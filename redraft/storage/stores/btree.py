@@ -15,6 +15,7 @@ with many groups, so the map grows with the tree: between writes, while there ar
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -176,10 +177,13 @@ class BTreeStore:
 
     def write(self, batch: Iterable[Write]) -> None:
         if not self._is_name_durable:
+            descriptor = os.open(self._path, os.O_RDONLY)
             try:
-                fsync_path(self._path)
+                os.fsync(descriptor)
             except OSError as error:  # A second sync could succeed without writing anything.
                 raise StorageFailedError(f"{self._path} can't be synced: {error}; this node stops") from error
+            finally:
+                os.close(descriptor)
             self._is_name_durable = True
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:

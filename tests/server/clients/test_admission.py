@@ -35,17 +35,18 @@ def pile_up(site, count=GIVEN_UP_CLIENTS_MAX + 1, patience_ms=2 * GIVEN_UP_MS):
 def is_held(site):
     client = site.client(3)
     client.post("GET", "a")
-    site.cycle()
+    site.run(50)
     return client.connection.blocked_on is BlockedOn.ADMISSION
 
 
-def test_newcomers_wait_and_those_that_hang_up_cost_nothing(site):
+def test_newcomers_wait_and_those_that_give_up_cost_nothing(site):
     old = site.client(3)
     pile_up(site)
     gone, *patient = (site.client(3) for _ in range(4))
     assert gone.call("PING") == "PONG"
     for number, client in enumerate((gone, *patient)):
         client.post("RPUSH", "a", number)
+    site.run(2 * GIVEN_UP_MS)
     gone.sock.shutdown(socket.SHUT_WR)
     assert gone.reply() == b"-%b\r\n" % REFUSAL
     assert old.call("LLEN", "a") == 0
@@ -69,3 +70,15 @@ def test_nobody_waits_while_a_leader_is_out_of_reach(site):
     site.cluster.disconnect(1, 3)
     assert not is_held(site)
     assert not site.fronts[3].clients.admission.waiting
+
+
+def test_write_of_a_newcomer_that_waits_for_no_reply_is_executed(site):
+    pile_up(site)
+    client = site.client(3)
+    client.post("SET", "a", "kept")
+    client.sock.close()
+    site.run(2 * GIVEN_UP_MS)
+    assert client.connection.blocked_on is BlockedOn.ADMISSION
+    site.run(2 * int(CALM_MS))
+    assert site.client(1).call("GET", "a") == "kept"
+    assert not site.fronts[3].clients.admission.is_on
