@@ -225,7 +225,7 @@ def _must_be_cut(pieces: Pieces, value: Value) -> bool:
 
 
 def _items_of(pieces: Pieces, values: Sequence[Value], large: Container[int] = ()) -> list[bytes]:
-    if large:
+    if large and not {dict, list}.isdisjoint(map(type, values)):
         others = iter(_items_of(pieces, [value for value in values if id(value) not in large]))
         return [_cut(pieces, value, large) if id(value) in large else next(others) for value in values]
     if len(values) <= _MEASURED_MAX:
@@ -248,6 +248,8 @@ def _write_each(values: Sequence[Value]) -> list[bytes]:
 
     It is faster to serialize one array with an out-of-range integer between the values, and split that.
     """
+    if {dict, list, str}.isdisjoint(map(type, values)):  # No value contains a comma.
+        return text.write(values)[1:-1].split(b",") if values else []
     separated = [_SEPARATOR] * (2 * len(values) - 1)
     separated[::2] = values
     texts = text.write(separated)[1:-1].split(b",%d," % _SEPARATOR)

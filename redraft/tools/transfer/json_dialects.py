@@ -32,6 +32,7 @@ _DOUBLE_DIGITS: Final = 17
 _FIRST_FIELD_BYTES: Final = 40
 _EXACT_IN_DOUBLES: Final = 1 << 53
 _MAY_BE_ROUNDED: Final = re.compile(rb"[1-9]\d{17}|[eE]-\d{3}")
+_NUMBER_SHAPES: Final = bytes.maketrans(b"123456789E", b"000000000e")
 _QUOTED: Final = rb"""(?:"[^"\\]*"|'[^'\\]*')"""
 _COMPARISON: Final = rb" *@(?:\.\w+)* *(?:(?:==|[<>]=?) *(?:-?[\d.]+|%b)|== *(?:true|false)) *" % _QUOTED
 _FILTER: Final = rb"\?\(%b(?:(?:&&|\|\|)%b)*\)" % (_COMPARISON, _COMPARISON)
@@ -84,7 +85,10 @@ def _check_numbers(key: bytes, text: bytes) -> None:
                 "Store it as a string at the source, or round it there."
             )
 
-    if _MAY_BE_ROUNDED.search(text.replace(b".", b"")):
+    shapes = text.translate(
+        _NUMBER_SHAPES, b"."
+    )  # This rules out most texts ten times as fast as the pattern.
+    if (b"0" * 18 in shapes or b"e-000" in shapes) and _MAY_BE_ROUNDED.search(text.replace(b".", b"")):
         try:
             json.loads(text, parse_int=check, parse_float=check)
         except (ValueError, RecursionError):
