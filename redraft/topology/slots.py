@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from itertools import pairwise
+from itertools import chain, pairwise
 
 SLOTS = 16384
 
@@ -25,7 +25,7 @@ def contiguous_ranges(groups: int) -> list[tuple[int, int]]:
 
 
 def slots_in(ranges: Iterable[tuple[int, int]]) -> set[int]:
-    return {slot for low, high in ranges for slot in range(low, high + 1)}
+    return set(chain.from_iterable(range(low, high + 1) for low, high in ranges))
 
 
 def slot_count(ranges: Iterable[tuple[int, int]]) -> int:
@@ -35,13 +35,10 @@ def slot_count(ranges: Iterable[tuple[int, int]]) -> int:
 
 def ranges_of(slots: Iterable[int]) -> list[tuple[int, int]]:
     """Return slots as ranges, ascending: {3, 1, 2, 7} is [(1, 3), (7, 7)]."""
-    ranges: list[tuple[int, int]] = []
-    for slot in sorted(slots):
-        if ranges and ranges[-1][1] == slot - 1:
-            ranges[-1] = (ranges[-1][0], slot)
-        else:
-            ranges.append((slot, slot))
-    return ranges
+    ordered = sorted(slots)
+    gaps = [(last, first) for last, first in pairwise(ordered) if first != last + 1]
+    edges = [*ordered[:1], *chain.from_iterable(gaps), *ordered[-1:]]
+    return list(zip(edges[::2], edges[1::2], strict=True))
 
 
 def merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
@@ -152,7 +149,7 @@ def _assign(table: list[int], owned: Sequence[tuple[int, Iterable[tuple[int, int
     for group, ranges in owned:
         for first, last in ranges:
             owners = table[first : last + 1]
-            if any(owners):
+            if owners.count(0) < len(owners):
                 slot = next(slot for slot in range(first, last + 1) if table[slot])
                 raise ValueError(f"slot {slot} belongs to group {table[slot]} and to group {group}")
             table[first : last + 1] = [group] * len(owners)

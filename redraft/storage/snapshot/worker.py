@@ -81,8 +81,8 @@ class Worker:
 
     def step(self) -> bool:
         """Run one job in the calling thread, rotating among the lanes.  Return False if none is queued."""
-        for _ in Lane:
-            self._turn = (self._turn + 1) % len(Lane)
+        for _ in self._jobs:
+            self._turn = (self._turn + 1) % len(self._jobs)
             if not self._jobs[self._turn].empty():
                 self._run_job(*self._jobs[self._turn].get())
                 return True
