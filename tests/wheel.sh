@@ -2,6 +2,7 @@
 # Builds one manylinux wheel with the newest Python, and tests it at both ends of what pyproject.toml allows: on the
 # oldest Python with the lowest version of each dependency, and on the newest Python with the newest versions.
 # Each runs clusters on every engine, the C code against its twins, and the example of docs/using/python-testing.md.
+# The newest Python needs pip.
 # Usage: tests/wheel.sh NEWEST_PYTHON OLDEST_PYTHON
 set -eu
 
@@ -27,9 +28,11 @@ test_wheel() (
     name=$1 python=$2 bin=$work/$1/bin
     shift 2
     echo "The wheel on $("$python" --version), with the $name versions of its dependencies:"
-    "$python" -m venv "$work/$name"
-    "$bin/pip" install --quiet --only-binary :all: "$@" "$(echo "$work"/redraft-*manylinux*.whl)[test]" \
-        'anyio[trio]' pytest-asyncio
+    set -- --quiet --only-binary :all: "$@" 'anyio[trio]' pytest-asyncio
+    "$python" -m venv --without-pip "$work/$name"
+    # uv installs the dependencies in a fraction of pip's time.  pip checks them against the wheel's requirements.
+    if command -v uv >/dev/null; then uv pip install --python "$bin/python" "$@" -r pyproject.toml --extra test; fi
+    "$newest" -m pip --python "$bin/python" install "$@" "$(echo "$work"/redraft-*manylinux*.whl)[test]"
 
     cd "$work/run"
     "$bin/redraft" version
