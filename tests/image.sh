@@ -29,14 +29,27 @@ with_docker() {
     echo "Docker built the image on $base."
 }
 
-# Chroot isolation and the vfs driver need no container runtime, cgroups or overlay file system.
+# Gives buildah a store with this driver, and fails if the driver doesn't work on this machine.
+use_storage() {
+    cat >"$CONTAINERS_STORAGE_CONF" <<END
+[storage]
+driver = "$1"
+graphroot = "$work/$1/images"
+runroot = "$work/$1/run"
+[storage.options.overlay]
+skip_mount_home = "true"
+END
+    buildah mount "$(buildah from scratch)" >/dev/null
+}
+
+# Chroot isolation needs no container runtime or cgroups.
 with_buildah() {
     [ "$(id -u)" -eq 0 ] || exec sudo bash "$0" "$dockerfile"
     work=$(mktemp -d)
-    trap 'rm -rf --one-file-system "$work"' EXIT
     chmod 755 "$work"
     export BUILDAH_ISOLATION=chroot CONTAINERS_STORAGE_CONF=$work/storage.conf TMPDIR=$work
-    printf '[storage]\ndriver = "vfs"\ngraphroot = "%s/images"\nrunroot = "%s/run"\n' "$work" "$work" >"$work/storage.conf"
+    trap 'buildah umount --all >/dev/null || true; rm -rf --one-file-system "$work"' EXIT
+    use_storage overlay 2>/dev/null || use_storage vfs # vfs works everywhere, but copies all files for each layer.
 
     sh "$root/tests/deploy/stand_in_base.sh" "$base"
     quietly buildah build --pull-never --format docker --file "$dockerfile" --tag "$name" "$root"
