@@ -38,7 +38,7 @@ from tests.support.recordings import recorder
 from tests.support.server.three_groups import Ours
 
 TESTS = Path(__file__).parent
-LIVE = tuple(TESTS / name for name in ("cli", "cluster", "testing"))
+LIVE = ("cli", "cluster", "testing")
 """Folders of tests that start nodes as processes."""
 SHARED = "cluster"
 """The fixture of a cluster that many tests use: these run in the same worker, one after another."""
@@ -147,18 +147,20 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark live tests, and keep tests that share fixtures in one worker; xdist reads the marks next."""
     if PURE_REASON and "fast_path" in item.nodeid:
         item.add_marker(pytest.mark.skip(reason="the fast path needs the C extension"))
-    if any(map(item.path.is_relative_to, LIVE)):
+    module = _module_of(item.path)
+    if module.partition(".")[0] in LIVE:
         item.add_marker("live")
     fixtures = getattr(item, "fixturenames", ())
     if ORACLES.intersection(fixtures):
         item.add_marker("oracle")
     shares_cluster = SHARED in fixtures
-    item.add_marker(pytest.mark.xdist_group(SHARED if shares_cluster else _module_of(item)))
+    item.add_marker(pytest.mark.xdist_group(SHARED if shares_cluster else module))
 
 
-def _module_of(item: pytest.Item) -> str:
+@functools.cache
+def _module_of(path: Path) -> str:
     """Return a name such as "commands.lists.test_oracle_lists", which the module's recordings have too."""
-    return ".".join(item.path.relative_to(TESTS).with_suffix("").parts)
+    return ".".join(path.relative_to(TESTS).with_suffix("").parts)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -186,7 +188,7 @@ def pytest_collection_finish() -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Choose the test's recording; what Hypothesis generates depends on its version."""
     is_generated = is_hypothesis_test(getattr(item, "function", None))
-    recorder.begin(_module_of(item), None if is_generated else item.name)
+    recorder.begin(_module_of(item.path), None if is_generated else item.name)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -13,7 +13,8 @@ cp -R native redraft tests setup.py pyproject.toml "$copy"
 for file in README.md LICENSE; do if [ -e "$file" ]; then cp "$file" "$copy"; fi; done
 cd "$copy"
 find . -name '*.so' -delete
-export REDRAFT_CFLAGS="-g -O1 -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined"
+# -g1 gives reports their line numbers, and compiles faster than -g.
+export REDRAFT_CFLAGS="-g1 -O1 -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=undefined"
 export REDRAFT_LDFLAGS="-fsanitize=address,undefined"
 "$python" -W ignore setup.py -q build_ext --inplace
 

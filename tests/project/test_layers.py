@@ -5,8 +5,10 @@ from __future__ import annotations
 import ast
 import functools
 import re
+from collections.abc import Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "redraft"
@@ -59,16 +61,39 @@ def layer_of(path: Path) -> str:
     return first if first in LAYERS else "cli"
 
 
+@functools.cache
 def is_package(module: str) -> bool:
     """Whether a module is a folder of the project."""
     return ROOT.joinpath(*module.split(".")).is_dir()
+
+
+class Outline(NamedTuple):
+    """What these tests need of a file, which is parsed only once."""
+
+    docstring: str
+    imports: list[ast.Import | ast.ImportFrom]
+
+
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements at any depth, without visiting the far more numerous expressions."""
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr):
+            yield child
+            yield from statements_in(child)
+
+
+@functools.cache
+def outline_of(path: Path) -> Outline:
+    tree = ast.parse(path.read_bytes())
+    imports = [node for node in statements_in(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
+    return Outline(ast.get_docstring(tree) or "", imports)
 
 
 @functools.cache
 def imports_of(path: Path) -> list[str]:
     """Every module a file imports, at its top, in a function or for types only."""
     found: list[str] = []
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in outline_of(path).imports:
         if isinstance(node, ast.Import):
             found += (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -138,9 +163,7 @@ def test_files_say_what_they_are() -> None:
         name_of(path)
         for path in (*FILES, *(path for path in OTHERS if path.stat().st_size))
         if path.stem in VAGUE_NAMES
-        or not (ast.get_docstring(ast.parse(path.read_bytes())) or "")
-        .split("\n")[0]
-        .endswith((".", ":", "`", "?"))
+        or not outline_of(path).docstring.split("\n")[0].endswith((".", ":", "`", "?"))
     ]
     assert not unclear
 
@@ -157,7 +180,7 @@ def test_no_modules_import_each_other() -> None:
 def imported_first(path: Path, modules: set[str]) -> set[str]:
     """What must have been imported before a file is: what it imports at its top, with its packages."""
     found: set[str] = set()
-    for node in ast.parse(path.read_text(encoding="utf-8")).body:
+    for node in (each for each in outline_of(path).imports if not each.col_offset):
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module is not None:

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import ast
 import importlib
+import re
 from pathlib import Path
 
 import redraft
 
 MODULES = frozenset(("errno", "fcntl", "mmap", "os", "resource", "select", "signal", "socket", "ssl", "time"))
+MAY_IMPORT = re.compile(rf"import .*\b({'|'.join(MODULES)})\b")
 
 
 def test_this_python_has_every_name_of_the_system_that_is_used_unchecked() -> None:
     """CI runs this on conda-forge's Python too, which is built with old headers."""
     used = set()
     for path in Path(redraft.__file__).parent.rglob("*.py"):
-        nodes = list(ast.walk(ast.parse(text := path.read_text(encoding="utf-8"))))
+        if not MAY_IMPORT.search(text := path.read_text(encoding="utf-8")):
+            continue
+        nodes = list(ast.walk(ast.parse(text)))
         imported = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
         used |= {
             (node.value.id, node.attr)

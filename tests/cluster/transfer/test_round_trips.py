@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import random
 import time
 from contextlib import ExitStack
 
+import msgspec
 import pytest
+from xxhash import xxh3_128_digest
 
 from redraft.base.databases import MARK
 from redraft.cli.main import run
@@ -73,8 +74,8 @@ class Journey:
     def _observe(self, client, place):
         kind, expiry, payload = on_key(client, place, [("TYPE", KEY), ("PEXPIRETIME", KEY), ("DUMP", KEY)])
         assert payload is not None, f"{place} is missing"
-        shown = repr(on_key(client, place, RECIPES[kind].reads)).encode()
-        return (kind, expiry, hashlib.sha256(shown).digest()), KeyRecord(*place, max(0, expiry), payload)
+        shown = msgspec.msgpack.encode(on_key(client, place, RECIPES[kind].reads))
+        return (kind, expiry, xxh3_128_digest(shown)), KeyRecord(*place, max(0, expiry), payload)
 
     def check(self, client):
         for place, (expected, record) in self.expected.items():

@@ -33,7 +33,7 @@ def cluster(groups: int) -> list[Context]:
 
 def owner(contexts: list[Context], slot: int) -> Context:
     """Return the context of the group that owns a slot."""
-    return next(ctx for ctx in contexts if slot in ctx.keyspace.slots)
+    return next(ctx for ctx in contexts if ctx.keyspace.slots[0] <= slot <= ctx.keyspace.slots[-1])
 
 
 def scan(contexts: list[Context], cursor: int, *options: bytes) -> tuple[int, list[bytes]]:

@@ -457,7 +457,7 @@ class Cluster:
         incoming = [link for link in self.links.items() if link[0][1] == number]
         self.rng.shuffle(incoming)
         for (sender, _), link in incoming:
-            for _ in range(self.rng.randint(0, len(link.queue))):
+            for _ in range(self.rng.randrange(len(link.queue) + 1)):
                 group, message = link.queue.popleft()
                 node.on_frame(sender, group, message)
                 moved = True
@@ -473,8 +473,10 @@ class Cluster:
             self.workers[number].take_done()
             moved = True
         moved |= node.flush() is NextFlush.NOW or not saves.empty()
-        waiting = any(link.queue for (_, to), link in self.links.items() if to not in self.paused)
-        return moved or waiting or self.disks[number].works
+        return moved or self.disks[number].works or self._has_messages()
+
+    def _has_messages(self) -> bool:
+        return any(pair[1] not in self.paused for pair, link in self.links.items() if link.queue)
 
     def run(self, duration_ms: float, *, until: Callable[[], bool] = lambda: False) -> bool:
         """Let time pass, tick by tick; stop early when `until` holds, and return whether it does."""
