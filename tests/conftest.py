@@ -153,6 +153,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     fixtures = getattr(item, "fixturenames", ())
     if ORACLES.intersection(fixtures):
         item.add_marker("oracle")
+    if ORACLES.intersection(fixtures) - {"redis_7_0"}:
+        item.add_marker("any_oracle")
     shares_cluster = SHARED in fixtures
     item.add_marker(pytest.mark.xdist_group(SHARED if shares_cluster else module))
 

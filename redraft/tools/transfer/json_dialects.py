@@ -85,9 +85,8 @@ def _check_numbers(key: bytes, text: bytes) -> None:
                 "Store it as a string at the source, or round it there."
             )
 
-    shapes = text.translate(
-        _NUMBER_SHAPES, b"."
-    )  # This rules out most texts ten times as fast as the pattern.
+    # The shapes rule out most texts ten times as fast as the pattern.
+    shapes = text.translate(_NUMBER_SHAPES, b".")
     if (b"0" * 18 in shapes or b"e-000" in shapes) and _MAY_BE_ROUNDED.search(text.replace(b".", b"")):
         try:
             json.loads(text, parse_int=check, parse_float=check)

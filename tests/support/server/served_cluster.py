@@ -45,8 +45,9 @@ class ServedCluster:
     def cycle(self):
         for _ in range(3):
             self.cluster.settle()
-            for number in self.cluster.nodes.keys() - self.cluster.paused:
-                self.reactors[number].cycle()
+            running = self.cluster.nodes.keys() - self.cluster.paused
+            if not sum(self.reactors[number].cycle() for number in running):
+                return
 
     def run(self, duration_ms):
         for _ in range(0, duration_ms, TICK_MS):
