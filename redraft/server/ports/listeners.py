@@ -21,7 +21,6 @@ from redraft.node.transport.listening import bind_all, close_listener
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
-from redraft.server.clients.admission import Admission
 from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.ports import open_files
 from redraft.server.ports.client_ports import Port
@@ -47,10 +46,10 @@ class Listeners:
         reactor: Reactor,
         security: Security,
         counters: ClientCounters,
-        admission: Admission,
+        is_overloaded: Callable[[], bool],
         serve: Callable[[AnySocket, str, Port], object],
     ) -> None:
-        self._admission = admission
+        self._is_overloaded = is_overloaded
         self.node, self.reactor, self.counters, self.serve = node, reactor, counters, serve
         self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.is_out_of_files)
         self.descriptor_end = open_files.descriptor_end()  # Clients get only descriptors below this number.
@@ -88,7 +87,7 @@ class Listeners:
 
     def _accept(self, listener: _Listener) -> None:
         take = self.handshakes.begin if listener.tls else self.serve
-        accepts = NEWCOMERS_PER_TURN if self._admission.is_on else ACCEPTS_PER_TURN
+        accepts = NEWCOMERS_PER_TURN if self._is_overloaded() else ACCEPTS_PER_TURN
         for _ in range(1 if listener.inherited else accepts):
             try:
                 sock, address = listener.sock.accept()

@@ -325,7 +325,9 @@ class Services:
         self.connections: dict[int, Session] = {}
         self.clients = clients = ConnectionSet(node, reactor, self.connections, refused)
         self.counters, self.memory = clients.counters, clients.memory
-        self.listeners = Listeners(node, reactor, security, self.counters, clients.admission, adopt)
+        self.listeners = Listeners(
+            node, reactor, security, self.counters, lambda: clients.admission.is_on, adopt
+        )
 
         self.leaders, bulk_max = KnownLeaders(node), node.config.proto_max_bulk_len
         self.client_port = ClientPort(self.leaders, bulk_max)
