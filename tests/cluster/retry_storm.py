@@ -34,12 +34,12 @@ SLOWDOWN_MAX, GROWTH_MAX = 3.0, 1.25
 END = b"end-of-replies"
 SCRIPT = "local\tn=0;for\ti=1,2000\tdo\tn=n+i\tend;return(redis.call('INCR',KEYS[1]))"
 
-# The pipelines are long, so that one Python process can send five times what the nodes can serve.
+# The pipelines are costly, so that one Python process can send five times what the nodes can serve.
 LOADS = {
-    "writes": [f"ZINCRBY board:{n % 50} 1 m{n}" for n in range(1000)],
+    "writes": [f"ZINCRBY board:{n % 50} 1 m{n}" for n in range(500)] + ["SORT numbers STORE {numbers}sorted"],
     "reads": ["SORT_RO numbers LIMIT 0 1"] * 10,
     "scripts": [f"EVAL {SCRIPT} 1 counter:{n % 5}" for n in range(100)],
-    "transactions": [line for n in range(10) for line in ("MULTI", f"INCR a:{n}", f"INCR b:{n}", "EXEC")],
+    "transactions": [line for n in range(50) for line in ("MULTI", f"INCR a:{n}", f"INCR b:{n}", "EXEC")],
 }
 
 

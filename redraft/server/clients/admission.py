@@ -7,7 +7,7 @@ A connection has one pipeline in flight, so only new connections can lengthen th
 2. While such clients pile up, new connections are *newcomers*, whose first command on data needs a place.
    Clients that have given up fill places too.  Other connections and other commands never wait.
 3. The newest newcomer goes first, because it has the most time left.  One that gives up is refused.
-4. The places halve when a client gives up, and grow while newcomers are served and others wait.
+4. Each client that gives up takes a place away.  Places are added while newcomers are served and others wait.
 5. Nobody waits while a group has no leader, because its clients would take the places of all others.
 """
 
@@ -26,8 +26,8 @@ from redraft.server.clients.half_closed import silence_ms
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 
 REFUSAL: Final = b"TRYAGAIN The node is overloaded, and the client has stopped sending. Not executed"
-PLACES_MIN: Final = 2.0
-PLACES_PER_SUCCESS: Final = 0.25
+PLACES_MIN: Final = 4.0
+PLACES_PER_SUCCESS: Final = 0.5
 PLACE_MS: Final = 1000.0
 """The longest that a patient client keeps its place."""
 CALM_MS: Final = 5000.0
@@ -75,7 +75,7 @@ class Admission:
         elif client.blocked_on in _EXECUTING and self._has_given_up(client):
             self._admitted_ms.pop(client, None)
             self._given_up.add(client)
-            self._places = max(PLACES_MIN, self._places / 2)
+            self._places = max(PLACES_MIN, self._places - 1)
             if len(self._given_up) > GIVEN_UP_CLIENTS_MAX:
                 self._prolong()
 
@@ -88,9 +88,9 @@ class Admission:
         """Block a newcomer until it has a place."""
         self.waiting[client], client.active_ms = None, self._node.now_ms()
         client.block(BlockedOn.ADMISSION, Wait(hang_up=keep_waiting, end=partial(self.waiting.pop, client)))
-        self.admit()
         if client.hung_up:
             self.on_hang_up(client)
+        self.admit()
 
     def admit(self) -> None:
         """Give the free places to newcomers.  Call this in each flush cycle while some wait."""
