@@ -47,7 +47,7 @@ class Client(Protocol):
     @property
     def hung_up(self) -> bool: ...
     def block(self, reason: BlockedOn, wait: Wait) -> None: ...
-    def unblock(self) -> None: ...
+    def on_admitted(self) -> None: ...
     def reply_and_close(self, text: bytes) -> None: ...
 
 
@@ -90,7 +90,6 @@ class Admission:
         client.block(BlockedOn.ADMISSION, Wait(hang_up=keep_waiting, end=partial(self.waiting.pop, client)))
         if client.hung_up:
             self.on_hang_up(client)
-        self.admit()
 
     def admit(self) -> None:
         """Give the free places to newcomers.  Call this in each flush cycle while some wait."""
@@ -101,14 +100,14 @@ class Admission:
         while self.waiting and len(self._given_up) + len(self._admitted_ms) < self._places:
             client = next(reversed(self.waiting))
             self._admitted_ms[client] = now_ms
-            client.unblock()
+            client.on_admitted()
 
     def tick(self) -> None:
         """Forget the clients that cause no more work, and release all newcomers if they need not wait."""
         self._given_up = set(filter(self._is_executing, self._given_up))
         if self.waiting and not (self.is_on and self._node.reaches_all_leaders):
-            for client in list(self.waiting):
-                client.unblock()
+            while self.waiting:
+                next(iter(self.waiting)).on_admitted()
 
     def _free_place(self, client: Client) -> None:
         del self._admitted_ms[client]

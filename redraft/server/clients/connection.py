@@ -676,6 +676,10 @@ class Connection:
         """Record the replies to the commands in flight, and return the data to send, including messages."""
         raise NotImplementedError
 
+    def on_admitted(self) -> None:
+        """End a newcomer's wait, and start its commands."""
+        raise NotImplementedError
+
     def _attach(self) -> bool:
         """Hand the socket to the fast path if the client is eligible, and return whether that succeeded."""
         raise NotImplementedError

@@ -49,6 +49,8 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice
+from select import EPOLLIN
+from types import SimpleNamespace
 from typing import cast
 
 from redraft.accel.multiplexer import ANSWERED, JOINED, MEMBER, SCRIPTS, Bundled, Events, Multiplexer, Role
@@ -103,6 +105,19 @@ class FastPath:
         """Hand an idle connection's socket to the multiplexer."""
         stream = connection.sock if connection.tls else None
         self._multiplexer.attach(connection.fd, connection.number, profile_of(connection), stream)
+
+    def take_back(self, connection: Session, data: bytes) -> None:
+        """Start commands that Python has read from an idle connection, which stays detached afterward.
+
+        The planner would need a round of replication for each transaction of a pipeline.
+        """
+        stream = SimpleNamespace(recv=lambda _size: data, send=connection.sock.send)
+        self._multiplexer.attach(connection.fd, connection.number, profile_of(connection), stream)
+        self._front.counters.bytes_in -= len(data)
+        connection.state = FAST_PATH
+        self.receive([(connection.fd, EPOLLIN)])
+        connection.leave_fast_path()
+        connection.reader.readable = True
 
     def detach(self, connection: Session) -> bool:
         """Take a connection back from the multiplexer, and restore its state in Python.

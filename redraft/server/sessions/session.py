@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.limits import CLIENT_READ_BYTES
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
@@ -70,6 +71,9 @@ class FastPath(Protocol):
 
     def attach(self, connection: Session) -> None:
         """Hand an idle connection's socket to the multiplexer."""
+
+    def take_back(self, connection: Session, data: bytes) -> None:
+        """Start commands that Python has read from an idle connection."""
 
     def detach(self, connection: Session) -> bool:
         """Take a connection back from the multiplexer, and return whether pending input was already read."""
@@ -286,11 +290,27 @@ class Session(Connection):
             return [*replies, messages]
         return replies
 
-    def _attach(self) -> bool:
+    def on_admitted(self) -> None:
+        self.unblock()
+        assert self.reader.unscanned is not None
+        data, offset = self.reader.unscanned
+        has_output = self.output.waiting or self._pushed or self._withheld
+        if (
+            self._suits_fast_path()
+            and len(data) <= CLIENT_READ_BYTES
+            and not (has_output or self.clients.paused)
+        ):
+            self.reader.unscanned = None
+            self._fast_path.take_back(self, bytes(data[offset:]))
+
+    def _suits_fast_path(self) -> bool:
         if self.is_checked or self.transaction or self.subscriptions or self.tracking or self.no_touch:
             return False
+        return not (self.reply_mode or self in self.front.monitors)
+
+    def _attach(self) -> bool:
         self.is_newcomer = self.is_newcomer and self.clients.admission.is_on
-        if self.reply_mode or self.is_newcomer or self in self.front.monitors:
+        if self.is_newcomer or not self._suits_fast_path():
             return False
         self._fast_path.attach(self)
         return True

@@ -10,6 +10,7 @@ from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.server.clients.admission import CALM_MS, REFUSAL
 from redraft.server.clients.waiting import BlockedOn
+from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
 
@@ -82,3 +83,28 @@ def test_write_of_a_newcomer_that_waits_for_no_reply_is_executed(site):
     site.run(2 * int(CALM_MS))
     assert site.client(1).call("GET", "a") == "kept"
     assert not site.fronts[3].clients.admission.is_on
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "MULTI|INCR a|INCR c|EXEC|MULTI|INCR a|INCR c|EXEC|PING",
+        "SET a 1|GET a|PUBLISH news 1",
+        "WATCH a|MULTI|INCR a|EXEC",
+        "MULTI|INCR a",
+        "SELECT 0|RPUSH a 1|BLPOP a 0",
+        "EVAL return(1) 1 a",
+    ],
+)
+def test_newcomer_gets_the_replies_that_other_clients_get(site, lines):
+    """The first read ends in the middle of a command."""
+    requests = [request(*line.split()) for line in f"{lines}|DISCARD|DEL a c".split("|")]
+    old, replies = site.client(3), []
+    site.fronts[3].clients.admission._prolong()
+    new = site.client(3)
+    assert new.connection.is_newcomer
+    for client in (old, new):
+        client.send(b"".join(requests[:-2]) + requests[-2][:6])
+        client.send(requests[-2][6:] + requests[-1])
+        replies.append([client.reply() for _ in requests])
+    assert replies[0] == replies[1]
