@@ -15,7 +15,6 @@ with many groups, so the map grows with the tree: between writes, while there ar
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -177,13 +176,13 @@ class BTreeStore:
 
     def write(self, batch: Iterable[Write]) -> None:
         if not self._is_name_durable:
-            descriptor = os.open(self._path, os.O_RDONLY)
             try:
-                os.fsync(descriptor)
-            except OSError as error:  # A second sync could succeed without writing anything.
+                fsync_path(self._path)
+            except OSError as error:
+                if error.filename is not None:  # The directory could not be opened, so no sync has failed.
+                    raise
+                # A second sync could succeed without writing anything.
                 raise StorageFailedError(f"{self._path} can't be synced: {error}; this node stops") from error
-            finally:
-                os.close(descriptor)
             self._is_name_durable = True
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:
