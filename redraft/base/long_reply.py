@@ -24,7 +24,7 @@ class LongReply:
     __slots__ = ("head", "length", "rest")
 
     def __init__(self, head: Piece, rest: Sequence[Piece]) -> None:
-        assert head, "the head must show the reply's type"
+        assert head or not rest, "the head must show the reply's type"
         self.head, self.rest = bytes(head), rest
         self.length = len(head) + sum(map(len, rest))
 

@@ -159,6 +159,7 @@ def test_dozing_followers_get_out_of_step_when_their_leader_dies(link_breaks: bo
     reactors = {number: Mock(tick_delay_s=0.0) for number in cluster.nodes.keys() - {leader}}
     drivers = [Driver(cluster.nodes[number], each, Mock(), Mock()) for number, each in reactors.items()]
     for driver in drivers:
+        driver.clients_are_quiet = lambda: True
         driver._plan_tick()
     if link_breaks:
         cluster.crash(leader)
