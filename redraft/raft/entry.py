@@ -1,6 +1,6 @@
 """Log entries and hard state: what a replica must keep durably (Raft figure 2, "persistent state").
 
-The core interprets only two kinds of entry.  It proposes a NOOP at the start of each term (Raft §8), and it
+The core interprets few kinds of entry.  It begins each term with a NOOP or a TIMELINE (Raft §8), and it
 applies CONFIGURATION entries (`configuration`).  All other kinds belong to the replica's state machine.
 """
 
@@ -25,6 +25,8 @@ class EntryKind(IntEnum):
     SPLIT = 7
     AMENDED = 8
     """An entry that `redraft.replica.crash_guard` has amended, found only in backups and archives."""
+    TIMELINE = 9
+    """Random bytes, which replace the NOOP at the start of a term since release 0.5 (`history`)."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

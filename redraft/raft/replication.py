@@ -37,7 +37,8 @@ def begin_term(state: State, now_ms: float) -> None:
     peers = [node for node in state.configuration.nodes if node != state.node_id]
     state.progress = {peer: Progress(log.last_index + 1, joined_index(state, peer)) for peer in peers}
     state.configuration_pending = True
-    state.append_entry(EntryKind.NOOP, b"")
+    seed = state.timeline_seed()
+    state.append_entry(EntryKind.TIMELINE if seed else EntryKind.NOOP, seed)
 
 
 def defer(state: State, spare: Collection[int]) -> None:

@@ -101,6 +101,7 @@ class State:
         "stalled_index",
         "term",
         "term_start_index",
+        "timeline_seed",
         "timeout_ms",
         "transfer_deadline_ms",
         "transferred_in_term",
@@ -126,6 +127,7 @@ class State:
         applied_index: int = 0,
         may_vote_from_ms: float = NEVER_MS,
         leader_contact_ms: Callable[[int, int], float] | None = None,
+        timeline_seed: Callable[[], bytes] = bytes,
     ) -> None:
         """Start from the `configuration` as of `applied_index`, and read later ones from the log."""
         assert configuration.is_valid
@@ -150,6 +152,8 @@ class State:
         self.set_configurations(applied_index, configuration, later)
         self.options = options
         self.random = random
+        self.timeline_seed = timeline_seed
+        """Returns random bytes for a leader's first entry, or none while the cluster has no timelines."""
         self.leader_contact_ms = leader_contact_ms
         self.now_ms = now_ms
 

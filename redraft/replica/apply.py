@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterable
+from hashlib import blake2b
 from itertools import accumulate, takewhile
 from math import inf
 
@@ -29,10 +30,12 @@ from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKey
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
 from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.history import TIMELINES_MAX, History, Timeline
 from redraft.raft.log_view import LogView
 from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
 from redraft.replica.request import postpone_rest
 from redraft.replica.request_batch import (
+    PAYLOAD_HEADER,
     PayloadHeader,
     RequestBatch,
     decode_batches,
@@ -48,6 +51,7 @@ from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.splits import Action, apply_step
+from redraft.replica.state.stored_reads import STAMP_REQUEST
 from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
@@ -183,6 +187,8 @@ class Applier:
                 self._apply_batches(entry.data, results)
             else:
                 self._apply_rare(entry, results)
+            if entry.term != self.keyspace.timelines[-1].term:
+                self._begin_timeline(entry)
             if self.keyspace.changes is not None:
                 self.keyspace.changes.end_change(entry.index)
             self.keyspace.recent_writes.end_entry(entry.index, len(self.keyspace.slots))
@@ -195,6 +201,29 @@ class Applier:
         if notes[guard.applied_word] < self.applied_index:  # noqa: PLR1730 - saves a call
             notes[guard.applied_word] = self.applied_index
         return results
+
+    @property
+    def history(self) -> History:
+        """The timelines of the entries applied so far."""
+        return History(self.applied_index, self.keyspace.timelines)
+
+    def _begin_timeline(self, entry: Entry) -> None:
+        """Begin a timeline at an entry whose term has no random one yet.
+
+        A leader from before the switch to release 0.5 has logged no TIMELINE, so the clock and the seed of
+        its first payload after the switch take that role.
+        """
+        if entry.kind != EntryKind.TIMELINE and self.semantics < semantics.RELEASE_0_5:
+            return
+        keyspace = self.keyspace
+        data = decode_amended(entry.data)[1] if entry.kind == EntryKind.AMENDED else entry.data
+        seed = b"%d %d %b" % (keyspace.timelines[-1].id, entry.index, data[: PAYLOAD_HEADER.size])
+        number = int.from_bytes(blake2b(seed, digest_size=8).digest()) >> 1  # RESP's integers are signed.
+        is_random = entry.kind not in (EntryKind.NOOP, EntryKind.CONFIGURATION)
+        keyspace.timelines += (Timeline(entry.index, number, entry.term if is_random else 0),)
+        # A split's child must inherit the same timelines whenever it is derived.
+        if keyspace.ownership is None or not keyspace.ownership.outgoing:
+            keyspace.timelines = keyspace.timelines[-TIMELINES_MAX:]
 
     def replay(self, entries: Iterable[Entry]) -> SlotOwnership | None:
         """Apply entries without a running node, and return the group's resulting slots and migrations."""
@@ -344,7 +373,10 @@ class Applier:
             version=self.semantics,
             clock_offset_ms=self.clock_offset_ms,
         )
+        is_stamp = True
         for batch in decode_batches(payload, header.batch_count):
+            if is_stamp and batch.commands != STAMP_REQUEST:
+                is_stamp = False
             session = self.sessions.admit(batch)
             if session is None:
                 continue
@@ -357,6 +389,9 @@ class Applier:
                 session.replies[batch.sequence] = replies
             results.append(BatchResult(batch.origin, batch.incarnation, batch.sequence, replies))
         self.clock_ms = context.now_ms
+        if is_stamp:
+            stamps, index = self.keyspace.stamps, self.keyspace.index
+            self.keyspace.stamps = range(stamps.start if stamps.stop == index else index, index + 1)
         if context.bugs:
             self._log_bugs(f"entry {self.applied_index + 1}")
 

@@ -62,6 +62,8 @@ class DigestBuilder:
             self._sum += _hash(b"databases", msgspec.msgpack.encode(counts))
         if keyspace.expired_fields:
             self._sum += _hash(b"expired fields", b"%d" % keyspace.expired_fields)
+        if applier.history.end.timeline:
+            self._sum += _hash(b"timelines", msgspec.msgpack.encode(keyspace.timelines))
         if applier.clock_offset_ms:
             self._sum += _hash(b"clock offset", b"%d" % applier.clock_offset_ms)
 

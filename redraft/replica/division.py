@@ -2,9 +2,9 @@
 
 The result is the same for any state of the parent between the split's BEGIN and END entries, and the parent
 is not modified.  The child gets the keys of its slots and their counts, and the parent's index, clock,
-semantics version and last collection id as of BEGIN.  It gets no sessions, transaction votes or WATCH
-history, because those refer to the parent.  Scripts and functions are unaffected, because they live in the
-topology group.  See docs/internals/splits.md.
+timelines, semantics version and last collection id as of BEGIN.  It gets no sessions, transaction votes or
+WATCH history, because those refer to the parent.  Scripts and functions are unaffected, because they live in
+the topology group.  See docs/internals/splits.md.
 """
 
 from __future__ import annotations
@@ -81,6 +81,7 @@ def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
     child.applied_index = keyspace.index = point.index
     child.clock_ms, child.clock_offset_ms = point.clock_ms, point.clock_offset_ms
     child.semantics = point.semantics
+    keyspace.timelines = parent.history.through(point.index).timelines
     keyspace.engine.commit(point.index)
     return outgoing.slots
 

@@ -16,6 +16,7 @@ from typing import Final
 
 from redraft.base.errors import CorruptionError
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.raft.history import History
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -154,6 +155,8 @@ class SnapshotLoader:
         elif isinstance(item, FieldExpiryState):
             counts, applier.keyspace.expired_fields = applier.keyspace.databases, item.expired
             counts.with_fields, counts.only_fields = item.with_fields, item.only_fields
+        elif isinstance(item, History):
+            applier.keyspace.timelines = item.timelines
         elif isinstance(item, Header):
             self.header = item
         elif isinstance(item, OwnershipState):
@@ -163,18 +166,21 @@ class SnapshotLoader:
             applier.keyspace.keys_locked(applier.keyspace.transactions.locked)
         else:
             assert isinstance(item, Footer)
-            header = self.header
-            assert header is not None
-            applier.applied_index = header.index
-            applier.clock_ms = header.clock_ms
-            applier.semantics = header.semantics
-            applier.clock_offset_ms = header.clock_offset_ms
-            applier.keyspace.expired_keys = header.expired_keys
-            applier.keyspace.collections_made = header.collections_made
-            applier.keyspace.index = header.index
-            applier.keyspace.engine.commit(header.index)
+            self._finish()
             return True
         return False
+
+    def _finish(self) -> None:
+        applier, header = self.applier, self.header
+        assert header is not None
+        applier.applied_index = header.index
+        applier.clock_ms = header.clock_ms
+        applier.semantics = header.semantics
+        applier.clock_offset_ms = header.clock_offset_ms
+        applier.keyspace.expired_keys = header.expired_keys
+        applier.keyspace.collections_made = header.collections_made
+        applier.keyspace.index = header.index
+        applier.keyspace.engine.commit(header.index)
 
 
 def load_snapshot(applier: Applier, items: Iterable[Item]) -> Header | None:
@@ -214,6 +220,8 @@ def _state_without_keys(applier: Applier, group: int, term: int, configuration: 
             for each in (counts.with_fields, counts.only_fields)
         )
         items.append(FieldExpiryState(applier.keyspace.expired_fields, with_fields, only_fields))
+    if applier.history.end.timeline:
+        items.append(applier.history)
     items += applier.sessions.copy_states()
     if applier.keyspace.modified is not None:
         items.append(_modified_indexes(applier.keyspace))

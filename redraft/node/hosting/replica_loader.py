@@ -24,6 +24,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
 from redraft.raft.entry import HardState
@@ -74,6 +75,8 @@ class ReplicaLoader:
         storage.start(context.scheduler)
         self._liveness = liveness
         self._rng = rng
+        self._timeline_rng = Random(repr(rng.getstate()))
+        """A generator of its own, so that timelines don't perturb the other draws of a simulation."""
         self.stateless: set[int] = set()
         """The split-off groups that have a log here but no state, which `divisions` must recreate."""
         self.dropping: set[int] = set()
@@ -235,6 +238,7 @@ class ReplicaLoader:
             applied_index=applier.applied_index,
             may_vote_from_ms=now_ms + config.election_timeout_ms if waits else 0.0,
             leader_contact_ms=partial(_leader_contact_ms, self._liveness, group.group_id),
+            timeline_seed=self._timeline_seed,
         )
         return Replica(
             group,
@@ -243,6 +247,9 @@ class ReplicaLoader:
             random_seed=partial(self._rng.getrandbits, 64),
             semantics=lambda: self._context.semantics,
         )
+
+    def _timeline_seed(self) -> bytes:
+        return self._timeline_rng.randbytes(8) if self._context.semantics >= RELEASE_0_5 else b""
 
     # ---- split-off groups ----
 

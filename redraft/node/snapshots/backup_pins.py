@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.node.snapshots.snapshot_sources import SnapshotSource, SnapshotSources
     from redraft.raft.entry import Entry
+    from redraft.raft.history import History, Position
     from redraft.replica.replica import Replica
 
 PIN_MS: Final = 600_000
@@ -27,6 +28,12 @@ BACKUPS_MAX: Final = 8
 READ_BYTES: Final = 512 * KIB
 """The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB
+
+
+def check_position(group: int, history: History, position: Position) -> None:
+    """Raise CommandError unless a position lies in a group's history."""
+    if not history.contains(position):
+        raise CommandError(f"DIVERGED Entry {position.index} of group {group} belongs to another history")
 
 
 class _Pin(Struct):
@@ -102,6 +109,10 @@ class BackupPins:
             pin.close_stream()
         self._budget.spend(len(data or b""))
         return data
+
+    def history(self, name: bytes, group: int) -> History:
+        """Return the history of the replica that supplies a group's log."""
+        return self._pin(name, group)[1].applier.history
 
     def read_log(self, name: bytes, group: int, after: int, last: int) -> list[Entry]:
         """Return applied entries from `after + 1` up to at most `last`, and unpin the log before them."""

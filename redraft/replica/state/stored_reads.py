@@ -23,6 +23,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.context import Context, Usage
 from redraft.commands.reply import NIL, bulk, bulk_array, integer
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.raft.history import History
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.value_record import collection_id, payload
@@ -115,6 +116,22 @@ class KeyUse(Query):
     def look_up(self, usage: Usage) -> tuple[int | None, int | None]:
         """Return the key's idle seconds and access frequency according to one node's statistics."""
         return usage.idle_seconds(self.key), usage.frequency(self.key)
+
+
+class HistorySince(Query):
+    """A query for the group's timelines from an index on.  Nodes support it since release 0.5."""
+
+    first: int
+
+    def read(self, keyspace: Keyspace, index: int) -> History:
+        return History(index, keyspace.timelines).since(self.first)
+
+
+class LastChange(Query):
+    """A query for an index after which the log has only stamps.  Nodes support it since release 0.5."""
+
+    def read(self, keyspace: Keyspace, index: int) -> int:
+        return keyspace.stamps.start - 1 if index in keyspace.stamps else index
 
 
 class _MemberQuery(Query):
@@ -222,7 +239,15 @@ class Answer(msgspec.Struct, array_like=True):
 
 
 _decode_query: Final = msgspec.msgpack.Decoder(
-    Records | HasChanged | KeyUse | MemberValues | MemberRange | MemberCount | WholeKeyspace
+    Records
+    | HasChanged
+    | KeyUse
+    | HistorySince
+    | LastChange
+    | MemberValues
+    | MemberRange
+    | MemberCount
+    | WholeKeyspace
 ).decode
 _decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
 
@@ -233,6 +258,8 @@ def encode_fetch(index: int, query: Query) -> bytes:
 
 INDEX_REQUEST: Final = encode_fetch(NOW, Records((), ()))
 """An empty REDRAFT FETCH request, used to learn a group's current log index and clock."""
+STAMP_REQUEST: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for the index"])
+"""A request that changes nothing.  In a log entry, it replies with the index of the preceding entry."""
 
 
 def decode_answer(reply: bytes) -> Answer:

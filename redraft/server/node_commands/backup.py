@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.resp import CommandError, encode_request
+import msgspec
+
+from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import LOADING
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep
+from redraft.node.snapshots.backup_pins import check_position
+from redraft.raft.history import History, Position
 from redraft.replica.state.group_transactions import CHANGED
-from redraft.replica.state.stored_reads import INDEX_REQUEST, Answer, ConflictError, decode_answer
+from redraft.replica.state.stored_reads import (
+    INDEX_REQUEST,
+    NOW,
+    STAMP_REQUEST,
+    Answer,
+    ConflictError,
+    HistorySince,
+    decode_answer,
+    encode_fetch,
+)
 from redraft.replica.stored_scripts import LAST_BACKUP, versioned
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Value
@@ -20,7 +32,6 @@ from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.frames import encode_entries
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.topology.cluster_map import Group
 from redraft.topology.records import encode_topology
 from redraft.topology.scripts import StoreNewer
 from redraft.topology.slots import slots_in
@@ -32,9 +43,11 @@ from redraft.transactions.transaction import Retries
 
 NAME_BYTES_MAX: Final = 64
 
-_PREVIOUS_INDEX: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for the index"])
-"""A request that, when executed in a log entry, replies with the index of the preceding entry."""
 _CHANGED: Final = "TRYAGAIN The groups have changed meanwhile"
+_SYNTAX: Final = "ERR syntax error"
+
+_Positions = list[tuple[int, Position]]
+"""Pairs of a group and a position in its log.  A group may occur several times."""
 
 
 def _arguments(args: list[bytes]) -> tuple[bytes, list[int]]:
@@ -71,9 +84,22 @@ def _read(connection: Session, args: list[bytes]) -> Value:
 
 
 def _log(connection: Session, args: list[bytes]) -> Value:
-    name, (group, after, last) = _arguments(args)
-    entries = connection.front.node.backups.read_log(name, group, after, last)
-    return [after + len(entries), encode_entries(entries)]
+    """REDRAFT BACKUP-LOG: reply with the index of the last entry supplied, and the entries.
+
+    With a position, the replica supplies nothing until it has reached that position, and adds the timeline of
+    the last entry to its reply.
+    """
+    backups, (name, (group, after, last, *anchor)) = connection.front.node.backups, _arguments(args)
+    if len(anchor) not in (0, 2):
+        raise CommandError(_SYNTAX)
+    history = backups.history(name, group)
+    if anchor and history.last_index < anchor[0]:
+        last = after
+    elif anchor:
+        check_position(group, history, Position(*anchor))
+    entries = backups.read_log(name, group, after, last)
+    reply: list[Value] = [index := after + len(entries), encode_entries(entries)]
+    return [*reply, history.timeline_at(index)] if anchor else reply
 
 
 def _end(connection: Session, args: list[bytes]) -> Value:
@@ -87,10 +113,45 @@ def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
 
 def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
     """Return each group's log index and clock, using linearizable reads.  May raise CommandError."""
-    answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
+    return _fetch(node, dict.fromkeys(groups, INDEX_REQUEST))
+
+
+def _fetch(node: NodeApi, requests: dict[int, bytes]) -> dict[int, Answer]:
+    answers = send_all(node.submit, requests).result()
     if failure := next((answer for answer in answers.values() if not answer.is_bulk), None):
         raise CommandError.of(failure.reply) if failure.has_error() else CommandError(_CHANGED)
     return {group: decode_answer(each.reply) for group, each in answers.items()}
+
+
+def _positions(words: list[bytes]) -> _Positions | None:
+    """Parse `FROM [group index timeline ...]`, or return None if there are no words."""
+    if not words:
+        return None
+    if words[0].upper() != b"FROM" or len(words) % 3 != 1:
+        raise CommandError(_SYNTAX)
+    numbers = list(map(arguments.non_negative, words[1:]))
+    return [(numbers[at], Position(*numbers[at + 1 : at + 3])) for at in range(0, len(numbers), 3)]
+
+
+def _checked_histories(node: NodeApi, firsts: dict[int, int], positions: _Positions) -> dict[int, History]:
+    """Read the groups' histories from the given indexes on, and check that they contain the positions.
+
+    The positions of other groups are ignored, because the topology group's history says which groups exist.
+    """
+    firsts, positions = firsts.copy(), [(group, each) for group, each in positions if group in firsts]
+    for group, position in positions:
+        firsts[group] = min(firsts[group], position.index)
+    if node.semantics < semantics.RELEASE_0_5:
+        node.wait_for_topology()  # This node may not have heard of the switch yet.
+    if node.semantics < semantics.RELEASE_0_5:
+        histories = {group: History(index) for group, index in _read_indexes(node, list(firsts)).items()}
+    else:
+        requests = {group: encode_fetch(NOW, HistorySince(first)) for group, first in firsts.items()}
+        answers = _fetch(node, requests)
+        histories = {group: msgspec.convert(each.found, History) for group, each in answers.items()}
+    for group, position in positions:
+        check_position(group, histories[group], position)
+    return histories
 
 
 @in_task
@@ -98,31 +159,45 @@ def _news(connection: Session, args: list[bytes]) -> Value:
     """REDRAFT BACKUP-NEWS: reply with a log index for each group that covers all acknowledged writes.
 
     The child process of a replication stream also gets the messages published so far.  With STAMP, each group
-    first logs an entry, whose timestamp tells a standby that no earlier write can follow.
+    first logs an entry, whose timestamp tells a standby that no earlier write can follow.  With FROM, the
+    given positions must lie in the groups' histories, and each index is followed by its timeline.
     """
-    if [word.upper() for word in args[2:]] not in ([], [b"STAMP"]):
-        raise CommandError("ERR syntax error")
+    stamps = [word.upper() for word in args[2:3]] == [b"STAMP"]
+    positions = _positions(args[3:] if stamps else args[2:])
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
     begin_wait(connection)
-    if args[2:]:
-        send_all(node.submit, {each.group_id: _PREVIOUS_INDEX for each in node.groups}, write=True).result()
+    if stamps:
+        send_all(node.submit, {each.group_id: STAMP_REQUEST for each in node.groups}, write=True).result()
     count = len(messages)
-    indexes = _read_indexes(node, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
-    pairs: list[Value] = [[group, index] for group, index in indexes.items()]
-    return [pairs, messages.take(count)]
+    groups = [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)]
+    if positions is None:
+        rows: list[Value] = [[group, index] for group, index in _read_indexes(node, groups).items()]
+    else:
+        histories = _checked_histories(node, dict.fromkeys(groups, arguments.INT64_MAX), positions)
+        rows = [[group, each.end.index, each.end.timeline] for group, each in histories.items()]
+    return [rows, messages.take(count)]
 
 
 @in_task
-def _instant(connection: Session, _args: list[bytes]) -> Value:
-    """REDRAFT BACKUP-INSTANT: reply with the time, the initial topology and a consistent cut of all logs."""
+def _instant(connection: Session, args: list[bytes]) -> Value:
+    """REDRAFT BACKUP-INSTANT: reply with the time, the initial topology and a consistent cut of all logs.
+
+    FROM has the same effect as in BACKUP-NEWS.
+    """
+    positions = _positions(args[2:])
     node, role = connection.front.node, connection.front.node.role
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
     begin_wait(connection)
-    pairs: list[Value] = [[group, index] for group, index in cut(connection.front.coordinator).items()]
+    indexes, unix_ms = _timed_cut(connection.front.coordinator)
+    if positions is None:
+        rows: list[Value] = [[group, index] for group, index in indexes.items()]
+    else:
+        histories = _checked_histories(node, indexes, positions)
+        rows = [[group, index, histories[group].timeline_at(index)] for group, index in indexes.items()]
     if role.is_loading or role.loads != node.role.loads:
         raise CommandError(LOADING)
-    return [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
+    return [unix_ms, encode_topology(node.initial_topology), rows]
 
 
 def cut(coordinator: Coordinator) -> dict[int, int]:
@@ -131,12 +206,16 @@ def cut(coordinator: Coordinator) -> dict[int, int]:
     All slots are locked briefly.  At that point no transaction is half done, no slot is between two groups,
     and no key has changed since its group's LOCK entry.  Groups without slots are read afterwards.
     """
+    return _timed_cut(coordinator)[0]
+
+
+def _timed_cut(coordinator: Coordinator) -> tuple[dict[int, int], int]:
     node, retries, indexes = coordinator.node, Retries(coordinator.node), dict[int, int]()
     try:
         while not indexes:
             slot_map = node.group_of_slot
             try:
-                indexes = _lock_all(Commit(coordinator.steps, retries), node.groups)
+                indexes, unix_ms = _lock_all(Commit(coordinator.steps, retries), node)
             except ConflictError as conflict:
                 retries.wait_for_next(conflict)
     except AbortError as failure:
@@ -147,20 +226,21 @@ def cut(coordinator: Coordinator) -> dict[int, int]:
     node.wait_for_topology()
     if node.group_of_slot != slot_map:
         raise CommandError(_CHANGED)
-    return indexes
+    return indexes, unix_ms
 
 
-def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
-    """Lock and unlock all slots, and return the index of each group's LOCK entry."""
+def _lock_all(commit: Commit, node: NodeApi) -> tuple[dict[int, int], int]:
+    """Lock and unlock all slots.  Return the index of each group's LOCK entry, and a time in between."""
     replies = commit.lock(
         {
-            group.group_id: [Branch(sorted(slots_in(group.slots)), [], [_PREVIOUS_INDEX], whole_slots=True)]
-            for group in groups
+            group.group_id: [Branch(sorted(slots_in(group.slots)), [], [STAMP_REQUEST], whole_slots=True)]
+            for group in node.groups
             if group.slots
         }
     )
+    unix_ms = int(node.wall_ms())
     commit.unlock()
-    return {group: int(reply[1:]) + 1 for group, (reply,) in replies.items()}
+    return {group: int(reply[1:]) + 1 for group, (reply,) in replies.items()}, unix_ms
 
 
 @in_task

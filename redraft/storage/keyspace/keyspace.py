@@ -30,6 +30,7 @@ from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
 from redraft.base.long_reply import Reply
+from redraft.raft.history import ORIGIN, Timeline
 from redraft.storage.engine.interface import Engine, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
@@ -74,6 +75,7 @@ NO_SINGLE_SLOT: Final = (-1, -2)
 """The pseudo slots that the native scan reports for a request with no keys, or keys in several slots."""
 
 NO_SLOTS: Final = SlotSet()
+NO_STAMPS: Final = range(0)
 
 Counts = tuple[int, int, int]
 """The totals of a keyspace: (key_count, expiring_count, data_bytes)."""
@@ -127,6 +129,8 @@ class Keyspace:
         "reserved",
         "settings",
         "slots",
+        "stamps",
+        "timelines",
         "tracker",
         "transactions",
         "weights",
@@ -148,6 +152,10 @@ class Keyspace:
     ) -> None:
         """Count the engine's contents, unless the counts are given."""
         self.engine = engine
+        self.timelines: tuple[Timeline, ...] = (ORIGIN,)
+        """The latest timelines of the applied entries, which are replicated state."""
+        self.stamps = NO_STAMPS
+        """The indexes of the latest consecutive entries that only told the time.  This is not replicated."""
         self.slots: Sequence[int] = sorted(slots)
         self.ownership: SlotOwnership | None = None
         """The group's slot migration state, or None if it has never taken part in a migration."""

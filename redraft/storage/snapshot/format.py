@@ -11,6 +11,7 @@
     TRANSACTIONS = `TransactionsState.state`; may repeat; missing if there is no transaction state
     DATABASE  = msgpack of `DatabaseState`; one for each database with keys, except 0
     FIELDS    = msgpack of `FieldExpiryState`; missing if no hash field has a deadline, and none has expired
+    HISTORY   = msgpack of `redraft.raft.history.History`; missing before the first timeline
     FOOTER    = msgpack of `Footer`
 
 Numbers are little-endian.  The crc is the CRC-32C of the rest of the block, continued from the crc of the
@@ -34,10 +35,12 @@ from typing import Final
 import msgspec
 
 from redraft.accel.record import crc32c
+from redraft.raft.history import History
 from redraft.storage.engine.interface import Chunk
 
 MAGIC: Final = b"rdrsnap1"
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE, FIELDS = range(1, 11)
+HISTORY: Final = 11
 BLOCK_BYTES: Final = 256 * 1024
 """The target size of a snapshot block.  A larger record gets a block of its own."""
 PIECE_BYTES: Final = 2 << 20
@@ -134,6 +137,7 @@ Item = (
     | TransactionsState
     | DatabaseState
     | FieldExpiryState
+    | History
     | Chunk
     | SessionState
     | ModifiedIndexes
@@ -144,6 +148,7 @@ _PACKED: Final[dict[int, type[Item]]] = {
     MODIFIED: ModifiedIndexes,
     DATABASE: DatabaseState,
     FIELDS: FieldExpiryState,
+    HISTORY: History,
 }
 """The types of blocks whose payload is an item in MessagePack, apart from the header and the footer."""
 _OPAQUE: Final[dict[int, type[OwnershipState | TransactionsState]]] = {

@@ -14,6 +14,7 @@ from redraft.commands.generic.dump_restore import payload_of
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.strings.uploads import is_stored_upload
 from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.history import Position
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_clock_offset, decode_header
 from redraft.replica.snapshot_conversion import SnapshotLoader
@@ -24,7 +25,7 @@ from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
 from redraft.tools.transfer.records import KeyRecord
 
-_WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.CONFIGURATION)
+_WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.TIMELINE, EntryKind.CONFIGURATION)
 
 
 class GroupReplay:
@@ -46,6 +47,11 @@ class GroupReplay:
     def follow(self, entries: Iterator[Entry]) -> None:
         """Set the log entries that later calls to `step` apply."""
         self._entries, self._next = entries, next(entries, None)
+
+    @property
+    def position(self) -> Position:
+        """The index and the timeline of the last applied entry."""
+        return self.applier.history.end
 
     @property
     def next_ms(self) -> int | None:

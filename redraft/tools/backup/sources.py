@@ -92,6 +92,7 @@ class Sources:
         self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=Report)
         if self._status.cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered: the backup can't go on.")
+        self.semantics = self._status.semantics
         self._learn(self._status)
         return self.groups
 
