@@ -199,6 +199,12 @@ ACL_CHANGE_WAIT_MS: Final = 3500
 """How long an ACL change waits for unresponsive nodes: one ACL lease, plus a margin for slow clocks."""
 AUDIT_QUEUE_LINES_MAX: Final = 4096
 """This many lines of the audit log can wait for the disk.  Refused commands may fill only half of them."""
+AUDIT_QUEUE_BYTES_MAX: Final = 32 * MIB
+"""The limit on the arguments of those lines together."""
+AUDIT_WORDS_MAX: Final = 2 * ACL_RULES_MAX
+"""The audit log shows this many words of an accepted command."""
+AUDIT_COMMAND_BYTES_MAX: Final = MIB
+"""The audit log shortens the words of an accepted command only if the command is larger than this."""
 AUDIT_ENTRY_BYTES: Final = 8 * KIB
 """Each audited command of a script counts this much towards the size of its transaction."""
 AUDIT_CLOSE_S: Final = 2.0

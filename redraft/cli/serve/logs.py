@@ -19,7 +19,7 @@ from typing import Any, cast
 
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
-from redraft.base.limits import AUDIT_CLOSE_S, AUDIT_QUEUE_LINES_MAX
+from redraft.base.limits import AUDIT_CLOSE_S, AUDIT_QUEUE_BYTES_MAX, AUDIT_QUEUE_LINES_MAX
 from redraft.base.recent_log import RECENT_LOG, time_of
 
 COLOURS = {
@@ -127,6 +127,8 @@ class AuditFile(LogFile):
 
     def __init__(self, path: Path, node: str) -> None:
         self._node, self.lost = node, 0
+        self._queued_bytes = self._taken_bytes = 0
+        """The total size of the arguments that have entered and left the queue.  Each has one writer."""
         self._queue: SimpleQueue[dict[str, Any] | None] = SimpleQueue()
         self._writer = threading.Thread(target=self._write_lines, name="audit log", daemon=True)
         super().__init__(path)
@@ -144,9 +146,12 @@ class AuditFile(LogFile):
         that had an effect.
         """
         fields = {"time": time_of(record), "node": self._node, **cast("dict[str, Any]", record.msg)}
-        if self._queue.qsize() < AUDIT_QUEUE_LINES_MAX // (
-            1 if fields["outcome"] in {"ok", "unknown"} else 2
-        ):
+        fullness = max(
+            self._queue.qsize() / AUDIT_QUEUE_LINES_MAX,
+            (self._queued_bytes - self._taken_bytes) / AUDIT_QUEUE_BYTES_MAX,
+        )
+        if fullness < (1 if fields["outcome"] in {"ok", "unknown"} else 0.5):
+            self._queued_bytes += _argument_bytes(fields)
             self._queue.put(fields)
         else:
             self.lost += 1
@@ -154,6 +159,7 @@ class AuditFile(LogFile):
     def _write_lines(self) -> None:
         line_break = b""  # After a partial write, this is the newline that ends the torn line.
         for fields in iter(self._queue.get, None):
+            self._taken_bytes += _argument_bytes(fields)
             data = b"%b%b\n" % (line_break, json.dumps(fields | {"lost": self.lost}).encode())
             written = 0
             with suppress(ConfigError, OSError, ValueError):  # Keep the old file if reopening fails.
@@ -172,6 +178,10 @@ class AuditFile(LogFile):
         if lost := self.lost + self._queue.qsize():
             logging.getLogger("redraft.server").error("the audit log has lost %d lines", lost)
         super().close()
+
+
+def _argument_bytes(fields: dict[str, Any]) -> int:
+    return sum(map(sys.getsizeof, fields.get("arguments", ())))
 
 
 def start_logging(config: Config) -> None:

@@ -211,7 +211,7 @@ GENERIC: tuple[Command, ...] = (
         "[AUTH password | AUTH2 username password] [KEYS key [key ...]]",
         complexity="O(N) where N is the size of the values", tips="nondeterministic_output",
         local=True, semantics=RELEASE_0_2, categories="keyspace write slow dangerous", no_multi=True,
-        secrets=password_positions, audit=Audit(lambda _words: (1, 2), in_steps=True),
+        secrets=password_positions, audit=Audit(lambda _words: (1, 2, 4, 5), in_steps=True),
     ),
     _generic(
         "restore", -4, "write denyoom", ONE_KEY, "OW update",

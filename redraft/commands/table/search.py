@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
+from redraft.commands.command import WITH_ARGUMENTS, Command, make_command
 from redraft.commands.semantics import RELEASE_0_4
 
 _search = partial(
@@ -45,12 +45,12 @@ SEARCH: tuple[Command, ...] = (
     _write("ft.aliasupdate", 3, summary="Adds an alias or moves it to an index", usage="alias index-name",
            audit=WITH_ARGUMENTS),
     _write("ft.alter", -5, summary="Adds fields to an index", usage=f"index-name SCHEMA ADD {_FIELDS}",
-           audit=Audit(lambda _words: (1,))),
+           audit=WITH_ARGUMENTS),
     _search("ft.config", -2, summary="Shows the settings of search", subcommands=_CONFIG),
     _write("ft.create", -2, summary="Creates an index over hashes or JSON documents",
            usage="index-name [ON <HASH|JSON>] [PREFIX count prefix [prefix ...]] [LANGUAGE language] "
                  f"[SCORE score] [SCORE_FIELD field] [STOPWORDS count [word [word ...]]] SCHEMA {_FIELDS}",
-           audit=Audit(lambda _words: (1,))),
+           audit=WITH_ARGUMENTS),
     _search("ft.cursor", -2, summary="Manages the cursors of aggregations",
             complexity="Depends on the subcommand", subcommands=_CURSOR),
     _drop("ft.drop", -2, summary="Deletes an index and its documents", usage="index-name [KEEPDOCS]"),

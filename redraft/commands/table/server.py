@@ -26,12 +26,16 @@ _SECRET_SETTING = re.compile(rb"pass|auth$|secret|masteruser", re.IGNORECASE)
 _BACKUP_START = WITH_ARGUMENTS._replace(once_per_backup=True)
 
 
-def _name_and_permissions(words: Sequence[bytes]) -> list[int]:
+def _name_and_permissions(words: Sequence[bytes]) -> set[int]:
     """Return the positions of ACL SETUSER's loggable arguments.
 
-    Password rules contain `<`, `>`, `#` or `!`.
+    Password rules begin with `<`, `>`, `#` or `!`.
     """
-    return [at for at, word in enumerate(words) if re.fullmatch(rb"[^<>#!]*", word)]
+    return {at for at, word in enumerate(words) if not word.startswith((b"<", b">", b"#", b"!"))}
+
+
+def _names_and_plain_values(words: Sequence[bytes]) -> set[int]:
+    return {at for at in range(2, len(words)) if at % 2 == 0 or not _SECRET_SETTING.search(words[at - 1])}
 
 
 def _secret_values(words: Sequence[bytes]) -> list[int]:
@@ -225,7 +229,7 @@ _CONFIG = (
     _server("config|set", -4, _ADMIN, since="2.0.0", summary="Changes settings", complexity="O(N)",
             usage="parameter value [parameter value ...]",
             tips="request_policy:all_nodes response_policy:all_succeeded", secrets=_secret_values,
-            audit=Audit(lambda words: range(2, len(words), 2))),
+            audit=Audit(_names_and_plain_values)),
 )  # fmt: skip
 
 LOCAL: tuple[Command, ...] = (

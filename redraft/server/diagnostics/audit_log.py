@@ -12,10 +12,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Final
 
-from redraft.base.limits import AUDIT_BACKUPS_MAX
+from redraft.base.limits import AUDIT_BACKUPS_MAX, AUDIT_COMMAND_BYTES_MAX, AUDIT_WORDS_MAX
 from redraft.commands.errors import INTERNAL_ERROR, NOT_EXECUTED, REPLIES_TOO_LARGE, WRITE_REPLY_DROPPED
 from redraft.commands.table.all_commands import find_row
-from redraft.server.diagnostics.shown_commands import REDACTED
+from redraft.server.diagnostics.shown_commands import REDACTED, short_requests
 
 Entry = Callable[[bytes], None]
 """A callback that writes a command's audit line, given its reply, or b"" if no reply will come."""
@@ -60,6 +60,11 @@ def lost_lines() -> int:
     return sum(getattr(handler, "lost", 0) for handler in log.handlers)
 
 
+def _all_words(request: bytes) -> list[bytes]:
+    shares = 1 if len(request) <= AUDIT_COMMAND_BYTES_MAX else AUDIT_WORDS_MAX
+    return next(short_requests(request, AUDIT_WORDS_MAX, AUDIT_COMMAND_BYTES_MAX // shares))
+
+
 def _text(word: bytes) -> str:
     return word.decode(errors="backslashreplace")
 
@@ -72,10 +77,12 @@ class AuditLog:
         """Maps a connection, or the caller of a script, to the audit entries that wait for its reply."""
         self._backups: deque[object] = deque(maxlen=AUDIT_BACKUPS_MAX)
 
-    def entry(self, user: bytes | None, address: str, words: list[bytes], **details: object) -> Entry | None:
+    def entry(
+        self, user: bytes | None, address: str, words: list[bytes], request: bytes = b"", **details: object
+    ) -> Entry | None:
         """Return the audit entry for a command, or None if it isn't audited.
 
-        `words` are already truncated.
+        `words` are already truncated.  If the command is accepted, its line shows all of `request` instead.
         """
         row = find_row(words)
         if row is None or (rule := row.audit) is None or not (log.handlers and rule.applies(words)):
@@ -88,9 +95,10 @@ class AuditLog:
                 if (backup := (user, address, words[2:3], outcome)) in self._backups:
                     return
                 self._backups.append(backup)
+            logged = _all_words(request) if request and outcome in {"ok", "unknown"} else words
             # In a request that was not accepted, a password may be at any position.
-            shown = rule.shown(words) if outcome == "ok" or row.secrets is None else ()
-            texts = [_text(word if at in shown else REDACTED) for at, word in enumerate(words)]
+            shown = rule.shown(logged) if outcome == "ok" or row.secrets is None else ()
+            texts = [_text(word if at in shown else REDACTED) for at, word in enumerate(logged)]
             record(
                 user,
                 address,

@@ -52,7 +52,7 @@ def _entry(connection: Session, command: ScannedCommand, **details: object) -> E
     if (name := login_name(words)) is not None:
         return partial(_record_failed_login, connection, name, words[0].lower().decode())
     user = connection.user.name if connection.user else None
-    return connection.clients.audit.entry(user, connection.address, words, **details)
+    return connection.clients.audit.entry(user, connection.address, words, command.sent, **details)
 
 
 def _record_failed_login(connection: Session, name: bytes, command: str, reply: bytes) -> None:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from redraft.base.configuration.settings import SETTINGS
+from redraft.commands.table.all_commands import find_row
 from redraft.server.diagnostics import audit_log
 from tests.support.certificates import Authority
 from tests.support.server.harness import Site, request
@@ -141,3 +143,21 @@ def test_missing_certificate_is_a_failed_login(tmp_path: Path, lines: Lines) -> 
         TlsClient(site, authority.context(None))
         site.cycle()
     assert lines.take() == ["tls denied"]
+
+
+def test_all_permissions_and_plain_values_are_shown(served: ServedCluster, lines: Lines) -> None:
+    """A refused command is still shortened, because any client can send one."""
+    client = served.client()
+    rules = [*(f"~{n}" for n in range(1500)), "~a#b!*", "&<all>", f"(~{'x' * 5000} +del)", "+@admin"]
+    client.call("ACL", "SETUSER", "bob", *rules, ">pw")
+    client.call("ACL", "SETUSER", "eve", *rules, "+unknown")
+    run(client, "CONFIG SET timeout 77 masterauth pw maxmemory 1gb")
+    granted, refused, settings = (line["arguments"] for line in lines.all)
+    assert (granted, len(refused)) == (["bob", *rules, "(redacted)"], 30)
+    assert settings == ["timeout", "77", "masterauth", "(redacted)", "maxmemory", "1gb"]
+
+
+def test_no_secret_setting_is_shown() -> None:
+    for name in [each.name.replace("_", "-") for each in SETTINGS if each.secret] + ["PrimaryAuth"]:
+        words = [b"config", b"set", name.encode(), b"value"]
+        assert find_row(words).audit.shown(words) == {2}, name
