@@ -63,6 +63,14 @@ def read_settings(
     host = ALL_INTERFACES if is_contained else DEFAULT_LISTEN.host
     in_file, notes, user_lines = _read_file(file, host) if file is not None else ({}, (), ())
     read = {name: SETTING_BY_NAME[name].read(value) for name, value in (in_file | values).items()}
+    if read.get("archive_dir") and read.get("archive_recipients") == ():
+        # An empty text is what a failed lookup of the key leaves, whereas TOML's [] is written on purpose.
+        if (in_file | values)["archive_recipients"] != []:
+            raise ConfigError(
+                "archive_recipients is empty: set it to a public key, or remove it to archive without "
+                "encryption."
+            )
+        notes += ("the archive is not encrypted, because archive_recipients is an empty list",)
     default_listen = DEFAULT_LISTEN._replace(host=ALL_INTERFACES) if read.get("container") else DEFAULT_LISTEN
     read["listen_given"] = "listen" in read
     read.setdefault("listen", default_listen)

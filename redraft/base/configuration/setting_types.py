@@ -169,6 +169,11 @@ def _log_format(value: str) -> str:
     return "text" if word in ("legacy", "logfmt") else word  # Accept Valkey's format names too.
 
 
+def age_keys(text: str) -> tuple[str, ...]:
+    """Split a text into age keys, without comments, quotes, invisible marks and the label of age-keygen."""
+    return tuple(re.sub(r"#[^\r\n]*|Public key:|[,\"'\ufeff\ufffd\u200b\x00\x1a]", " ", text).split())
+
+
 _URL = re.compile(r"\s*([A-Za-z][A-Za-z0-9+.:-]*://)")
 
 
@@ -262,6 +267,7 @@ WORDS = SettingType("a list of words separated by commas", "WORD,...", _words, "
 NAMES = SettingType(
     "a list of names", "NAME ...", lambda text: tuple(text.replace(",", " ").split()), " ".join
 )
+AGE_KEYS = NAMES._replace(parse=age_keys)
 OWN_ADDRESS = SettingType("HOST:PORT", "HOST:PORT", lambda text: parse_address(text, any_port=True))
 OPTIONAL_ADDRESS = SettingType("HOST:PORT", "HOST:PORT", _optional_address, _show_optional)
 OPTIONAL_OWN_ADDRESS = OPTIONAL_ADDRESS._replace(

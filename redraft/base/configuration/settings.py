@@ -16,6 +16,7 @@ from redraft.base.configuration.keyspace_settings import KeyspaceSettings
 from redraft.base.configuration.security_settings import SecuritySettings
 from redraft.base.configuration.setting_types import (
     ADDRESSES,
+    AGE_KEYS,
     COUNT,
     COUNT_OR_AUTO,
     LOCALITY,
@@ -867,7 +868,7 @@ class Settings(SecuritySettings):
     )
     archive_recipients: tuple[str, ...] = setting(
         (),
-        NAMES,
+        AGE_KEYS,
         LOG,
         "Encrypt the archive for these age public keys. The private key of any one of them can restore it.",
     )

@@ -18,6 +18,9 @@ def _refuse_empty(
     """
     if not keys and "REDRAFT_RECIPIENT" in os.environ:
         raise click.UsageError("REDRAFT_RECIPIENT is empty: set it to a public key, or unset it.")
+    for name in ("REDRAFT_RECIPIENTS", "REDRAFT_ARCHIVE_RECIPIENTS"):
+        if not keys and name in os.environ:
+            click.echo(f"Warning: {name} does not encrypt a backup. Set REDRAFT_RECIPIENT.", err=True)
     return keys
 
 

@@ -12,13 +12,14 @@ No error quotes what was given as a key, because it may be a private one.  pyrag
 
 from __future__ import annotations
 
-import codecs
 import io
+import json
 import struct
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
+from redraft.base.configuration.setting_types import age_keys
 from redraft.base.errors import PRIVATE_KEY, ConfigError, RedraftError
 from redraft.base.limits import MIB
 
@@ -28,6 +29,9 @@ LABEL_CHARACTERS: Final = 16
 """The length of a public key's label, which is enough to identify the key but not to encrypt with it."""
 
 _SKIPPABLE_MAGIC: Final = 0x184D2A50
+_POST_QUANTUM: Final = (
+    "a post-quantum key, which is not supported: make an X25519 key with `age-keygen -o FILE`, without -pq."
+)
 
 
 class DecryptionError(RedraftError):
@@ -52,7 +56,7 @@ class Keys:
 
     def __init__(self, recipients: Iterable[str] = (), identities: Iterable[Path] = ()) -> None:
         """Parse public keys, separated by commas or spaces, and read identity files; raises ConfigError."""
-        words = (word for text in recipients for word in text.replace(",", " ").split() or [""])
+        words = (word for text in recipients for word in age_keys(text) or [""])
         self.recipients = tuple(map(_parse_recipient, words))
         self.identities = tuple(identity for path in identities for identity in _read_identities(path))
         self.labels = tuple(sorted({f"{str(each)[:LABEL_CHARACTERS]}..." for each in self.recipients}))
@@ -114,6 +118,8 @@ def _parse_recipient(text: str) -> Any:
     try:
         return pyrage.x25519.Recipient.from_str(text)
     except (pyrage.RecipientError, UnicodeError):
+        if text.lower().startswith("age1pq1"):
+            raise ConfigError(f"A recipient is {_POST_QUANTUM}") from None
         problem = "a private key" if PRIVATE_KEY.search(text) else "not a valid key"
         raise ConfigError(
             f"A recipient is {problem}: give the public key that `age-keygen -y FILE` prints, which has 62 "
@@ -124,19 +130,24 @@ def _parse_recipient(text: str) -> Any:
 def _read_identities(path: Path) -> list[Any]:
     import pyrage
 
-    identities = []
+    identities, problem = [], "no private key: give the file that age-keygen wrote."
     for number, line in enumerate(_read_text(path).splitlines(), 1):
-        key = line.partition("#")[0].strip().strip("\ufeff\"'")
-        if key and not key.startswith("Public key:"):  # age-keygen prints this line to stderr.
+        if "Public key:" in line.partition("#")[0]:  # age-keygen prints this line to stderr.
+            continue
+        for key in age_keys(line):
+            if key.upper().startswith("AGE-SECRET-KEY-PQ-"):
+                problem = _POST_QUANTUM
+                continue
             try:
                 identities.append(pyrage.x25519.Identity.from_str(key))
             except pyrage.IdentityError:
                 raise ConfigError(
                     f"Line {number} of {path} is not a private key of the form AGE-SECRET-KEY-1...; SSH "
-                    "keys, plugins and files with a passphrase are not supported."
+                    "keys, plugins and files with a passphrase are not supported. Decrypt such a file with "
+                    "`--identity <(age -d FILE)`, or make a key with `age-keygen -o FILE`."
                 ) from None
     if not identities:
-        raise ConfigError(f"{path} contains no private key: give the file that age-keygen wrote.")
+        raise ConfigError(f"{path} contains {problem}")
     return identities
 
 
@@ -151,8 +162,7 @@ def _read_text(path: Path) -> str:
         raise ConfigError(f"The identity file {path} can't be read: {error.strerror}.") from None
     if len(data) > IDENTITY_FILE_BYTES_MAX:
         raise ConfigError(f"{path} is too large to be an identity file.")
-    is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_utf_16 else "utf-8", "replace")
+    return data.decode(json.detect_encoding(data), "replace")
 
 
 NO_KEYS: Final = Keys()

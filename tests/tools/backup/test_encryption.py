@@ -13,6 +13,7 @@ import msgspec
 import pytest
 import zstandard
 
+from redraft.base.configuration.config_loader import load_config
 from redraft.base.errors import ConfigError
 from redraft.cli.main import run
 from redraft.storage.archive.encryption import IDENTITY_FILE_BYTES_MAX, NO_KEYS, DecryptionError, Keys
@@ -162,7 +163,9 @@ def test_verify_needs_the_right_key_and_the_original_manifest(site, ada, bob, re
         check(1, "has been altered")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize(
+    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"]
+)
 def test_identity_files_work_as_people_save_them(ada, bob, encoding):
     text = f'{ada.file.read_text()}\nPublic key: {bob.public}\n\t"{bob.private}"  # Zoë'
     ada.file.write_text(text, encoding, newline="\r\n")
@@ -173,6 +176,7 @@ def test_a_bad_identity_file_is_explained_without_its_contents(ada):
     for text, words in (
         ("# empty", "no private key"),
         (ada.public, "Line 1"),
+        ("AGE-SECRET-KEY-PQ-1" + ada.private[16:], "without -pq"),
         ("\n" + ada.private[:-1], "Line 2"),
         (" " * IDENTITY_FILE_BYTES_MAX + ada.private, "too large"),
     ):
@@ -188,6 +192,8 @@ def test_a_misplaced_private_key_is_not_echoed(ada, redraft, tmp_path):
         (("--recipient", ada.private[16:]), "not a valid key"),
         (("--recipient", ada.file.read_text()), "give the public key"),
         (("--recipient", *ada.file.read_text().split()), "extra arguments"),
+        (("--recipient", "age1pq1" + "q" * 1950), "without -pq"),
+        (("--recipient", "# no key"), "not a valid key"),
         (("--identity", ada.private), "name of a file"),
     ):
         code, text = redraft("backup", tmp_path / "new", *options)
@@ -198,3 +204,23 @@ def test_an_empty_recipient_does_not_turn_encryption_off(redraft, tmp_path, monk
     assert "not a valid key" in redraft("backup", tmp_path, "--recipient", "")[1]
     monkeypatch.setenv("REDRAFT_RECIPIENT", "")
     assert "REDRAFT_RECIPIENT is empty" in redraft("backup", tmp_path)[1]
+
+
+@pytest.mark.parametrize("form", ["\ufeff{}\r\n", "# Ada, at work\n{} # new", "Public key: {}", '"{}"'])
+def test_recipients_work_as_people_save_them(ada, form):
+    text = form.format(ada.public)
+    assert list(map(str, Keys([text]).recipients)) == [ada.public]
+    assert load_config({"archive_recipients": text}).archive_recipients == (ada.public,)
+
+
+@pytest.mark.parametrize("text", ["", " ", ",", "# no key"])
+def test_an_empty_recipient_of_the_archive_is_refused(tmp_path, text):
+    flags, variables = {"archive_dir": "archive"}, {"REDRAFT_ARCHIVE_RECIPIENTS": text}
+    (toml := tmp_path / "redraft.toml").write_text(f'archive_recipients = ["{text}"]')
+    (conf := tmp_path / "redis.conf").write_text(f'archive-recipients "{text}"')
+    for source in ({"environ": variables}, {"file": toml}, {"file": conf}):
+        with pytest.raises(ConfigError, match="archive_recipients is empty"):
+            load_config(flags, **source)
+        assert not load_config(**source).archive_recipients
+    toml.write_text("archive_recipients = []")
+    assert "not encrypted" in load_config(flags, file=toml).notes[0]
