@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
+import os
 import tempfile
-from contextlib import closing
 from pathlib import Path
 
 import click
@@ -20,7 +19,7 @@ from redraft.cli.data.backup import file_errors, work_dir_option
 from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.commands.generic.dialects import Dialect
 from redraft.storage.archive.locations import Location
-from redraft.storage.archive.upload import Upload
+from redraft.storage.archive.upload import upload_file
 from redraft.tools.backup.export import export
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.reporter import Reporter
@@ -55,6 +54,8 @@ def export_command(
             raise TransferError("FILE must be a regular file; `redis-cli --rdb -` writes to a pipe.")
         if file.exists() and not force:
             raise TransferError(f"{file} exists: choose another file, or replace it with --force.")
+        if "REDRAFT_RECIPIENT" in os.environ:
+            click.echo("Warning: an export is not encrypted, although REDRAFT_RECIPIENT is set.", err=True)
         final = file.resolve()
         if isinstance(final, Path) and not final.parent.is_dir():
             raise TransferError(f"The directory {final.parent} does not exist.")
@@ -70,7 +71,5 @@ def export_command(
                 fsync_path(final.parent)
             # The RDB file can't be streamed, because the version in its header is known only at the end.
             else:
-                with written.open("rb") as source, closing(Upload(final, written.stat().st_size)) as upload:
-                    shutil.copyfileobj(source, upload)
-                    upload.finish()
+                upload_file(written, final)
         click.echo(f"Exported {counted(count, 'key')} to {file}: {format_size(final.stat().st_size)}.")

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeVar
 
 from redraft.base.errors import ConfigError
 from redraft.base.limits import KIB, MIB
-from redraft.storage.archive.buckets import RETRY_S, bucket_for
+from redraft.storage.archive.buckets import RETRY_S, bucket_for, with_retries
 
 if TYPE_CHECKING:
     from obstore import GetOptions, ObjectMeta
@@ -77,13 +77,13 @@ class ObjectPath:
         return self
 
     def request(self, send: Callable[[ObjectStore], _T]) -> Future[_T]:
-        """Call obstore in a thread, because Ctrl-C can't interrupt it."""
+        """Call obstore in a thread, because Ctrl-C can't interrupt it.  `send` must be safe to repeat."""
 
         def work() -> _T:
             with bucket_for(self.root, self.key, self.retry_s) as bucket:
                 return send(bucket)
 
-        return in_background(work)
+        return in_background(lambda: with_retries(work, self.retry_s))
 
     def stat(self) -> ObjectStat:
         return self.version or _stat_of(self.request(lambda bucket: bucket.head(self.key)).result())
@@ -112,8 +112,18 @@ class ObjectPath:
         A page of the listing is fetched only when it is needed.
         """
         offset = (self / after).key if after else None
-        chunks = self.request(lambda bucket: bucket.list(self.key, offset=offset)).result()
-        while chunk := self.request(lambda _bucket: next(chunks, None)).result():
+        listing: Iterator[Sequence[ObjectMeta]] | None = None
+
+        def next_chunk(bucket: ObjectStore) -> Sequence[ObjectMeta]:
+            # A listing that has failed would seem to be at its end, so a retry starts a new one.
+            nonlocal listing
+            current, listing = listing or bucket.list(self.key, offset=offset), None
+            found = next(current, ())
+            listing = current
+            return found
+
+        while chunk := self.request(next_chunk).result():
+            offset = chunk[-1]["path"]
             yield from (self._at(each["path"], each) for each in chunk if each["path"] != self.key)
 
     def open(self, _mode: Literal["rb"]) -> io.BufferedIOBase:
@@ -150,6 +160,11 @@ def _stat_of(meta: ObjectMeta) -> ObjectStat:
 def location_of(text: str) -> Location:
     """Parse a path or a URL, whose key is taken literally.  A ConfigError omits the URL and its secrets."""
     if not (url := re.fullmatch(r"\s*([A-Za-z][A-Za-z0-9+.:-]*)://([^/]*)/?(.*)", text, re.DOTALL)):
+        if scheme := re.match(r"\s*(s3|gs|az):", text, re.IGNORECASE):
+            raise ConfigError(
+                f"A URL needs two slashes, as in {scheme[1]}://BUCKET/PATH. For a local file or directory of "
+                "that name, give its absolute path."
+            )
         return Path(text)
     root, key = f"{url[1].lower()}://{url[2]}", url[3].rstrip("/")
     if not re.fullmatch(r"(s3|gs|az)://\w[\w.-]*", root, re.ASCII):

@@ -2,21 +2,25 @@
 
 obstore aborts a failed multipart upload only if it pulls the data itself.  A thread therefore runs its `put`,
 and takes whole parts from a queue.  The writer fills the next part while obstore signs one, and waits only
-if the store is slower than it is.
+if the store is slower than it is.  obstore can't be told to send one part again, so after a
+TransientStoreError the caller has to start over.
 """
 
 from __future__ import annotations
 
 import io
+import shutil
 import threading
 from collections.abc import Iterator
 from concurrent.futures import wait
+from contextlib import closing
 from itertools import chain
+from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
 
 from redraft.base.limits import MIB
-from redraft.storage.archive.buckets import bucket_for
+from redraft.storage.archive.buckets import bucket_for, with_retries
 from redraft.storage.archive.locations import ObjectPath, in_background
 
 PART_BYTES: Final = 8 * MIB
@@ -60,12 +64,15 @@ class Upload:
         wait([self._sent], ABORT_S_MAX)
 
     def _send(self, path: ObjectPath) -> None:
+        first = next(parts := self._parts())
+        if len(first) < self._part_bytes:
+            path.write_bytes(b"".join((first, *parts)))
+            return
         with bucket_for(path.root, path.key, path.retry_s) as bucket:
-            first = next(parts := self._parts())
             bucket.put(
                 path.key,
                 chain([first], parts),
-                use_multipart=len(first) >= self._part_bytes,
+                use_multipart=True,
                 chunk_size=self._part_bytes,
                 max_concurrency=PARTS_AT_ONCE,
             )
@@ -76,3 +83,14 @@ class Upload:
             yield part
         if not self._is_whole:
             raise OSError("The upload was aborted")
+
+
+def upload_file(source: Path, target: ObjectPath) -> None:
+    """Copy a local file to a bucket; raises OSError."""
+
+    def copy() -> None:
+        with source.open("rb") as file, closing(Upload(target, source.stat().st_size)) as upload:
+            shutil.copyfileobj(file, upload)
+            upload.finish()
+
+    with_retries(copy, target.retry_s)

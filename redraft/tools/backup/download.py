@@ -33,6 +33,7 @@ from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
+from redraft.storage.archive.buckets import TransientStoreError
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
 from redraft.storage.archive.locations import (
@@ -445,12 +446,15 @@ class _Download:
                 except SnapshotCorruptionError as error:
                     self._sources.avoid(copy.node, copy.group)
                     self._restart(copy.group, f"The snapshot from node {copy.node} is damaged: {error}.")
+                except TransientStoreError as error:
+                    self._restart(copy.group, f"{error.filename}: {error.strerror}.")
         except UnavailableError:
             self._copies.pop(copy.node).close()
             raise
 
     def _finish(self, copy: SnapshotCopy) -> None:
-        group, sha256 = copy.group, copy.writer.finish()
+        with self._ending_on_failure(copy):
+            group, sha256 = copy.group, copy.writer.finish()
         self._copies.pop(copy.node).close()
         self._state.snapshots[group] = _Snapshot(
             copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}

@@ -12,6 +12,8 @@ from tests.support.cluster.ports import HOST
 
 class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
+    is_cut = False
+    """`answer` sets this to end the connection in the middle of the reply."""
 
     def do_GET(self):
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -24,7 +26,7 @@ class _Handler(BaseHTTPRequestHandler):
                 self.send_header(name, value)
         with suppress(ConnectionError):  # an aborted upload drops its requests
             self.end_headers()
-            self.wfile.write(body)
+            self.wfile.write(body[: len(body) // 2] if self.is_cut else body)
 
     do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
 

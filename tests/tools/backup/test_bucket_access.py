@@ -9,7 +9,7 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.storage.archive import buckets, layout
-from redraft.storage.archive.locations import location_of
+from redraft.storage.archive.locations import ObjectPath, location_of
 from tests.support.backup.http_mock import http_mock
 from tests.support.certificates import Authority
 from tests.support.object_store import environment_for
@@ -45,6 +45,8 @@ def aws(tmp_path, monkeypatch):
         server.answer = answer_as_aws
         change(monkeypatch, environment_for(server.url))
         change(monkeypatch, {"AWS_CA_BUNDLE": bundle, "AWS_ENDPOINT_URL_STS": server.url})
+        files = {"AWS_CONFIG_FILE": "config", "AWS_SHARED_CREDENTIALS_FILE": "credentials", "PATH": ""}
+        change(monkeypatch, {name: tmp_path / file for name, file in files.items()})
         yield server
 
 
@@ -79,7 +81,7 @@ def test_a_role_signs_the_requests(aws, monkeypatch, tmp_path, kind):
     [
         (NO_KEY, "No credentials were found"),
         (NO_KEY | {"AWS_ROLE_ARN": "without a token"}, "No credentials were found"),
-        (NO_KEY | {"AWS_PROFILE": "work"}, "AWS_PROFILE is not supported"),
+        (NO_KEY | {"AWS_PROFILE": "work"}, "no such profile"),
         ({"AWS_SECRET_ACCESS_KEY": None}, "Missing SecretAccessKey"),
         ({"AWS_SESSION_TOKEN": "secret\n"}, "AWS_SESSION_TOKEN must be"),
         ({"AWS_ENDPOINT_URL": "{address}"}, "AWS_ENDPOINT_URL must be"),
@@ -127,7 +129,8 @@ def test_a_panic_is_an_error_that_a_node_survives(aws, monkeypatch, tmp_path):
 def test_a_bisection_fetches_one_page_for_each_step(aws):
     def page(request):
         query = dict(parse_qsl(urlsplit(request.path).query))
-        first = int(query.get("continuation-token") or query.get("start-after", "1")[-8:])
+        after, is_name, _ = query.get("start-after", "1").partition("-")
+        first = int(query.get("continuation-token") or int(after[-8:]) + bool(is_name))
         text = "".join(
             f"<Contents><Key>monday/{number:08}-x.log</Key><Size>1</Size>"
             "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
@@ -141,6 +144,15 @@ def test_a_bisection_fetches_one_page_for_each_step(aws):
     assert len(aws.requests) < 30
     assert len(list(layout.files_from(location_of(URL), 9750))) == 250
 
+    def cut_second_page(request):
+        request.is_cut = len(aws.requests) == 2
+        return page(request)
+
+    aws.answer, aws.requests = cut_second_page, []
+    assert [int(each.name[:8]) for each in layout.files_from(location_of(URL), 9750)] == [
+        *range(9750, 10_000)
+    ]
+
 
 def test_a_dead_endpoint_is_named(aws, capfd):
     aws.shutdown()
@@ -148,7 +160,59 @@ def test_a_dead_endpoint_is_named(aws, capfd):
     assert f"No answer from {aws.url}: Connection refused" in error_of(capfd)
 
 
-@pytest.mark.parametrize("url", ["s3://", "s3://ada:secret@b/x", "s3://b//x", "s3://b/../x", "s3://b/x\n"])
+@pytest.mark.parametrize(
+    "url",
+    ["s3:/b/x", "S3:b", "gs:\\\\b", "s3://", "s3://ada:secret@b/x", "s3://b//x", "s3://b/../x", "s3://b/x\n"],
+)
 def test_a_wrong_url_is_refused(aws, capfd, url):
     assert "A URL" in error_of(capfd, url)
     assert not aws.requests
+
+
+@pytest.mark.parametrize("setting", ["", "credential_process = aws 'own words'", "role_arn = arn:x"])
+def test_a_profile_signs_the_requests(aws, monkeypatch, tmp_path, setting):
+    """The only program on the PATH stands in for the AWS CLI."""
+    (program := tmp_path / "aws").write_text(f"#!/bin/sh\necho '{json.dumps(ROLE)}'")
+    program.chmod(0o700)
+    (tmp_path / "config").write_text(f"[profile work]\nregion = eu-west-3\n{setting}")
+    if not setting:
+        text = "[work]\r\naws_access_key_id = ROLE\r\naws_secret_access_key = se%cret"
+        (tmp_path / "credentials").write_text(text, "utf-8-sig")
+    change(monkeypatch, NO_KEY | {"AWS_PROFILE": "work"})
+    assert location_of(URL).iterdir() == []
+    signature = aws.requests[-1].headers["Authorization"]
+    assert ("Credential=ROLE/" in signature, "/eu-west-3/" in signature) == (True, True)
+
+
+def test_a_profile_names_the_endpoint_unless_a_variable_does(aws, monkeypatch, tmp_path):
+    """No request is sent."""
+    text = "[default]\nservices = own\ncredential_process = x\n"
+    text += f"[services own]\ns3 =\n  endpoint_url = {aws.url}/own"
+    (tmp_path / "config").write_text(text)
+    change(monkeypatch, NO_KEY | {"AWS_PROFILE": "default"})
+    assert "/own" not in str(buckets._connect("s3://bucket", 0, checksums=False).config)
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    assert buckets._connect("s3://bucket", 0, checksums=False).config["endpoint"] == f"{aws.url}/own"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"), [("secret", "not a valid file"), ("role_arn = x", "needs the program aws")]
+)
+def test_a_broken_profile_is_explained(aws, monkeypatch, tmp_path, capfd, text, expected):
+    (tmp_path / "config").write_text(f"[profile work]\n{text}")
+    change(monkeypatch, NO_KEY | {"AWS_PROFILE": "work"})
+    assert expected in error_of(capfd)
+    assert not aws.requests
+
+
+@pytest.mark.slow
+def test_a_request_that_obstore_has_given_up_is_not_repeated(aws):
+    path = ObjectPath("s3://bucket", "monday", retry_s=1)
+    path.iterdir()
+    aws.answer = lambda _request: (503, "<Code>SlowDown</Code><Message>Wait</Message>")
+    with (
+        pytest.raises(OSError, match="SlowDown") as caught,
+        buckets.bucket_for(path.root, path.key, 1) as bucket,
+    ):
+        bucket.get(path.key)
+    assert caught.type is OSError

@@ -120,6 +120,52 @@ def test_a_failed_upload_is_aborted(s3_url, front, cause):
     assert not path.exists()
 
 
+@pytest.mark.parametrize("code", ["RequestTimeout", "ConditionalRequestConflict", "cut"])
+def test_every_kind_of_request_outlasts_a_transient_error(s3_url, front, code):
+    def fail_every_other(request):
+        if len(front.requests) % 2 == 0:
+            return None
+        request.is_cut = code == "cut"
+        status = {"RequestTimeout": 400, "ConditionalRequestConflict": 409, "cut": 200}[code]
+        return None if request.is_cut and request.command == "PUT" else (status, f"<Code>{code}</Code>")
+
+    front.answer, root = fail_every_other, location_of(s3_url)
+    send(root / "a", b"one")
+    (root / "b").write_bytes(b"two", exclusive=True)
+    assert [each.read_bytes() for each in root.iterdir()] == [b"one", b"two"]
+    delete_files(list_files(root))
+    assert not list_files(root)
+
+
+@pytest.mark.parametrize("size", [3, 9 * MIB])
+def test_uploads_have_checksums_only_if_the_bucket_asks(s3_url, front, tmp_path, size):
+    def object_lock(request):
+        lacks_checksum = request.command == "PUT" and "x-amz-checksum-sha256" not in request.headers
+        return (400, "<Code>InvalidRequest</Code>") if lacks_checksum else None
+
+    (path := location_of(s3_url)).write_bytes(b"")
+    assert object_lock(front.requests[-1])
+    front.answer = object_lock
+    (file := tmp_path / "file").write_bytes(data := os.urandom(size))
+    upload.upload_file(file, path)
+    assert path.read_bytes() == data
+
+
+def test_a_backup_outlasts_a_part_that_timed_out(source, front, monkeypatch):
+    monkeypatch.setattr(upload, "PART_BYTES", 1000)
+
+    def time_out(request):
+        if "partNumber" not in request.path:
+            return None
+        monkeypatch.setattr(upload, "PART_BYTES", 8 * MIB)  # The store would reject smaller parts.
+        return 400, "<Code>RequestTimeout</Code>"
+
+    front.answer = time_out
+    source.back_up()
+    assert any("partNumber" in each.path for each in front.requests)
+    assert source.restored() == KEYS
+
+
 def test_parts_grow_if_the_size_is_known(s3_url, front, monkeypatch):
     monkeypatch.setattr(upload, "PARTS_MAX", 2)
     with closing(Upload(location_of(s3_url), 17 * MIB)) as file:
