@@ -375,7 +375,7 @@ class Applier:
         )
         is_stamp = True
         for batch in decode_batches(payload, header.batch_count):
-            if is_stamp and batch.commands != STAMP_REQUEST:
+            if is_stamp and batch.commands and batch.commands != STAMP_REQUEST:
                 is_stamp = False
             session = self.sessions.admit(batch)
             if session is None:

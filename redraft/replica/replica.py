@@ -522,6 +522,11 @@ class Replica:
         raft = self.raft
         return self.leads or (bool(raft.leader_id) and self.applier.applied_index == raft.log.last_index)
 
+    @property
+    def changed_index(self) -> int:
+        """An index after which the applied entries have only told the time."""
+        return self.applier.keyspace.changed_index
+
     def applied_entries(self, first: int, end: int, bytes_max: int) -> list[Entry]:
         """Return log entries for replay elsewhere, amended to omit the requests that an operator skipped."""
         return list(map(self.applier.guard.as_applied, self.raft.log.slice(first, end, bytes_max)))

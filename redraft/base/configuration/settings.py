@@ -866,6 +866,15 @@ class Settings(SecuritySettings):
         """The directory, or a URL such as `s3://bucket/archive`, to which the node copies its committed log
         for point-in-time restores.""",
     )
+    archive_interval_ms: int = setting(
+        0,
+        MILLISECONDS,
+        LOG,
+        """How often the node writes to the archive, which is also how much a destroyed cluster loses. 0 means
+        twice a second for a directory and once a second for a bucket.""",
+        low=0,
+        live=True,
+    )
     archive_recipients: tuple[str, ...] = setting(
         (),
         AGE_KEYS,

@@ -14,8 +14,8 @@ import select
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -177,9 +177,25 @@ async def _serve_as_one_node(
                     nursery.start_soon(rejoining.watch, node, reactor.wake)
                 with closing(node):
                     driver = Driver(node, reactor, node_log, worker, failed=_end_soon)
-                    await _run(
-                        node, driver, reactor, peers, security, stop, node_log, http, supervision, serving
-                    )
+                    async with _archiving(node, reactor):
+                        await _run(
+                            node, driver, reactor, peers, security, stop, node_log, http, supervision, serving
+                        )
+
+
+@asynccontextmanager
+async def _archiving(node: Node, reactor: Reactor) -> AsyncIterator[None]:
+    """Archive the log during the block, and its last entries afterward unless the node has failed."""
+    config = node.context.config
+    if not config.archive_dir:
+        yield
+        return
+    archive, keys = location_of(str(config.archive_dir)), Keys(config.archive_recipients)
+    writer = ArchiveWriter(archive, node.topology.cluster.cluster_id, node.context.node_id, keys)
+    async with background_tasks() as nursery:
+        nursery.start_soon(node.archiver.ship, writer, reactor.wake, node.gateways.keys())
+        yield
+        await node.archiver.finish()
 
 
 async def _open_http_port(
@@ -426,14 +442,6 @@ async def _run(
             )
             nursery.start_soon(keep_linked, node.context.node_id)
             nursery.start_soon(peers.search, _new_addresses(node.context.config))
-            if archive := node.context.config.archive_dir:
-                writer = ArchiveWriter(
-                    location_of(str(archive)),
-                    node.topology.cluster.cluster_id,
-                    node.context.node_id,
-                    Keys(node.context.config.archive_recipients),
-                )
-                nursery.start_soon(node.archiver.ship, writer, reactor.wake, node.gateways.keys())
             _log_ports(node.context.config)
             # This does nothing in a supervised process, which doesn't inherit NOTIFY_SOCKET.
             notify_systemd("READY=1")
@@ -445,6 +453,8 @@ async def _run(
             if front.blocked_clients.stop_popping(node.context.now_ms()):
                 await trio.sleep(LAST_REPORTS_MS / 1000)
             await driver.hand_over()
+            if node.context.config.archive_dir:
+                await node.archiver.ask_last(reactor.wake, node.gateways.keys())
             if node.health.sickness:
                 _end_soon(node.health.sickness)
     finally:

@@ -127,11 +127,11 @@ class HistorySince(Query):
         return History(index, keyspace.timelines).since(self.first)
 
 
-class LastChange(Query):
-    """A query for an index after which the log has only stamps.  Nodes support it since release 0.5."""
+class LastChange(HistorySince):
+    """A query for the group's timelines, and for an index after which its log has only stamps."""
 
-    def read(self, keyspace: Keyspace, index: int) -> int:
-        return keyspace.stamps.start - 1 if index in keyspace.stamps else index
+    def execute(self, ctx: Context, index: int) -> tuple[History, int]:
+        return self.read(ctx.keyspace, index), ctx.keyspace.changed_index
 
 
 class _MemberQuery(Query):

@@ -11,7 +11,7 @@ from redraft.commands import arguments, semantics
 from redraft.commands.errors import LOADING
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
-from redraft.node.runtime.scheduler import sleep
+from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.node.snapshots.backup_pins import check_position
 from redraft.raft.history import History, Position
 from redraft.replica.state.group_transactions import CHANGED
@@ -141,17 +141,25 @@ def _checked_histories(node: NodeApi, firsts: dict[int, int], positions: _Positi
     firsts, positions = firsts.copy(), [(group, each) for group, each in positions if group in firsts]
     for group, position in positions:
         firsts[group] = min(firsts[group], position.index)
-    if node.semantics < semantics.RELEASE_0_5:
-        node.wait_for_topology()  # This node may not have heard of the switch yet.
-    if node.semantics < semantics.RELEASE_0_5:
-        histories = {group: History(index) for group, index in _read_indexes(node, list(firsts)).items()}
-    else:
+    histories = _histories_before_switch(node, list(firsts))
+    if histories is None:
         requests = {group: encode_fetch(NOW, HistorySince(first)) for group, first in firsts.items()}
         answers = _fetch(node, requests)
         histories = {group: msgspec.convert(each.found, History) for group, each in answers.items()}
     for group, position in positions:
         check_position(group, histories[group], position)
     return histories
+
+
+def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, History] | None:
+    """Return the groups' histories if the cluster has no timelines yet, or else None."""
+    if node.semantics >= semantics.RELEASE_0_5:
+        return None
+    histories = {group: History(index) for group, index in _read_indexes(node, groups).items()}
+    index = _read_indexes(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP]
+    if not wait_until(lambda: node.applied_index(TOPOLOGY_GROUP) >= index, node.config.request_timeout_ms):
+        raise CommandError("TRYAGAIN This node has not caught up with the topology")
+    return histories if node.semantics < semantics.RELEASE_0_5 else None
 
 
 @in_task

@@ -175,6 +175,7 @@ def _state(applier: Applier) -> dict[str, Any]:
         "applied_index": applier.applied_index,
         "clock_ms": applier.clock_ms,
         "clock_offset_ms": applier.clock_offset_ms,
+        "timelines": keyspace.timelines,
         "keys": {slot: dict(keyspace.engine.items(slot)) for slot in _used_slots(keyspace)},
         "members": {
             key: list(keyspace.engine.members(slot, number).range())

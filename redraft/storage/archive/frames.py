@@ -27,6 +27,7 @@ import zstandard
 
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry
+from redraft.raft.history import History
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.locations import Location, with_version
 
@@ -52,21 +53,25 @@ class Kind(IntEnum):
     POSITIONS = 4
     """A msgpack map from each group to the last index in the node's earlier files."""
     KEYS = 5
-    """This kind and those below are defined by `redraft.tools.backup.group_file`."""
+    """This kind and the next three are defined by `redraft.tools.backup.group_file`."""
     ADDED = 6
     REMOVED = 7
     CONTENTS = 8
+    PROVENANCE = 9
+    """A `Provenance` in msgpack.  Releases before 0.5 skip this kind and the next."""
+    STOP = 10
+    """A msgpack array of `Stop` records, which is the last frame of a node that has stopped cleanly."""
 
 
-READABLE_KINDS: Final = (Kind.WATERMARKS, Kind.POSITIONS)
+READABLE_KINDS: Final = (Kind.WATERMARKS, Kind.POSITIONS, Kind.PROVENANCE, Kind.STOP)
 """The frame kinds that are never encrypted, because nodes and pruning have no private key.
 
-They contain only log indexes and times.
+They contain only log indexes, IDs and times.
 """
 
 
 class Watermark(NamedTuple):
-    """States that a group had committed nothing beyond `last_index` at the time `unix_ms`.
+    """States that a group had committed nothing but stamps beyond `last_index` at the time `unix_ms`.
 
     This distinguishes an idle group from a group whose entries are missing from the archive.
     """
@@ -74,6 +79,33 @@ class Watermark(NamedTuple):
     group: int
     last_index: int
     unix_ms: int
+
+
+class Provenance(msgspec.Struct, frozen=True, array_like=True):
+    """Names the history to which the following frames belong.  Each map is keyed by group."""
+
+    applied: dict[int, History] = {}
+    """The histories of the node's replicas, from their last archived entries on."""
+    answered: dict[int, History] = {}
+    """The histories in which the watermarks were read."""
+    interval_ms: int = 0
+    """The node's `archive_interval_ms`."""
+    archived: dict[int, int] = {}
+    """The timeline of the last entry in the node's earlier frames.  The writer fills this in."""
+
+
+class Stop(NamedTuple):
+    """The final state of a replica, which takes the place of a watermark when no quorum is left to ask."""
+
+    group: int
+    node: int
+    voters: tuple[int, ...]
+    """The group's voters, or none during a change of them."""
+    applied_index: int
+    last_index: int
+    entry_ms: int
+    """The Unix time of the last applied entry."""
+    stopped_ms: int
 
 
 class Frame(NamedTuple):

@@ -1,17 +1,19 @@
 """Names the files of the log archive, finds them, and deletes those that no backup needs.
 
-    ARCHIVE/CLUSTER-ID/node-N/NUMBER-TIME-RANDOM.log
+    ARCHIVE/CLUSTER-ID/node-N/NUMBER-TIME-WRITER.log
 
 Each node has its own files, so nodes can share a directory without locks.  Names sort by their numbers, which
 may have gaps or repeat.  A file begins with the node's *positions*: the last index of each group in its
 earlier files.  A bucket can hold millions of files, so they are found by bisection.  Nothing here needs a
 private key.
+
+WRITER is a random ID of the process.  Before release 0.5, it was shorter and differed from file to file.
 """
 
 from __future__ import annotations
 
-import os
 import re
+import secrets
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
@@ -21,7 +23,8 @@ from typing import Final
 
 import msgspec
 
-from redraft.storage.archive.frames import intact_frames
+from redraft.raft.history import History
+from redraft.storage.archive.frames import Kind, Provenance, StoredFrame, intact_frames
 from redraft.storage.archive.locations import Location, delete_files
 
 CLOCK_ERROR_MS_MAX: Final = 3_600_000
@@ -29,11 +32,25 @@ CLOCK_ERROR_MS_MAX: Final = 3_600_000
 DELETE_BATCH_FILES: Final = 1000
 
 _NAME: Final = re.compile(r"(\d{8}|x\d{16})-.*\.log")
+_WRITER: Final = re.compile(r"-([0-9a-f]{16})\.log")
 
 
-def file_name(number: int) -> str:
-    """Return a name that is never used again, so an upload that arrives late can't replace another."""
-    return f"{_show_number(number)}-{_show_time(time.time() * 1000)}-{os.urandom(4).hex()}.log"
+def new_writer_id() -> str:
+    return secrets.token_hex(8)
+
+
+def file_name(number: int, writer_id: str) -> str:
+    """Return a name that no other process uses, so an upload that arrives late can't replace another."""
+    return f"{_show_number(number)}-{_show_time(time.time() * 1000)}-{writer_id}.log"
+
+
+def number_of(path: Location) -> int:
+    return int(path.name.partition("-")[0].removeprefix("x"))
+
+
+def writer_of(path: Location) -> str:
+    """Return the ID of the process that wrote a file, or "" if its release had none."""
+    return found[1] if (found := _WRITER.search(path.name)) else ""
 
 
 def _show_number(number: int) -> str:
@@ -50,7 +67,12 @@ def _show_time(unix_ms: float) -> str:
 
 def node_directories(archive: Location, cluster_id: str) -> list[Location]:
     """Return the directory of each node that has written to the archive."""
-    found = (archive / cluster_id).iterdir() if (archive / cluster_id).is_dir() else ()
+    try:
+        found = list((archive / cluster_id).iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        if isinstance(archive, Path):
+            return []
+        raise  # An empty prefix can be listed, so the bucket is missing.
     return sorted((each for each in found if each.name.startswith("node-")), key=str)
 
 
@@ -74,41 +96,72 @@ def last_number(directory: Location, accepts: Callable[[Location], bool] = bool)
     return bisect_left(range(end), 1, lo=end // 16 + 1, key=is_beyond) - 1
 
 
-def first_needed(directory: Location, indexes: Mapping[int, int], unix_ms: int, *, margin_ms: int = 0) -> int:
+def first_needed(
+    directory: Location,
+    indexes: Mapping[int, int],
+    unix_ms: int,
+    *,
+    margin_ms: int = 0,
+    histories: Mapping[int, History] | None = None,
+) -> int:
     """Return the number of a node's first archive file that is needed to roll a backup forward.
 
     The backup's `indexes` decide which entries are needed.  Its time only keeps more files, for their
     watermarks.  A group without an index counts as newer than the backup.  With `margin_ms`, it counts as
     dropped in a file that is that much older than the backup and precedes it in all other groups, including
-    the topology.
+    the topology.  A file from outside the backup's `histories` says nothing about the files before it.
     """
 
     def precedes_backup(path: Location) -> bool:
         began = path.name.partition("-")[2]
-        if began > _show_time(unix_ms) or (first := next(intact_frames(path), None)) is None:
+        if began > _show_time(unix_ms) or not (frames := list(islice(intact_frames(path), 2))):
+            return False
+        positions = msgspec.msgpack.decode(frames[0].read(), type=dict[int, int])
+        if histories and _is_foreign(positions, frames[-1], histories):
             return False
         is_old = bool(margin_ms) and began < _show_time(unix_ms - margin_ms)
         return all(
-            index <= indexes[group] if group in indexes else is_old
-            for group, index in msgspec.msgpack.decode(first.read(), type=dict[int, int]).items()
+            index <= indexes[group] if group in indexes else is_old for group, index in positions.items()
         )
 
     return last_number(directory, precedes_backup)
 
 
-def prune_archive(archive: Location, cluster_id: str, indexes: Mapping[int, int], unix_ms: int) -> int:
-    """Delete the files that precede the oldest kept backup, and return their count; raises OSError.
-
-    `indexes` and `unix_ms` come from that backup's manifest.  Each node's newest file always stays.
-    """
-    return sum(
-        _delete_before(directory, first_needed(directory, indexes, unix_ms, margin_ms=CLOCK_ERROR_MS_MAX))
-        for directory in node_directories(archive, cluster_id)
+def _is_foreign(positions: Mapping[int, int], frame: StoredFrame, histories: Mapping[int, History]) -> bool:
+    if frame.kind != Kind.PROVENANCE:
+        return False
+    timelines = msgspec.msgpack.decode(frame.read(), type=Provenance).archived
+    return any(
+        histories[group].timeline_at(positions[group]) not in (None, timelines[group])
+        for group in timelines.keys() & histories.keys()
     )
 
 
-def _delete_before(directory: Location, number: int) -> int:
-    older, deleted = takewhile(lambda path: path.name < _show_number(number), files_from(directory, 0)), 0
+def prune_archive(archive: Location, cluster_id: str, indexes: Mapping[int, int], unix_ms: int) -> int:
+    """Delete the files that precede the oldest kept backup, and return their count; raises OSError.
+
+    `indexes` and `unix_ms` come from that backup's manifest.  Each node's newest file always stays.  Nothing
+    is deleted until the files of all nodes have been searched.
+    """
+    firsts = {
+        directory: first_needed(directory, indexes, unix_ms, margin_ms=CLOCK_ERROR_MS_MAX)
+        for directory in node_directories(archive, cluster_id)
+    }
+    return sum(_delete_before(directory, number, unix_ms) for directory, number in firsts.items() if number)
+
+
+def _is_written_after(path: Location, unix_ms: int) -> bool:
+    if isinstance(path, Path):
+        return path.stat().st_mtime * 1000 > unix_ms
+    return path.name.partition("-")[2] > _show_time(unix_ms)
+
+
+def _delete_before(directory: Location, number: int, unix_ms: int) -> int:
+    """Delete the files before a number, except recent ones of a clone, which counts at its own pace."""
+    own = set(map(writer_of, islice(files_from(directory, number), 1)))
+    before = takewhile(lambda path: number_of(path) < number, files_from(directory, 0))
+    older = (path for path in before if writer_of(path) in own or not _is_written_after(path, unix_ms))
+    deleted = 0
     while batch := list(islice(older, DELETE_BATCH_FILES)):
         delete_files(batch)
         deleted += len(batch)

@@ -1,19 +1,17 @@
 """Reassembles each group's log from the frames in the archive.
 
-Committed entries are the same on all replicas.  So the files of all nodes count as one: what is missing or
-damaged in one node's files is taken from another's.  The files are read twice: once to check them, and once
-for the replay, which needs only one copy of each entry.  In between, only the locations of frames stay in
-memory.
+Committed entries are the same on all replicas.  So the files of one history (`branches`) count as one: what
+is missing or damaged in one node's files is taken from another's.  The files are read twice: once to check
+them, and once for the replay, which needs only one copy of each entry.  In between, only the locations of
+frames stay in memory.  A file that can't be read raises OSError, and never counts as missing or damaged.
 """
 
 from __future__ import annotations
 
-from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import islice
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -21,89 +19,44 @@ from typing import Final
 import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
-from redraft.raft.entry import Entry
+from redraft.raft.history import History
+from redraft.storage.archive.archived_log import ArchivedLog
+from redraft.storage.archive.branches import Branch, Writer
 from redraft.storage.archive.encryption import NO_KEYS, Keys
-from redraft.storage.archive.frames import Kind, StoredFrame, Watermark, decode_entries, frames_of
-from redraft.storage.archive.layout import files_from, first_needed, node_directories
+from redraft.storage.archive.frames import (
+    Kind,
+    Provenance,
+    Stop,
+    StoredFrame,
+    Watermark,
+    frames_of,
+)
+from redraft.storage.archive.layout import files_from, first_needed, node_directories, number_of, writer_of
 from redraft.storage.archive.locations import Location, read_ahead
 
 FILE_TIME_ERROR_S: Final = 1
 """S3 rounds the time of an object to whole seconds."""
+READ_BEYOND_MS: Final = 60_000
+"""The archive is read this far beyond the requested time, to complete transactions and migrations."""
+STOPPED_MS: Final = 5000
+"""How long a group whose nodes have stopped, and have archived nothing since, is taken to stay stopped."""
 
 
-@dataclass(slots=True)
-class _Run:
-    """Holds the file and the offset of each frame in a series with consecutive entries of a group."""
+@dataclass
+class _Scan:
+    """What has been found so far in one node's files.  The maps other than `writers` are keyed by group."""
 
-    first: int
-    last: int
-    paths: list[Location] = field(default_factory=list)
-    offsets: array[int] = field(default_factory=lambda: array("Q"))
+    writers: dict[str, Writer] = field(default_factory=dict)
+    ends: dict[int, int] = field(default_factory=dict)
+    is_complete: dict[int, bool] = field(default_factory=dict)
+    watermarks: dict[int, Watermark] = field(default_factory=dict)
 
-    def frames(self, keys: Keys) -> Iterator[StoredFrame]:
-        for path, offset in zip(read_ahead(self.paths), self.offsets, strict=True):
-            yield from islice(frames_of(path, offset, keys), 1)
-
-
-class ArchivedLog:
-    """The archived log of one group, starting after the entry at which a replay begins."""
-
-    def __init__(self, keys: Keys, after: int = 0) -> None:
-        self._keys = keys
-        self._runs: list[_Run] = []
-        self._watermark_indexes, self._watermark_times = array("Q", [0]), array("q", [0])
-        self.after = after
-        self.last_index = after
-        """The index of the last entry before the first gap in the archived log."""
-        self.resumes_at = 0
-        """The index of the first entry after a gap, or 0 if there is no gap."""
-        self.complete_ms = 0
-        """The Unix time until which the group is known to have committed nothing after `last_index`."""
-        self.damaged_index = 0
-        """The highest index of which a damaged copy was found, or 0."""
-
-    def add(self, frame: StoredFrame) -> None:
-        """Record the location of an intact frame, unless its entries are already known."""
-        if (run := self._run_through(frame.first - 1)) is None:
-            self._runs.append(run := _Run(frame.first, frame.first - 1))
-        if frame.last > run.last:
-            run.last = frame.last
-            run.paths.append(frame.path)
-            run.offsets.append(frame.offset)
-
-    def _run_through(self, index: int) -> _Run | None:
-        """Return the run of consecutive entries that extends furthest beyond `index`, or None."""
-        runs = (run for run in self._runs if run.first - 1 <= index <= run.last)
-        return max(runs, key=attrgetter("last"), default=None)
-
-    def add_watermark(self, index: int, unix_ms: int) -> None:
-        """Keep a watermark.  It replaces the previous one if the log can't end between the two."""
-        run = self._run_through(previous := self._watermark_indexes[-1])
-        if previous <= index <= (run.last if run else previous):
-            self._watermark_indexes.pop()
-            unix_ms = max(unix_ms, self._watermark_times.pop())
-        self._watermark_indexes.append(index)
-        self._watermark_times.append(unix_ms)
-
-    def find_end(self) -> None:
-        """Compute the end of the gapless log, after all frames have been added."""
-        self._runs.sort(key=attrgetter("first"))
-        for run in self._runs:
-            if run.first > self.last_index + 1:
-                self.resumes_at = run.first
-                break
-            self.last_index = max(self.last_index, run.last)
-        watermarks = zip(self._watermark_indexes, self._watermark_times, strict=True)
-        self.complete_ms = max((ms for index, ms in watermarks if index <= self.last_index), default=0)
-
-    def entries(self) -> Iterator[Entry]:
-        """Yield the entries through `last_index`."""
-        index = self.after
-        for run in self._runs:
-            for frame in run.frames(self._keys) if index < run.last <= self.last_index else ():
-                if index < frame.last:
-                    yield from decode_entries(frame)[index + 1 - frame.first :]
-                    index = frame.last
+    def begin_file(self, path: Location) -> Writer:
+        """Return the writer of the next file."""
+        if (writer_id := writer_of(path)) not in self.writers:
+            self.writers[writer_id] = Writer(path.parent.name, writer_id, number_of(path))
+        self.writers[writer_id].last_number = number_of(path)
+        return self.writers[writer_id]
 
 
 class Archive:
@@ -116,12 +69,15 @@ class Archive:
         after: Mapping[int, int],
         *,
         from_ms: int = 0,
-        until_ms: float = inf,
+        to_ms: float = inf,
         keys: Keys = NO_KEYS,
+        decrypts: bool = True,
+        histories: Mapping[int, History] | None = None,
     ) -> None:
-        """Read the files that are needed between two Unix times; raises OSError and DecryptionError.
+        """Read the files between two Unix times; raises OSError, DecryptionError and ForkError.
 
-        `after` maps each group to the last index that is not needed.
+        `after` maps each group to the last index that is not needed, and `histories` are those of the backup.
+        Without `decrypts`, only the checksums of entries are checked, which needs no key.
         """
         self.damage: dict[Location, str] = {}
         """Maps each damaged file to its error message."""
@@ -129,21 +85,64 @@ class Archive:
         self.logs = defaultdict(
             lambda: ArchivedLog(keys), {group: ArchivedLog(keys, index) for group, index in after.items()}
         )
-        self._keys, self._until_ms = keys, until_ms
+        self.rollback_ms = inf
+        """The time after which files without timelines show another history, and so can't be used."""
+        self._keys, self._decrypts, self._after = keys, decrypts, after
+        self._from_ms, self._until_ms = from_ms, to_ms + READ_BEYOND_MS
+        self._backup = Writer()
+        self._backup.learn(histories or {})
         self._unreadable_until_ms: dict[Location, float] = {}
         """Maps each node's directory to the latest time that its unreadable frames may cover."""
         self._last_damaged: Location | None = None
+        writers: list[Writer] = []
         for directory in _node_directories(directories, cluster_id):
-            self._scan(files_from(directory, first_needed(directory, after, from_ms)))
-        for log in self.logs.values():
-            log.find_end()
+            first = first_needed(directory, after, from_ms, histories=histories)
+            writers += self._scan(files_from(directory, first))
+        self.branch = Branch(self._backup, writers, to_ms)
+        self.interval_ms = max((each.interval_ms for each in self.branch.chosen), default=0)
+        """The longest `archive_interval_ms`, by which the ends of the nodes' files may differ."""
+        newest = {each.node: each for each in sorted(self.branch.chosen, key=attrgetter("last_number"))}
+        self._stops = [stop for writer in newest.values() for stop in writer.stops]
+        for group, log in self.branch.logs():
+            self.logs[group].merge(log)
+        for group in self.logs.keys() | {stop.group for stop in self._stops}:
+            self.log_after(group, self.logs[group].after)
+
+    @property
+    def notes(self) -> list[str]:
+        """The sentences that tell the user which of several histories is followed."""
+        if self.branch.has_forks:
+            which = (
+                "the newest one" if self._until_ms == inf else "the one that was live at the requested time"
+            )
+        elif any(each.last_ms > self._from_ms for each in self.branch.foreign):
+            which = "the one that contains the backup; the writes of the others need a backup of their own"
+        else:
+            return []
+        return [f"The archive holds several histories, as after a rollback of disks. Following {which}."]
 
     def log_after(self, group: int, index: int) -> ArchivedLog:
-        """Return the log of a group created by a split, which begins after its parent's entry `index`."""
+        """Return a group's log after an index.  That of a split's child begins after its parent's entry."""
         log = self.logs[group]
         log.after, log.last_index, log.resumes_at = index, index, 0
         log.find_end()
+        complete_ms = max(log.complete_ms, self._stopped_until_ms(group, log.last_index))
+        log.complete_ms = int(min(complete_ms, self.rollback_ms))
         return log
+
+    def _stopped_until_ms(self, group: int, index: int) -> int:
+        """Return the time until which stopped replicas show that no write followed an index, or 0.
+
+        An acknowledged write was applied by some voter, and is in the logs of a majority.
+        """
+        stops = [each for each in self._stops if each.group == group]
+        voters = next((each.voters for each in stops if each.applied_index == index), ())
+        stops = [each for each in stops if each.node in voters and each.applied_index <= index]
+        is_majority = 2 * sum(each.last_index <= index for each in stops) > len(voters)
+        if not stops or not (is_majority or len(stops) == len(voters)):
+            return 0
+        last_write_ms = max(each.entry_ms for each in self._stops)
+        return min(last_write_ms, max(each.stopped_ms for each in stops) + STOPPED_MS)
 
     def is_damaged_after(self, unix_ms: int) -> bool:
         """Return whether damage may be the reason why a replay has ended at this time."""
@@ -151,45 +150,83 @@ class Archive:
             each > unix_ms for each in self._unreadable_until_ms.values()
         )
 
-    def _scan(self, paths: Iterable[Location]) -> None:
-        """Add one node's files to the logs, until each group in them is complete through `until_ms`."""
-        ends: dict[int, int] = {}
-        is_complete: dict[int, bool] = {}
-        self._last_damaged = None
+    def _scan(self, paths: Iterable[Location]) -> Iterable[Writer]:
+        """Read one node's files, until each group in them is complete beyond the requested time."""
+        scan, self._last_damaged = _Scan(), None
         for path in read_ahead(paths):
+            writer = scan.begin_file(path)
             with self._noting_damage(path):
                 for frame in frames_of(path, keys=self._keys):
-                    if frame.kind == Kind.ENTRIES:
-                        ends[frame.group] = frame.last
-                        is_complete.setdefault(frame.group, False)
-                        self._add_entries(frame)
-                    elif frame.kind == Kind.WATERMARKS:
-                        with self._noting_damage(path):
-                            is_complete |= {
-                                group: unix_ms > self._until_ms and index <= ends.get(group, index)
-                                for group, index, unix_ms in self._add_watermarks(frame)
-                            }
-            if is_complete and all(is_complete.values()):
-                return
+                    self._add_frame(scan, writer, frame)
+            if (
+                scan.is_complete
+                and all(scan.is_complete.values())
+                and not writer.contradicts(self._backup, self._backup.histories)
+            ):
+                writer.stops = ()  # The unread files may be those of a restart.
+                break
+        return scan.writers.values()
 
-    def _add_entries(self, frame: StoredFrame) -> None:
-        if frame.last > (log := self.logs[frame.group]).after:
+    def _add_frame(self, scan: _Scan, writer: Writer, frame: StoredFrame) -> None:
+        if frame.kind == Kind.PROVENANCE:  # If it is damaged, the rest of the file has no known history.
+            provenance = msgspec.msgpack.decode(frame.read(), type=Provenance)
+            writer.learn(provenance.applied)
+            writer.learn(provenance.answered)
+            writer.has_timelines |= bool(provenance.answered)
+            writer.interval_ms = max(writer.interval_ms, provenance.interval_ms)
+        elif frame.kind == Kind.ENTRIES:
+            scan.ends[frame.group] = frame.last
+            scan.is_complete.setdefault(frame.group, False)
+            self._add_entries(writer, frame)
+        elif frame.kind == Kind.WATERMARKS:
+            with self._noting_damage(frame.path):
+                self._add_watermarks(scan, writer, msgspec.msgpack.decode(frame.read(), type=list[Watermark]))
+        elif frame.kind == Kind.STOP:
+            writer.stops = msgspec.msgpack.decode(frame.read(), type=list[Stop])
+
+    def _log_of(self, writer: Writer, group: int) -> ArchivedLog:
+        if group not in writer.logs:
+            writer.logs[group] = ArchivedLog(self._keys)
+        return writer.logs[group]
+
+    def _add_entries(self, writer: Writer, frame: StoredFrame) -> None:
+        if not writer.id:
+            writer.learn({frame.group: History(frame.last)})
+        if frame.last > self._after.get(frame.group, 0):
+            log = self._log_of(writer, frame.group)
             self.has_plain_entries |= frame.keys is None
+            check = frame.read if self._decrypts else frame.stored_body
             try:
-                frame.read()
+                check()
                 log.add(frame)
             except CorruptionError as error:
                 self.damage.setdefault(frame.path, str(error))
                 log.damaged_index = max(log.damaged_index, frame.last)
 
-    def _add_watermarks(self, frame: StoredFrame) -> list[Watermark]:
-        watermarks = msgspec.msgpack.decode(frame.read(), type=list[Watermark])
+    def _add_watermarks(self, scan: _Scan, writer: Writer, watermarks: list[Watermark]) -> None:
+        if not writer.has_timelines:
+            self._notice_rollback(scan, watermarks)
         for group, index, unix_ms in watermarks:
-            self.logs[group].add_watermark(index, unix_ms)
+            self._log_of(writer, group).add_watermark(index, unix_ms)
+            scan.is_complete[group] = unix_ms > self._until_ms and index <= scan.ends.get(group, index)
+        earliest_ms = min(each.unix_ms for each in watermarks)
+        writer.first_ms, writer.last_ms = min(writer.first_ms, earliest_ms), max(writer.last_ms, earliest_ms)
         if self._last_damaged:
-            self._unreadable_until_ms[self._last_damaged.parent] = min(each.unix_ms for each in watermarks)
+            self._unreadable_until_ms[self._last_damaged.parent] = earliest_ms
             self._last_damaged = None
-        return watermarks
+
+    def _notice_rollback(self, scan: _Scan, watermarks: list[Watermark]) -> None:
+        """If a log has become shorter, use only the side of that moment on which the backup was taken."""
+        for new in watermarks:
+            old, scan.watermarks[new.group] = scan.watermarks.get(new.group, new), new
+            if new.last_index >= old.last_index or new.unix_ms <= old.unix_ms:
+                continue
+            if new.unix_ms > self._from_ms:
+                self.rollback_ms = min(self.rollback_ms, old.unix_ms)
+            else:
+                for writer in scan.writers.values():
+                    writer.logs.clear()
+                    writer.histories.clear()
 
     @contextmanager
     def _noting_damage(self, path: Location) -> Iterator[None]:

@@ -219,6 +219,11 @@ class Keyspace:
             self.set_ownership(SlotOwnership(()))
 
     @property
+    def changed_index(self) -> int:
+        """An index after which the applied entries have only told the time."""
+        return self.stamps.start - 1 if self.index in self.stamps else self.index
+
+    @property
     def counts(self) -> Counts:
         """The totals that let a new keyspace use the same engine without recounting its keys."""
         return self.key_count, self.expiring_count, self.data_bytes

@@ -2,7 +2,7 @@
 
 The cut is chosen last, so it doesn't matter how long the snapshots take, or which slots migrate or split off
 in the meantime.  A completed snapshot and its log survive a node failure or an interrupted run.  A partly
-copied snapshot starts over.
+copied snapshot starts over, and so does everything if the cluster turns out to have another history.
 
 A bucket has no locks, so several runs may write to the same directory.  No run overwrites a group's object,
 or deletes one before the manifest exists.  The manifest is created with a conditional write, so only one run
@@ -33,6 +33,7 @@ from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
+from redraft.raft.history import Position
 from redraft.storage.archive.buckets import TransientStoreError
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
@@ -44,6 +45,7 @@ from redraft.storage.archive.locations import (
 )
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
+from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
 from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
 from redraft.tools.backup.manifest import (
     FORMAT,
@@ -103,6 +105,8 @@ class _Snapshot(msgspec.Struct):
     sha256: str
     objects: dict[str, str] = {}
     """Maps the name of each of the group's objects in a bucket to its SHA-256."""
+    timeline: int = 0
+    """The timeline of the last entry copied.  It is saved first, so a crash at worst causes a new copy."""
 
 
 class _Unfinished(msgspec.Struct):
@@ -338,7 +342,8 @@ class _Download:
     def _retry(self) -> Manifest:
         while True:
             try:
-                return self._attempt()
+                with self._restarting_if_diverged():
+                    return self._attempt()
             except UnavailableError as error:
                 self._failing_since = self._failing_since or time.monotonic()
                 if time.monotonic() - self._failing_since >= self._timeout_s:
@@ -349,12 +354,15 @@ class _Download:
         while self._find_waiting() or self._copies:  # New groups may appear during the copy.
             self._copy_snapshots()
         self._follow_logs(LOG_S_MAX)
-        unix_ms, topology, pairs = self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), "BACKUP-INSTANT")
-        indexes = dict(sorted(pairs))
-        if indexes.keys() != self._indexes.keys() or any(self._indexes[g] > indexes[g] for g in indexes):
+        history, node = FollowedHistory(self._sources), self._sources.node_of(TOPOLOGY_GROUP)
+        positions = {group: self._position(group) for group in self._indexes}
+        call = partial(self._sources.call, node, "BACKUP-INSTANT")
+        unix_ms, topology, ends = history.ask(call, positions, ends_at=2)
+        indexes = dict(sorted(ends.items()))
+        if indexes.keys() != self._indexes.keys():
             raise UnavailableError("The groups keep changing.")
         for group, index in indexes.items():
-            self._copy_log_through(group, index)
+            self._copy_log_through(group, index, history.anchor(group))
         files, version = self._finish_files()
         parent = parent_of(self._directory, self._since) if self._since else UNSET
         manifest = Manifest(
@@ -457,7 +465,7 @@ class _Download:
             group, sha256 = copy.group, copy.writer.finish()
         self._copies.pop(copy.node).close()
         self._state.snapshots[group] = _Snapshot(
-            copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}
+            copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}, copy.timeline
         )
         if isinstance(self._directory, ObjectPath):
             self._send(group, "headers", bytes(copy.writer.headers), copy.index)
@@ -482,10 +490,10 @@ class _Download:
                 break
         self._followed_at = time.monotonic()
 
-    def _copy_log_through(self, group: int, last: int) -> None:
+    def _copy_log_through(self, group: int, last: int, anchor: tuple[int, ...]) -> None:
         waited_s = 0.0
         while self._indexes[group] < last:
-            if self._copy_entries(group, last):
+            if self._copy_entries(group, last, anchor):
                 self._show_progress()
             elif (waited_s := waited_s + POLL_S) < LOG_S_MAX:
                 self._sleep(POLL_S)
@@ -493,14 +501,32 @@ class _Download:
                 self._sources.avoid(node := self._sources.node_of(group), group)
                 raise UnavailableError(f"Node {node} lags behind in group {group}.")
 
-    def _copy_entries(self, group: int, last: int) -> int:
-        """Copy a group's next log entries, up to index `last`.  Return the number of bytes copied."""
-        after, node = self._indexes[group], self._sources.node_of(group)
+    def _position(self, group: int) -> Position:
+        return Position(self._indexes[group], self._state.snapshots[group].timeline)
+
+    def _copy_entries(self, group: int, last: int, anchor: tuple[int, ...] = ()) -> int:
+        """Copy a group's next log entries, up to index `last`.  Return the number of bytes copied.
+
+        The node's history must contain `anchor`, which defaults to the last entry copied.
+        """
+        after, node, snapshot = (
+            self._indexes[group],
+            self._sources.node_of(group),
+            self._state.snapshots[group],
+        )
+        if not anchor and (self._sources.has_timelines or snapshot.timeline):
+            anchor = after, snapshot.timeline
         with self._restarting_if_gone(group):
-            index, body = self._sources.call(node, "BACKUP-LOG", self.name, group, after, last, group=group)
+            reply = self._sources.call(
+                node, "BACKUP-LOG", self.name, group, after, last, *anchor, group=group
+            )
+        index, body, timeline = reply if anchor else (*reply, 0)
         self._sources.holders[group] = node
         if index == after:
             return 0
+        if timeline != snapshot.timeline:
+            snapshot.timeline = timeline or 0
+            write_json(self._directory / UNFINISHED, self._state)
         self._bytes += len(body)
         self._indexes[group] = index
         data = Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys)
@@ -543,6 +569,16 @@ class _Download:
                 raise
             hint = " A larger log_bytes_max lets it keep more." if "compacted" in error.reply else ""
             self._restart(group, f"{error}{hint}")
+
+    @contextmanager
+    def _restarting_if_diverged(self) -> Iterator[None]:
+        try:
+            with noticing_divergence():
+                yield
+        except DivergedError as error:
+            for group in list(self._indexes):
+                self._discard(group)
+            self._restart(TOPOLOGY_GROUP, f"{error} The other groups start over too.")
 
     def _restart(self, group: int, why: str) -> NoReturn:
         self._discard(group)

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.raft.history import Position
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.sources import Sources
@@ -52,7 +51,7 @@ class FollowedHistory:
         returned as a map from groups to indexes.  Without timelines, only a shortened log is noticed.
         """
         known = dict.fromkeys([*positions.items(), *self._ends.items()])
-        has_timelines = self._sources.semantics >= RELEASE_0_5 or any(each.timeline for _, each in known)
+        has_timelines = self._sources.has_timelines or any(each.timeline for _, each in known)
         numbers = [number for group, each in known for number in (group, each.index, each.timeline)]
         with noticing_divergence():
             reply = call("FROM", *numbers) if has_timelines else call()

@@ -66,6 +66,15 @@ class GroupReplay:
         return decode_header(entry.data).clock_ms - offset_ms
 
     @property
+    def runs_back(self) -> bool:
+        """Whether the next entry is older than the last one, which proves that they are of two histories."""
+        entry, ownership = self._next, self.keyspace.ownership
+        if entry is None or entry.kind != EntryKind.BATCHES:
+            return False
+        imported_ms = 0 if ownership is None else ownership.clock_ms
+        return max(decode_header(entry.data).clock_ms, imported_ms) < self.applier.clock_ms
+
+    @property
     def floor_ms(self) -> int:
         """A lower bound on the Unix time of the group's future writes.
 

@@ -20,6 +20,7 @@ from math import inf
 from typing import Final
 
 from redraft.replica.state.group_transactions import encode_step
+from redraft.storage.archive.archived_log import mixed_at
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
@@ -33,8 +34,6 @@ STEP_MS: Final = 1000
 """How far one group's replay may run ahead of the others.  This bounds the transactions to track."""
 SKEW_MAX_MS: Final = 10_000
 """The largest tolerated difference between the groups' clocks, or the ends of their archived logs."""
-READ_BEYOND_MS: Final = 60_000
-"""The archive is read this far beyond the requested time, for the entries that `Replay.settle` may need."""
 
 
 def read_archive(
@@ -48,7 +47,8 @@ def read_archive(
         state.manifest.cluster_id,
         dropped | state.manifest.indexes,
         from_ms=state.unix_ms,
-        until_ms=inf if to_ms is None else to_ms + READ_BEYOND_MS,
+        to_ms=inf if to_ms is None else to_ms,
+        histories={group: replay.applier.history for group, replay in state.groups.items()},
         keys=keys,
     )
 
@@ -129,7 +129,9 @@ class Replay:
         return (
             bool(log.resumes_at)
             or self._archive.is_damaged_after(self._state.unix_ms)
-            or last_ms - self._state.unix_ms > SKEW_MAX_MS
+            or last_ms - self._state.unix_ms > SKEW_MAX_MS + self._archive.interval_ms
+            or self._state.unix_ms < self._archive.branch.began_ms
+            or self._archive.rollback_ms < inf
         )
 
     def _next_ms(self) -> int | None:
@@ -156,6 +158,8 @@ class Replay:
         Return False at the log's end.
         """
         replay, prepared = self._state.groups[group], self._prepared(group)
+        if replay.runs_back:
+            raise mixed_at(group, replay.applier.applied_index + 1)
         if not replay.step():
             return False
         if (split := replay.begun_split) is not None and split[1] not in self._state.groups:
@@ -200,7 +204,9 @@ class Replay:
 
     def _missing(self, group: int) -> BackupError:
         log, time = self._logs[group], show_time(self._state.unix_ms)
-        if log.resumes_at:
+        if self._state.unix_ms >= self._archive.rollback_ms:
+            what = "continues with another history, as after a rollback of disks"
+        elif log.resumes_at:
             what = f"has a hole in group {group}, from entry {log.last_index + 1} to {log.resumes_at - 1}"
         elif self._archive.is_damaged_after(self._state.unix_ms):
             what = "has damage that no other node's files are known to replace"

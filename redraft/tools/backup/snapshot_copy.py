@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from redraft.raft.history import History
 from redraft.storage.snapshot.format import Decoder, SnapshotCorruptionError
 from redraft.tools.backup.group_file import GroupWriter, PlainWriter
 from redraft.tools.backup.sources import Sources
@@ -30,6 +31,8 @@ class SnapshotCopy:
         self.group, self.node, self.writer = group, node, writer
         self.index = 0
         """The snapshot's last log index, or 0 until the node has started the snapshot."""
+        self.timeline = 0
+        """The timeline of the snapshot's last entry, once the copy is complete."""
         self._sources, self._name = sources, name
         self._decoder = Decoder()
         self._offset = 0
@@ -69,7 +72,11 @@ class SnapshotCopy:
             raise SnapshotCorruptionError("it ends too early")
         self._offset += len(reply)
         self.ask()
-        self.writer.take(reply, self._decoder.feed(reply))
+        items = list(self._decoder.feed(reply))
+        self.timeline = next(
+            (each.end.timeline for each in items if isinstance(each, History)), self.timeline
+        )
+        self.writer.take(reply, items)
         if self.is_complete:
             self._reply()  # The final, empty read lets the node close the snapshot.
         return len(reply)

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.client import (
     Client,
@@ -95,6 +96,11 @@ class Sources:
         self.semantics = self._status.semantics
         self._learn(self._status)
         return self.groups
+
+    @property
+    def has_timelines(self) -> bool:
+        """Whether the cluster could check positions at the last `refresh`."""
+        return self.semantics >= RELEASE_0_5
 
     @property
     def groups(self) -> list[int]:

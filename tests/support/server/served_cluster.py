@@ -34,13 +34,19 @@ class ServedCluster:
         return client
 
     def restart(self, node):
+        self.crash(node)
+        self.start(node)
+        self.run(1500)
+
+    def crash(self, node):
         self.fronts[node].close()
         self.reactors[node].close()
         self.cluster.crash(node)
+
+    def start(self, node):
         self.cluster.start(node)
         self.reactors[node] = Reactor()
         self.fronts[node] = bare_front_end(self.cluster.nodes[node].api, self.reactors[node])
-        self.run(1500)
 
     def cycle(self):
         for _ in range(3):

@@ -14,13 +14,12 @@ import pytest
 import trio
 
 from redraft.node.snapshots import log_archiver
-from redraft.storage.archive import layout
+from redraft.storage.archive import layout, reader
 from redraft.storage.archive.encryption import DecryptionError, Keys
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.locations import ObjectPath, location_of
 from redraft.storage.archive.reader import Archive
 from redraft.storage.archive.writer import ArchiveWriter
-from redraft.tools.backup import point_in_time
 from redraft.tools.backup.manifest import BackupError
 from tests.support.backup.http_mock import http_mock
 from tests.support.backup.splits import finish_splits, strings
@@ -70,7 +69,7 @@ def archive_rounds(site, count, *numbers):
         site.run(100)
         node.archiver.ask_for_watermarks(node.gateways)
         site.run(60)
-        trio.run(node.archiver._write_all, site.writers[number], node.gateways)
+        trio.run(node.archiver.write_all, site.writers[number], node.gateways)
     return len(list_files(site.archive_dir))
 
 
@@ -79,7 +78,7 @@ def test_the_newest_file_of_a_week_is_found_with_few_listings(monkeypatch):
 
     def objects(directory, after):
         listings.append(after)
-        return (directory / layout.file_name(each) for each in range(max(int(after), 5000), 605_001))
+        return (directory / layout.file_name(each, "") for each in range(max(int(after), 5000), 605_001))
 
     monkeypatch.setattr(ObjectPath, "objects", objects)
     assert layout.last_number(location_of("s3://bucket/node-1")) == 605_000
@@ -88,7 +87,7 @@ def test_the_newest_file_of_a_week_is_found_with_few_listings(monkeypatch):
 
 def test_numbers_go_on_after_eight_digits(tmp_path):
     (tmp_path / "cluster/node-1").mkdir(parents=True)
-    (tmp_path / "cluster/node-1" / layout.file_name(10**8 - 2)).touch()
+    (tmp_path / "cluster/node-1" / layout.file_name(10**8 - 2, "")).touch()
     for index in (1, 2, 3):
         writer = ArchiveWriter(tmp_path, "cluster", 1)
         assert writer.recover().get(1, 0) == index - 1
@@ -114,7 +113,7 @@ def test_an_upload_that_arrives_late_replaces_nothing(relay, restarts):
 
 
 def test_a_restore_fetches_only_what_it_needs_and_that_once(site, keys, relay, monkeypatch):
-    monkeypatch.setattr(point_in_time, "READ_BEYOND_MS", 100)
+    monkeypatch.setattr(reader, "READ_BEYOND_MS", 100)
     write_rounds(site, 30, 1)
     site.run(1000)
     site.back_up()

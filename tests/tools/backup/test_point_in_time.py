@@ -145,7 +145,7 @@ def test_a_wrong_clock_at_one_node_does_not_extend_the_archive(site):
     site.cluster.clocks[3].offset_ms += 3_600_000
     site.cluster.start(3).archiver.ask_for_watermarks()
     site.run(3000)
-    site.writers[3].append(list(site.cluster.nodes[3].archiver.frames()))
+    trio.run(site.cluster.nodes[3].archiver.write_all, site.writers[3])
     with pytest.raises(BackupError, match="The archive ends"):
         site.restored(site.unix_ms + 5000)
 
@@ -169,7 +169,7 @@ def test_a_group_that_moves_between_two_writes_leaves_no_hole(site):
     client.call("REDRAFT", "MOVE-GROUP", 1, 1)
     assert site.cluster.run(20_000, until=lambda: 1 not in {*nodes[2].replicas, *nodes[3].replicas})
     site.back_up()
-    trio.run(nodes[1].archiver._write_all, site.writers[1], ())
+    trio.run(nodes[1].archiver.write_all, site.writers[1], ())
     client.call("SET", "b", 1)
     client.call("REDRAFT", "MOVE-GROUP", 1, 2)
     site.run(1500)
