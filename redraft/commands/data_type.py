@@ -31,8 +31,8 @@ class KeyDifference(NamedTuple):
     new: bytes | None
     old_members: Mapping[bytes, bytes | None]
     """Maps the names of the written members to their previous values, or to None if they are new."""
-    for_redraft: bool = False
-    """Whether the change is replicated to a redraft cluster, which accepts more commands than Redis 7.0."""
+    standby_semantics: int = 0
+    """The semantics version of the standby that receives the change, or 0 for a Redis replica."""
 
     def commands(self, *commands: tuple[bytes, Words]) -> list[Words]:
         """Build commands on the key from (name, arguments) pairs, skipping pairs without arguments."""

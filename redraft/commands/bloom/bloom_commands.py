@@ -12,9 +12,11 @@ from redraft.commands.bloom.bloom_payload import CHUNK_BYTES, HEADER_ITERATOR
 from redraft.commands.bloom.creation import Creation, parse_insert, parse_reserve
 from redraft.commands.bloom.layout import TIGHTENING, Layout
 from redraft.commands.context import Context
+from redraft.commands.data_type import PART
 from redraft.commands.errors import wrong_arity
 from redraft.commands.rdb.payload import FormatError
 from redraft.commands.reply import NIL, OK, ONE, ZERO, array, bulk, bulk_array, integer, mapping, simple
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.storage.engine.value_record import type_of
 
 _NOT_FOUND: Final = b"ERR not found"
@@ -166,6 +168,8 @@ def loadchunk(ctx: Context, args: list[bytes]) -> bytes:
             raise CommandError(_BAD_DATA) from None
         return OK
     bloom, at = _existing(ctx, key), iterator - len(data) - HEADER_ITERATOR
+    if iterator == HEADER_ITERATOR and data.startswith(PART) and ctx.semantics >= RELEASE_0_5:
+        return _update_header(bloom, data.removeprefix(PART))
     if iterator <= 0 or iterator < len(data):
         raise CommandError(_BAD_DATA)
     if not (room := bloom.rest_of_layer(at)):
@@ -173,5 +177,19 @@ def loadchunk(ctx: Context, args: list[bytes]) -> bytes:
     if len(data) > room:
         raise CommandError(b"ERR invalid chunk - Too big for current filter")
     bloom.write(at, data)
+    bloom.save()
+    return OK
+
+
+def _update_header(bloom: BloomFilter, header: bytes) -> bytes:
+    """Give a standby's filter the item counts and the new layers of its source."""
+    try:
+        layout = Layout.parse(header)
+    except FormatError:
+        raise CommandError(_BAD_DATA) from None
+    sizes = [layer.size for layer in bloom.layout.layers]
+    if [layer.size for layer in layout.layers[: len(sizes)]] != sizes:
+        raise CommandError(_BAD_DATA)
+    bloom.layout = layout
     bloom.save()
     return OK

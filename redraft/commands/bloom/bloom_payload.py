@@ -21,9 +21,10 @@ from redraft.commands.bloom.bloom_filter import BloomFilter
 from redraft.commands.bloom.layout import FILTER_BYTES_MAX, LAYERS_MAX, LONG_HASHES, Layer, Layout
 from redraft.commands.command import Words
 from redraft.commands.context import Context
-from redraft.commands.data_type import StoreValue
+from redraft.commands.data_type import PART, ChangedMembers, KeyDifference, StoreValue
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
 from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
+from redraft.commands.semantics import RELEASE_0_5
 
 _TYPE: Final = module_type(b"MBbloom--", 4)
 TYPES: Final = _TYPE, *(module_type(b"MBbloom--", version) for version in range(4))
@@ -104,3 +105,20 @@ def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[W
                 yield [b"BF.LOADCHUNK", key, b"%d" % (start + end), b"".join(run)]
                 run = []
         start += size
+
+
+def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
+    """Return the commands that give a standby a filter's new header and changed pieces, or else None."""
+    if change.standby_semantics < RELEASE_0_5:
+        return None
+    bloom = BloomFilter.find(ctx, change.key)
+    assert bloom is not None
+    chunks = [(0, PART + bloom.layout.header)]
+    first = start = 0
+    for layer in bloom.layout.layers:
+        for name, piece in members.items():
+            if 0 <= (offset := (int.from_bytes(name) - first) * PIECE_BYTES) < layer.size:
+                size = min(PIECE_BYTES, layer.size - offset)
+                chunks.append((start + offset + size, piece or bytes(size)))
+        first, start = first + -(-layer.size // PIECE_BYTES), start + layer.size
+    return [[b"BF.LOADCHUNK", change.name, b"%d" % (HEADER_ITERATOR + end), data] for end, data in chunks]

@@ -88,4 +88,5 @@ BLOOM_FILTERS = DataType(
     encoding=lambda _body: b"raw", event_class="d", events=b"bloom.reserve bloom.add bloom.load",
     dump=bloom_payload.write, parse=bloom_payload.read, rdb_types=bloom_payload.TYPES,
     dumped_bytes=lambda record: layout_of(record).size, import_commands=bloom_payload.import_commands,
+    edits=bloom_payload.edits,
 )  # fmt: skip

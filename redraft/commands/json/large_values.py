@@ -35,9 +35,9 @@ TOO_MANY_PIECES: Final = (
     b"ERR A JSON document is limited to %d pieces: pages, and entries of large objects" % JSON_PIECES_MAX
 )
 
-_OBJECT, _ARRAY, _STRING = b"o", b"a", b"s"
+OBJECT, ARRAY, STRING = b"o", b"a", b"s"
 _POSITION: Final = b"%010x"
-_ITEM_AT: Final = len(_POSITION % 0)
+ITEM_AT: Final = len(_POSITION % 0)
 """The offset of the value in a stored object entry, after the entry's position."""
 _CALL_STEPS: Final = 6
 """The fixed number of work steps charged for each call to the JSON parser or serializer."""
@@ -55,7 +55,7 @@ def _reference(kind: bytes, number: int) -> bytes:
     return b"\0%b%x\0" % (kind, number)
 
 
-def _target(reference: bytes) -> tuple[bytes, int]:
+def target_of(reference: bytes) -> tuple[bytes, int]:
     """Parse a reference to a large value into its kind and number.  The NUL delimiters are optional."""
     bare = reference.strip(REFERENCE)
     return bare[:1], int(bare[1:], 16)
@@ -69,10 +69,10 @@ def value_of(pieces: Pieces, item: bytes) -> Value:
     if not item.startswith(REFERENCE):
         pieces.work.spend(_CALL_STEPS + values_in(item) // 2 + len(item) // BYTES_PER_STEP)
         return text.read(item)
-    kind, number = _target(item)
-    if kind == _STRING:
+    kind, number = target_of(item)
+    if kind == STRING:
         return text.read(b"".join(expanded(pieces, item)))
-    return LargeObject(pieces, number) if kind == _OBJECT else LargeArray(pieces, number)
+    return LargeObject(pieces, number) if kind == OBJECT else LargeArray(pieces, number)
 
 
 def _values_of(pieces: Pieces, rows: bytes) -> list[Value]:
@@ -119,26 +119,26 @@ def expanded(pieces: Pieces, outlined: bytes) -> Iterator[bytes]:
         if not at % 2:
             yield part
             continue
-        kind, number = _target(part)
-        if kind == _STRING:
+        kind, number = target_of(part)
+        if kind == STRING:
             yield b'"'
             yield from (rows.replace(b"\n", b"") for rows in leaves(pieces, number))
             yield b'"'
             continue
-        yield b"{" if kind == _OBJECT else b"["
+        yield b"{" if kind == OBJECT else b"["
         for count, run in enumerate(_runs(pieces, kind, number)):
             yield from expanded(pieces, b"," + run if count else run)
-        yield b"}" if kind == _OBJECT else b"]"
+        yield b"}" if kind == OBJECT else b"]"
 
 
 def _runs(pieces: Pieces, kind: bytes, number: int) -> Iterator[bytes]:
     """Yield the children of an object or array, several at a time and separated by commas."""
-    if kind == _ARRAY:
+    if kind == ARRAY:
         yield from (rows.replace(b"\n", b",") for rows in leaves(pieces, number))
         return
     name_at = len(name_of(number))
     for batch in _ordered_entries(pieces, number, SLICE_MEMBERS):
-        yield b",".join([name[name_at:] + piece[_ITEM_AT:] for piece, name in batch])
+        yield b",".join([name[name_at:] + piece[ITEM_AT:] for piece, name in batch])
 
 
 def _ordered_entries(pieces: Pieces, number: int, count: int) -> Iterator[Iterator[tuple[bytes, bytes]]]:
@@ -185,7 +185,7 @@ def _fitting(pieces: Pieces, value: Value, written: bytes) -> bytes:
     if len(written) <= PIECE_BYTES or type(value) not in {dict, list, str}:
         return written
     if type(value) is str:
-        return _reference(_STRING, PageTree.new(pieces, STRING_LEAF, _parts(written[1:-1])).number)
+        return _reference(STRING, PageTree.new(pieces, STRING_LEAF, _parts(written[1:-1])).number)
     # Charge for the discarded text.
     pieces.work.spend(values_in(written) // 8 + len(written) // (2 * BYTES_PER_STEP))
     return b""
@@ -194,7 +194,7 @@ def _fitting(pieces: Pieces, value: Value, written: bytes) -> bytes:
 def _cut(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
     """Split a large object or array into pieces, and return the reference to them."""
     if type(value) is list:
-        return _reference(_ARRAY, PageTree.new(pieces, ARRAY_LEAF, _items_of(pieces, value, large)).number)
+        return _reference(ARRAY, PageTree.new(pieces, ARRAY_LEAF, _items_of(pieces, value, large)).number)
     pieces.entries_left -= len(value)
     if pieces.entries_left < 0:
         raise CommandError(TOO_MANY_PIECES)
@@ -204,7 +204,7 @@ def _cut(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
     items = _items_of(pieces, list(value.values()), large)
     pieces.put_entries(number, zip(names, map((_POSITION + b"%b").__mod__, enumerate(items)), strict=True))
     pieces.put(number, b"%x %x" % (len(value), len(value)))
-    return _reference(_OBJECT, number)
+    return _reference(OBJECT, number)
 
 
 def _must_be_cut(pieces: Pieces, value: Value) -> bool:
@@ -264,12 +264,12 @@ def _parts(characters: bytes) -> list[bytes]:
 
 def appended(pieces: Pieces, item: bytes, value: Value) -> bool:
     """If `value` extends the large string that `item` refers to, store only the suffix and return True."""
-    if type(value) is not str or not item.startswith(REFERENCE + _STRING):
+    if type(value) is not str or not item.startswith(REFERENCE + STRING):
         return False
     old, new = b"".join(expanded(pieces, item))[:-1], text.write(value)
     if not new.startswith(old):
         return False
-    tree = PageTree(pieces, STRING_LEAF, _target(item)[1])
+    tree = PageTree(pieces, STRING_LEAF, target_of(item)[1])
     tree.splice(len(tree), len(tree), _parts(new[len(old) : -1]))
     tree.settle()
     return True
@@ -287,8 +287,8 @@ def _replaced(pieces: Pieces, item: bytes, value: Value) -> bytes:
 
 def _free(pieces: Pieces, items: bytes) -> None:
     """Recursively delete the pieces of all large values that are referenced in `items`."""
-    for kind, number in map(_target, items.split(REFERENCE)[1::2]):
-        if kind == _OBJECT:
+    for kind, number in map(target_of, items.split(REFERENCE)[1::2]):
+        if kind == OBJECT:
             names, found = pieces.entries(number)
             pieces.put_entries(number, zip(names, repeat(None)))
             pieces.put(number, None)
@@ -313,7 +313,7 @@ class LargeObject(LazyObject):
     @property
     def reference(self) -> bytes:
         """The reference that represents this object in its parent."""
-        return _reference(_OBJECT, self._number)
+        return _reference(OBJECT, self._number)
 
     def _counts(self) -> tuple[int, int]:
         """Return the object's number of entries and the position that the next new entry will get."""
@@ -335,13 +335,13 @@ class LargeObject(LazyObject):
 
     def get(self, name: str, default: Value = None) -> Value:
         _, piece = self._entry(name)
-        return default if piece is None else value_of(self._pieces, piece[_ITEM_AT:])
+        return default if piece is None else value_of(self._pieces, piece[ITEM_AT:])
 
     def __getitem__(self, name: str) -> Value:
         _, piece = self._entry(name)
         if piece is None:
             raise KeyError(name)
-        return value_of(self._pieces, piece[_ITEM_AT:])
+        return value_of(self._pieces, piece[ITEM_AT:])
 
     def __iter__(self) -> Iterator[str]:
         for batch in _ordered_entries(self._pieces, self._number, _BATCH):
@@ -351,7 +351,7 @@ class LargeObject(LazyObject):
         """Yield the object's names and values in insertion order."""
         for batch in _ordered_entries(self._pieces, self._number, _BATCH):
             found, names = zip(*batch, strict=True)
-            values = _values_of(self._pieces, b"\n".join([piece[_ITEM_AT:] for piece in found]))
+            values = _values_of(self._pieces, b"\n".join([piece[ITEM_AT:] for piece in found]))
             yield from zip(self._names(names), values, strict=True)
 
     def _names(self, whole_names: Sequence[bytes]) -> list[str]:
@@ -366,7 +366,7 @@ class LargeObject(LazyObject):
             size, position = self._counts()
             pieces.put(self._number, b"%x %x" % (size + 1, position + 1))
             old = _POSITION % position
-        pieces.put(self._number, old[:_ITEM_AT] + _replaced(pieces, old[_ITEM_AT:], value), entry)
+        pieces.put(self._number, old[:ITEM_AT] + _replaced(pieces, old[ITEM_AT:], value), entry)
 
     def __delitem__(self, name: str) -> None:
         pieces, (entry, old), (size, position) = self._pieces, self._entry(name), self._counts()
@@ -389,7 +389,7 @@ class LargeArray(LazyArray):
     @property
     def reference(self) -> bytes:
         """The reference that represents this array in its parent."""
-        return _reference(_ARRAY, self._tree.number)
+        return _reference(ARRAY, self._tree.number)
 
     def __len__(self) -> int:
         return len(self._tree)

@@ -13,6 +13,7 @@ from redraft.commands.json import (
     number_commands,
     payload,
     read_commands,
+    standby_edits,
     write_commands,
 )
 from redraft.commands.json.document import JSON, PACKED_JSON, check_lengths
@@ -156,4 +157,5 @@ JSON_DOCUMENTS = DataType(
     encoding=lambda _body: b"raw", semantics=RELEASE_0_3, event_class="d",
     events=b" ".join(row.name for row in _COMMANDS if "write" in row.flags and row.event is None),
     dump=payload.write, parse=payload.read, rdb_types=payload.TYPES, comparable=payload.comparable,
+    edits=standby_edits.edits,
 )  # fmt: skip

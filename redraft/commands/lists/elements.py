@@ -10,6 +10,7 @@ moves the elements on the shorter side.
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from collections.abc import Callable, Iterator
 from typing import Final, cast
@@ -23,10 +24,11 @@ from redraft.commands.collections.packed import (
     string_at,
     unpack_strings,
 )
+from redraft.commands.collections.splices import splices
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
-from redraft.storage.engine.value_record import LIST, body_of, collection_of
+from redraft.storage.engine.value_record import LIST, body_of, collection_id, collection_of
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -35,6 +37,8 @@ PACKED_BYTES_MAX: Final = 255
 """The maximum length of an element in a packed list."""
 
 FIRST_POSITION: Final = 1 << 63
+SPLICE_COST: Final = 16
+"""A command that searches a standby's list is sent only if it saves this many that set one element."""
 READ_BATCH_SIZE: Final = 1000
 """The number of list elements that a search reads at a time.  Larger reads use a range scan."""
 
@@ -294,7 +298,7 @@ def _positions(record: bytes | None) -> range:
     return range(int.from_bytes(head), int.from_bytes(head) + header.size)
 
 
-def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
+def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
     """Return the commands that apply a list's changes on a Redis replica, or None to resend the list."""
     old, new = _positions(change.old), _positions(change.new)
     kept = range(max(old.start, new.start), min(old.stop, new.stop))
@@ -302,9 +306,47 @@ def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list
         return None
     elements = [(int.from_bytes(name), value) for name, value in members.items() if value is not None]
     bounds = [b"%d" % (kept.start - old.start), b"%d" % (kept.stop - old.stop - 1)]
-    return change.commands(
+    commands = change.commands(
         (b"LTRIM", bounds if kept != old else []),
         *((b"LSET", [b"%d" % (at - kept.start), value]) for at, value in elements if at in kept),
         (b"LPUSH", [value for at, value in reversed(elements) if at < kept.start]),
         (b"RPUSH", [value for at, value in elements if at >= kept.stop]),
     )
+    if change.standby_semantics and len(commands) > SPLICE_COST:
+        spliced = _spliced(ctx, change, members)
+        if spliced and SPLICE_COST * len(spliced) < len(commands):
+            return spliced
+    return commands
+
+
+def _spliced(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
+    """Return insertions and removals that have the effect of moving many elements, or [] if none are found.
+
+    LINSERT and LREM find their place by value, so a unique marker is put there first.
+    """
+    assert change.new is not None
+    window = range(int.from_bytes(min(members)), int.from_bytes(max(members)) + 1)
+    if len(window) > SPLICE_COST * len(members):
+        return []
+    names = [at.to_bytes(8) for at in window]
+    values = ctx.keyspace.engine.members(ctx.slot, collection_id(change.new)).get_many(names)
+    old = [each for each in map(change.old_members.get, names, values) if each is not None]
+    new = [each for each in values if each is not None]
+    marker = hashlib.sha256(b"".join([change.new, *old, *new])).digest()
+    skipped, key = max(0, window.start - _positions(change.old).start), change.name
+    commands: list[Words] = []
+    for at, removed, inserted in splices(old, new):
+        first = skipped + at
+        if removed:
+            commands += ([b"LSET", key, b"%d" % index, marker] for index in range(first, first + removed))
+            commands += ([b"LINSERT", key, b"BEFORE", marker, each] for each in inserted)
+            commands.append([b"LREM", key, b"%d" % removed, marker])
+        elif at:
+            commands.append([b"LSET", key, b"%d" % (first - 1), marker])
+            commands += ([b"LINSERT", key, b"AFTER", marker, each] for each in reversed(inserted))
+            commands.append([b"LSET", key, b"%d" % (first - 1), new[at - 1]])
+        else:
+            commands.append([b"LSET", key, b"%d" % first, marker])
+            commands += ([b"LINSERT", key, b"BEFORE", marker, each] for each in inserted)
+            commands.append([b"LSET", key, b"%d" % (first + len(inserted)), old[0]])
+    return commands

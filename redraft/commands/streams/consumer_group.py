@@ -391,6 +391,7 @@ class GroupChange:
 
     group: ConsumerGroup
     old_position: tuple[bytes, int]
+    is_new: bool = False
     joined: list[bytes] = field(default_factory=list)
     seen: list[bytes] = field(default_factory=list)
     left: list[bytes] = field(default_factory=list)
@@ -398,11 +399,11 @@ class GroupChange:
     acknowledged: list[bytes] = field(default_factory=list)
 
 
-def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None]) -> list[GroupChange] | None:
-    """Derive the changes to each consumer group from the old values of a stream's changed members.
-
-    Returns None if a group was created or destroyed.
-    """
+def changes_of_groups(
+    stream: Stream, old_members: Mapping[bytes, bytes | None]
+) -> tuple[list[bytes], list[GroupChange]]:
+    """Return the destroyed groups' names and the other groups' changes, given changed members' old values."""
+    destroyed = []
     old_members = {
         name: old for name, old in old_members.items() if name[:1] in _GROUP + _CONSUMER + _PENDING
     }
@@ -410,9 +411,13 @@ def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None])
     changes = {group.number: GroupChange(group, (group.last_id, group.entries_read)) for group in groups}
     for name, old in old_members.items():
         if name.startswith(_GROUP):
-            if old is None or (before := ConsumerGroup(stream, name[1:], old)).number not in changes:
-                return None
-            changes[before.number].old_position = before.last_id, before.entries_read
+            if old is not None and (before := ConsumerGroup(stream, name[1:], old)).number in changes:
+                changes[before.number].old_position = before.last_id, before.entries_read
+                continue
+            if old is not None:
+                destroyed.append(name[1:])
+            for each in changes.values():
+                each.is_new |= each.group.name == name[1:]
         elif (change := changes.get(_NUMBER.unpack_from(name, 1)[0])) is not None:
             rest, new = name[1 + _NUMBER.size :], stream.collection.members.get(name)
             if name.startswith(_CONSUMER):
@@ -423,7 +428,7 @@ def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None])
                 pending = _pending_of(rest, new)
                 if old is None or pending != _pending_of(rest, old):
                     change.delivered.append(pending)
-    return list(changes.values())
+    return destroyed, list(changes.values())
 
 
 def _pending_of(entry_id: bytes, value: bytes) -> PendingEntry:

@@ -38,10 +38,14 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     stream = Stream.find(ctx, change.key)
     assert stream is not None
     entries = _stream_entries(stream, change, members)
-    groups = changes_of_groups(stream, {name: change.old_members[name] for name in members})
-    if entries is None or groups is None:
+    destroyed, groups = changes_of_groups(stream, {name: change.old_members[name] for name in members})
+    if entries is None:
         return None
-    if change.for_redraft:
+    entries += ([b"XGROUP", b"DESTROY", change.name, name] for name in destroyed)
+    for new in (each.group for each in groups if each.is_new):
+        position = format_id(new.last_id), b"ENTRIESREAD", b"%d" % new.entries_read
+        entries.append([b"XGROUP", b"CREATE", change.name, new.name, *position])
+    if change.standby_semantics:
         idmp = producers.remembered(members) if (producers := Producers(ctx, stream)).is_stored else None
         part = [b"0", add_footer(write_part(groups, idmp)), b"REPLACE", PART] if groups or idmp else []
         return [

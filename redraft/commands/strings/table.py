@@ -18,6 +18,7 @@ from redraft.commands.strings import (
     lcs,
     set_options,
     string_commands,
+    string_edits,
     string_payload,
     string_value,
 )
@@ -215,7 +216,7 @@ _COMMANDS = (
 
 STRINGS = DataType(
     name=b"string", title="Strings", letters=(*value_record.STRINGS, value_record.LONG_STRING),
-    commands=_COMMANDS, encoding=string_value.encoding,
+    commands=_COMMANDS, encoding=string_value.encoding, edits=string_edits.edits,
     event_class="$", events=b"set setrange append incrby incrbyfloat setbit pfadd",
     dump=string_payload.write, parse=string_payload.read, rdb_types=string_payload.TYPES,
 )  # fmt: skip

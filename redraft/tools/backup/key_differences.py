@@ -1,7 +1,9 @@
 """Builds the Redis commands that change a key from its old state to its new state.
 
-A large collection that was modified in place is updated member by member.  Any other value is rewritten
-whole.  The key never becomes empty between commands, because it would lose its expiry time.
+A large collection that was modified in place is updated member by member, and a long string range by range.
+Any other value is rewritten whole.
+
+The key never becomes empty between commands, because it would lose its expiry time.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.dump_restore import payload_of
+from redraft.commands.strings.string_edits import edits_of_flat
 from redraft.storage.engine.value_record import (
     STRINGS,
     body_of,
@@ -46,6 +49,8 @@ def _edits(ctx: Context, change: KeyDifference, old: bytes, new: bytes) -> list[
     number = collection_id(new)
     if not change.old_members and body_of(old) == body_of(new) and (number or old != new):
         return []
+    if change.standby_semantics and not collection_id(old):
+        return edits_of_flat(ctx, change.name, old, new)
     edits = data_type_of(new).edits
     if not number or number != collection_id(old) or edits is None:
         return None

@@ -64,10 +64,10 @@ class _Item(NamedTuple):
 
 
 class _Group:
-    def __init__(self, replay: GroupReplay, *, for_redraft: bool) -> None:
+    def __init__(self, replay: GroupReplay, *, standby_semantics: int) -> None:
         self.replay = replay
         self.floor_ms = replay.floor_ms
-        self.propagation = Propagation(replay.keyspace, for_redraft=for_redraft)
+        self.propagation = Propagation(replay.keyspace, standby_semantics=standby_semantics)
         self.items: deque[_Item] = deque()
         self.size = 0
         self.prepared: dict[TransactionId, _JointCommit] = {}
@@ -95,10 +95,10 @@ class MergedLogs:
     """Merges the groups' writes into one stream, applying log entries only as they are needed."""
 
     def __init__(
-        self, split_off: Callable[[GroupReplay, int, int], GroupReplay], *, for_redraft: bool
+        self, split_off: Callable[[GroupReplay, int, int], GroupReplay], *, standby_semantics: int
     ) -> None:
         """`split_off(parent, migration, group)` must return a split's child, ready to replay its log."""
-        self._split_off, self._for_redraft = split_off, for_redraft
+        self._split_off, self._standby_semantics = split_off, standby_semantics
         self._groups: dict[int, _Group] = {}
         self._transactions: dict[TransactionId, _JointCommit] = {}
         """The multi-group transactions that have neither aborted nor been executed by all their groups."""
@@ -115,7 +115,7 @@ class MergedLogs:
 
     def add(self, group: int, replay: GroupReplay) -> None:
         """Add a group to the merge, from its next entry.  No transaction or migration may be half done."""
-        self._groups[group] = _Group(replay, for_redraft=self._for_redraft)
+        self._groups[group] = _Group(replay, standby_semantics=self._standby_semantics)
         self._note(group, 0)
 
     def remove(self, group: int) -> bool:

@@ -15,11 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import hiredis
 
 from redraft.base.databases import database_of, name_of, split_database
+from redraft.base.limits import KIB
 from redraft.base.long_reply import whole
 from redraft.commands.command import Command, CommandKind, Executed, Words
 from redraft.commands.context import Context
@@ -36,6 +37,9 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.tools.backup.key_differences import commands_for
 from redraft.topology.slots import SLOTS, decode_slots
+
+REWRITE_GROWTH_BYTES_MAX: Final = 16 * KIB
+"""A standby receives differences instead of a module command that its rewrite lengthens by more than this."""
 
 
 class Effect(NamedTuple):
@@ -72,8 +76,8 @@ class Propagation:
 
     slots = range(SLOTS)
 
-    def __init__(self, keyspace: Keyspace, *, for_redraft: bool = False) -> None:
-        self._keyspace, self._for_redraft = keyspace, for_redraft
+    def __init__(self, keyspace: Keyspace, *, standby_semantics: int = 0) -> None:
+        self._keyspace, self._standby_semantics = keyspace, standby_semantics
         self._reader = Context(keyspace)
         self._effects: list[Effect] | None = None
         """The replica commands produced so far by the current request, or None between requests."""
@@ -182,7 +186,9 @@ class Propagation:
             new = self._keyspace.engine.get(slot, key)
             if (old or new) and not is_upload(key):
                 own = members.get((slot, collection_id(new)), {}) if new is not None else {}
-                changes.append((slot, KeyDifference(key, name_of(key), old, new, own, self._for_redraft)))
+                changes.append(
+                    (slot, KeyDifference(key, name_of(key), old, new, own, self._standby_semantics))
+                )
         return changes
 
     def _has_expired(self, record: bytes | None) -> bool:
@@ -201,12 +207,20 @@ class Propagation:
                     words[at] = name_of(words[at])
                 rewrite = command.rewrite
                 sent = rewrite(Executed(self._reader, first.key, words, _decode(reply))) if rewrite else words
-                if sent is not None:
+                if sent is not None and not self._has_shorter_edits(command, words, sent):
                     return [Effect(databases.pop(), sent)]
         effects = []
         for self._reader.slot, change in changes:
             effects += [Effect(database_of(change.key), each) for each in commands_for(self._reader, change)]
         return effects
+
+    def _has_shorter_edits(self, command: Command, words: Words, sent: Words) -> bool:
+        """Return whether a rewrite carries a large part of a value, of which a standby needs only changes."""
+        return (
+            self._standby_semantics > 0
+            and command.name in MODULE_OF_COMMAND
+            and sum(map(len, sent)) > sum(map(len, words)) + REWRITE_GROWTH_BYTES_MAX
+        )
 
     def on_write(self, journal: Journal) -> None:
         self._written += journal

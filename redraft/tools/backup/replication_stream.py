@@ -210,10 +210,10 @@ class UnitStream:
     acknowledged before one of them started is known by then, and so can be ordered first.
     """
 
-    def __init__(self, state: BackupState, cluster: LogReader, *, for_redraft: bool) -> None:
+    def __init__(self, state: BackupState, cluster: LogReader, *, standby_semantics: int) -> None:
         self._state = state
         self._cluster = cluster
-        self.logs = MergedLogs(self._split_off, for_redraft=for_redraft)
+        self.logs = MergedLogs(self._split_off, standby_semantics=standby_semantics)
         self._known: dict[int, int] = {}
         """Maps each group to the highest log index known to be committed."""
         self.due: dict[int, int] = {}
@@ -265,7 +265,7 @@ class ReplicationStream(UnitStream):
     """The stream of commands that a Redis replica receives after the RDB file."""
 
     def __init__(self, state: BackupState, cluster: LogReader, recipient: Recipient) -> None:
-        super().__init__(state, cluster, for_redraft=False)
+        super().__init__(state, cluster, standby_semantics=0)
         self._encoder = Encoder(recipient)
         self._libraries = state.libraries_by_name()
         self._messages: list[list[bytes]] = []

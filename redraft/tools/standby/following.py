@@ -198,7 +198,11 @@ class _Follower:
         self._definitions = definitions
 
     def _stream(self, state: BackupState, logs: LogReader) -> NoReturn:
-        writer, stream, stamped_at = self.writer, UnitStream(state, logs, for_redraft=True), -math.inf
+        writer, stream, stamped_at = (
+            self.writer,
+            UnitStream(state, logs, standby_semantics=self.writer.capacity.semantics),
+            -math.inf,
+        )
         while True:
             if stamps := (began_at := time.monotonic()) - stamped_at >= STAMP_S:
                 stamped_at = began_at
