@@ -28,6 +28,7 @@ from benchmarks.fill import fill_at_once, key, noise
 from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
+from benchmarks.standby import measure_standby
 from redraft.storage.archive.locations import delete_files, location_of
 from tests.support.cluster.harness import ROOT, Cluster, connect
 from tests.support.object_store import SeaweedFS
@@ -117,7 +118,28 @@ def figures_of(costs: list[Cost], of_folder: list[Cost], data: Data) -> dict[str
     }
 
 
+def standby_rows(parent: Path, megabytes: list[int], size: int, engine: str) -> dict[str, dict[str, float]]:
+    rows: dict[str, dict[str, float]] = defaultdict(dict)
+    for each in megabytes:
+        with (
+            new_node(parent, engine) as source,
+            new_node(parent, engine) as standby,
+            tempfile.TemporaryDirectory(dir=parent) as directory,
+        ):
+            for name, figure in measure_standby(source, standby, Path(directory), Data(each, size)).items():
+                rows[name][f"{each} MB"] = figure
+    return rows
+
+
+def table_of(rows: dict[str, dict[str, float]]) -> Table:
+    table = Table("", *next(iter(rows.values())))
+    for name, figures in rows.items():
+        table.add_row(name, *(f"{figure:,.2f}" for figure in figures.values()))
+    return table
+
+
 @click.command()
+@click.option("--standby", is_flag=True, help="Measure a standby instead; this needs valkey-benchmark 9.")
 @click.option(
     "--megabytes", default="200,2000", show_default=True, callback=numbers, help="The data's sizes."
 )
@@ -127,7 +149,14 @@ def figures_of(costs: list[Cost], of_folder: list[Cost], data: Data) -> dict[str
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
 @click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
 def main(
-    megabytes: list[int], size: int, engine: str, rounds: int, json_path: Path | None, parent: Path | None
+    *,
+    standby: bool,
+    megabytes: list[int],
+    size: int,
+    engine: str,
+    rounds: int,
+    json_path: Path | None,
+    parent: Path | None,
 ) -> None:
     """Measure backups and restores; this needs `weed` and twelve times the data in free disk space."""
     console = machine.console()
@@ -136,6 +165,12 @@ def main(
     machine.show(console, facts)
     for name in [each for each in os.environ if each.startswith(("AWS_", "REDRAFT_"))]:
         del os.environ[name]  # The user's own endpoint and keys must not apply.
+    parameters = {"megabytes": megabytes, "size": size, "engine": engine}
+    if standby:
+        rows = standby_rows(parent, megabytes, size, engine)
+        write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows})
+        console.print(table_of(rows))
+        return
     rows, all_rounds = {}, {}
     with tempfile.TemporaryDirectory(dir=parent) as directory, SeaweedFS(Path(directory)) as store:
         os.environ.update(store.environment)
@@ -147,12 +182,8 @@ def main(
                 name = f"{each} MB, {command}, {destination}"
                 rows[name] = figures_of(costs[command, destination], costs[command, FOLDER], data)
                 all_rounds[name] = [cost._asdict() for cost in costs[command, destination]]
-    parameters = {"megabytes": megabytes, "size": size, "engine": engine}
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows, "rounds": all_rounds})
-    table = Table("", *next(iter(rows.values())))
-    for name, figures in rows.items():
-        table.add_row(name, *(f"{figure:,.2f}" for figure in figures.values()))
-    console.print(table)
+    console.print(table_of(rows))
 
 
 if __name__ == "__main__":

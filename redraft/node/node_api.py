@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from redraft.base.configuration.config import Config
+from redraft.base.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from redraft.node.parts import NodeParts
 from redraft.node.requests.turns import Turn
 from redraft.node.runtime.awake import ALWAYS, NEVER
@@ -133,6 +134,26 @@ class NodeApi:
     def is_gone(self, group: int) -> bool:
         """Return whether a group once existed and has since been removed."""
         return group < self._topology.current.next_group_id and group not in self._topology.records
+
+    @property
+    def bulk_bytes_max(self) -> int:
+        """The size of the largest argument.  A standby accepts whatever its source may have accepted."""
+        return VALUE_BYTES_MAX if self.role.is_standby else self.config.proto_max_bulk_len
+
+    @property
+    def request_bytes_max(self) -> int:
+        """The size of the largest request.  A standby accepts whatever its source may have accepted."""
+        return REQUEST_BYTES_MAX if self.role.is_standby else self.config.client_query_buffer_limit
+
+    @property
+    def standby_limits(self) -> dict[str, int]:
+        """The values that replace some settings while the cluster is a standby."""
+        return {
+            "maxmemory": max(self.config.maxmemory, self._node.health.standby_maxmemory),
+            "request_memory": 0,
+            "proto_max_bulk_len": VALUE_BYTES_MAX,
+            "client_query_buffer_limit": REQUEST_BYTES_MAX,
+        }
 
     @property
     def request_memory(self) -> int:

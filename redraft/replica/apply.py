@@ -29,6 +29,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
+from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import TIMELINES_MAX, History, Timeline
 from redraft.raft.log_view import LogView
@@ -89,6 +90,7 @@ class Applier:
         "cluster_semantics",
         "disk",
         "evicted_keys",
+        "executor",
         "guard",
         "is_waiting",
         "keyspace",
@@ -131,6 +133,8 @@ class Applier:
         self.wants_digest = False
         """Whether the last applied entry requested a state digest.  Starting the digest resets the flag."""
         self.guard = UNGUARDED
+        self.executor: Execute | None = None
+        """A function with which a tool that replays the log replaces `execute_batch` for ordinary batches."""
         self.evicted_keys = 0
         self.usage: Usage | None = None
         """This node's key access statistics (LRU or LFU), which read commands can report."""
@@ -405,7 +409,7 @@ class Applier:
         if batch.has_authors:
             replies = self._execute_by_author(batch, self.keyspace.changes or ChangeRecorder(self.keyspace))
         else:
-            replies = execute_batch(context, batch.commands, batch.marks)
+            replies = (self.executor or execute_batch)(context, batch.commands, batch.marks)
         return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
 
     def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[Reply]:

@@ -74,7 +74,9 @@ class Endpoint:
     cluster_login: tuple[str, ...] | None = field(default=None, repr=False)
     """The AUTH arguments for other nodes when `login` is a node's local user, or None if unknown."""
     password_file: Path | None = None
-    """The file from which to reread the password, if the node changes it at every start."""
+    """The file from which a long-running tool rereads the password."""
+    load_tls: Callable[[], ssl.SSLContext | None] | None = None
+    """A function with which a long-running tool rereads the certificates.  It raises ConfigError."""
     greeting: Command = ()
     """Each new connection sends this command after its login."""
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import tempfile
 import time
-from contextlib import nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -19,9 +21,11 @@ from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
+from redraft.cli.data.renewable import renewable_endpoints
 from redraft.cli.data.source_options import source_endpoint, source_options
 from redraft.tools.backup.manifest import show_time
 from redraft.tools.client import Client
+from redraft.tools.standby.comparison import compare
 from redraft.tools.standby.following import follow
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
 from redraft.tools.standby.role import FENCED, RETIRED, role_of
@@ -51,7 +55,7 @@ def standby() -> None:
     "--work-dir",
     type=LocalPath(),
     metavar="DIR",
-    help="Where to keep a copy of the source's data. Default: a new directory in TMPDIR or /var/tmp.",
+    help="Where to keep a copy of the source's data. Default: a directory in TMPDIR or /var/tmp.",
 )
 @source_options
 @at_option
@@ -66,23 +70,48 @@ def follow_command(
     timeout_s: float,
 ) -> None:
     """Make a cluster a standby of SOURCE, and keep it up to date until it is promoted."""
-    endpoints = source_endpoint(source, timeout_s, source_options.given), node_endpoint(address, timeout_s)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    endpoints = renewable_endpoints(source, address, timeout_s)
+    path = work_dir / "redraft-standby" if work_dir else None
+    signal.signal(signal.SIGTERM, _end_by_signal)
+    with _explaining_directory():
+        follow(*endpoints, path, Reporter(click.echo, Progress), flush=flush, confirmation=confirm)
+
+
+def _end_by_signal(number: int, _frame: object) -> None:
+    """End in the way that service managers count as a clean stop.  Exit code 0 would mean a promotion."""
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+    os._exit(128 + number)  # The first process of a container survives the signal.
+
+
+@contextmanager
+def _explaining_directory() -> Iterator[None]:
     try:
-        with (
-            nullcontext(work_dir)
-            if work_dir
-            else tempfile.TemporaryDirectory(dir=default_work_directory()) as parent
-        ):
-            follow(
-                *endpoints,
-                Path(parent, "redraft-standby"),
-                Reporter(click.echo, Progress),
-                flush=flush,
-                confirmation=confirm,
-            )
+        yield
     except OSError as error:
         raise DirectoryError(f"The work directory can't be used: {error}. See --work-dir.") from None
+
+
+@standby.command("compare")
+@click.argument("source")
+@click.option(
+    "--work-dir",
+    type=LocalPath(),
+    metavar="DIR",
+    help="Where to unpack both clusters' data. Default: TMPDIR or /var/tmp.",
+)
+@source_options
+@at_option
+@timeout_option(20.0)
+def compare_command(*, source: str, work_dir: Path | None, address: Address, timeout_s: float) -> None:
+    """Check that the standby and SOURCE have the same data at one instant, while both keep running."""
+    endpoints = source_endpoint(source, timeout_s, source_options.given), node_endpoint(address, timeout_s)
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    with (
+        _explaining_directory(),
+        tempfile.TemporaryDirectory(dir=work_dir or default_work_directory()) as path,
+    ):
+        click.echo(compare(*endpoints, Path(path), Reporter(click.echo, Progress)))
 
 
 @standby.command()

@@ -24,6 +24,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 log = logging.getLogger("redraft.node")
 
 BACKLOG_ENTRIES_MAX: Final = 64
+STANDBY_ROOM_PERCENT: Final = 70
+"""The part of the memory for keys and requests up to which a standby's keys may exceed `maxmemory`."""
 LARGE_EXCESS: Final = 0.1
 SHORTFALLS_MAX: Final = 4
 """A node rejects writes after more than this many consecutive measurements with too few evictable keys.
@@ -112,10 +114,19 @@ class Health:
                 log.info("the disk of %s has space again: this node accepts writes", config.dir)
         free = self._context.share.room_bytes - self._used_bytes()
         self.request_memory = max(config.request_memory or free // 2, REQUEST_MEMORY_BYTES_MIN)
-        excess = self.used_bytes() - self._context.share.maxmemory if config.maxmemory else 0
+        limit = self._context.share.maxmemory
+        if self._context.role.is_standby:
+            self.request_memory, limit = max(self.request_memory, free // 2), self.standby_maxmemory
+        excess = self.used_bytes() - limit if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
         is_over = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
         self.over_memory = is_over and (self.over_memory or not self.awaits_expiry(excess))
+
+    @property
+    def standby_maxmemory(self) -> int:
+        """The limit that replaces `maxmemory` on a standby, which must accept what its source accepted."""
+        share = self._context.share
+        return share.maxmemory and max(share.maxmemory, share.room_bytes * STANDBY_ROOM_PERCENT // 100)
 
     def _lacks_volatile_keys(self, excess: int) -> bool:
         """Return whether a volatile policy has too few keys, at average size, to evict a large excess."""

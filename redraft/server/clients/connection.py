@@ -457,7 +457,7 @@ class Connection:
         """Append bytes to a partial command, and return the command once it is complete or malformed."""
         complete = begun.add(data, self.port.scanner)
         self.clients.input_buffered(len(data))
-        if len(begun) > self.clients.config.client_query_buffer_limit:
+        if len(begun) > self.clients.node.request_bytes_max:
             self.disconnect("query buffer limit")
         elif len(begun) > (bytes_max := self.clients.node.request_memory):
             self.reply_and_close(too_much_memory(bytes_max))

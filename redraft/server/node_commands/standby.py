@@ -46,6 +46,8 @@ def standby(connection: Session, args: list[bytes]) -> Value:
                     "cluster_id": node.cluster.cluster_id,
                 }
             )
+        case b"limits", []:
+            return msgspec.json.encode(node.standby_limits)
         case b"attach", [owner]:
             connection.standby_owner = _owned(owner, _current(node)).owner
             connection.set_user(connection.user)

@@ -349,7 +349,7 @@ class Services:
             node, reactor, security, self.counters, lambda: clients.admission.is_on, adopt
         )
 
-        self.leaders, bulk_max = KnownLeaders(node), node.config.proto_max_bulk_len
+        self.leaders, bulk_max = KnownLeaders(node), node.bulk_bytes_max
         self.client_port = ClientPort(self.leaders, bulk_max)
         self.primary_port = PrimaryPort(self.leaders, bulk_max)
         self.replica_port = ReplicaPort(self.leaders, bulk_max)
@@ -434,7 +434,7 @@ class Services:
         self.node.reconfigure(config)
         self.tracking.trim()
         for port in self.ports:
-            port.limit_bulk(config.proto_max_bulk_len)
+            port.limit_bulk(self.node.bulk_bytes_max)
 
     def _setting_as_text(self, name: str) -> str:
         if name in self.ignored_settings:

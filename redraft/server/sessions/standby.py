@@ -13,6 +13,9 @@ def update_role(front: Services) -> None:
     """Enforce the current standby role: fail blocked pops, and close clients with unsafe work in flight."""
     (old, was_draining), role = front.role_in_force, front.node.role
     front.role_in_force = role, front.node.drains_writes
+    if role.is_standby != old.is_standby:
+        for port in front.ports:
+            port.limit_bulk(front.node.bulk_bytes_max)
     if not (was_draining or front.node.drains_writes or role.loads != old.loads):
         return
     front.pause.update()

@@ -107,14 +107,15 @@ class GroupReplay:
         context = self._context(self.applier.clock_ms, write=True)
         return whole(execute_batch(context, encode_request(words), [(1, 2)])[0])
 
-    def records(self, slots: Iterable[int], unix_ms: int) -> Iterator[KeyRecord]:
-        """Yield the keys in the given slots that have not expired by `unix_ms`."""
+    def records(self, slots: Iterable[int], unix_ms: int, only: bytes | None = None) -> Iterator[KeyRecord]:
+        """Yield the keys in the given slots that have not expired by `unix_ms`, or just the key `only`."""
         keyspace, context = self.keyspace, self._context(0, write=False)
         keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
         for slot in filter(keyspace.engine.slot_size, slots):
             context.slot = slot
-            for key, record in keyspace.engine.items(slot):
-                if is_stored_upload(slot, key, record) or key == STANDBY_KEY:
+            items = keyspace.engine.items(slot) if only is None else [(only, keyspace.engine.get(slot, only))]
+            for key, record in items:
+                if record is None or is_stored_upload(slot, key, record) or key == STANDBY_KEY:
                     continue
                 deadline_ms, body = deadline_of(record), body_of(record)
                 if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:

@@ -13,11 +13,13 @@ can't deadlock.  If it needs an entry from a group that no longer exists, it rai
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import chain, zip_longest
+from itertools import chain, islice, zip_longest
 from typing import Final, NamedTuple
+
+import msgspec
 
 from redraft.base.errors import RedraftError
 from redraft.base.limits import MIB
@@ -63,11 +65,49 @@ class _Item(NamedTuple):
     """The lower bound on the times of the group's future writes, as it was before this entry."""
 
 
+class _SavedItem(NamedTuple):
+    """An `_Item` whose event is one of the last three fields.  A step names its transaction by number."""
+
+    unix_ms: int
+    entry: int
+    size: int
+    floor_ms: int
+    effects: list[Effect]
+    handover: Handover | None
+    step: tuple[int, bool] | None
+
+    @classmethod
+    def of(cls, item: _Item, number_of: Callable[[_JointCommit], int]) -> _SavedItem:
+        unix_ms, entry, size, event, floor_ms = item
+        effects = event if isinstance(event, list) else []
+        handover = event if isinstance(event, Handover) else None
+        step = (number_of(event.transaction), event.is_vote) if isinstance(event, _Step) else None
+        return cls(unix_ms, entry, size, floor_ms, effects, handover, step)
+
+    def item(self, commits: list[_JointCommit]) -> _Item:
+        event = _Step(commits[self.step[0]], self.step[1]) if self.step else self.handover or self.effects
+        return _Item(self.unix_ms, self.entry, self.size, event, self.floor_ms)
+
+
+class SavedMerge(msgspec.Struct):
+    """The state of `MergedLogs` between two units.  Transactions are named by their index in `commits`."""
+
+    items: dict[int, list[_SavedItem]]
+    prepared: dict[int, dict[TransactionId, int]]
+    transactions: dict[TransactionId, int]
+    commits: list[_JointCommit]
+    taken: dict[int, int]
+    frozen: dict[int, int]
+    sources: dict[int, int]
+
+
 class _Group:
     def __init__(self, replay: GroupReplay, *, standby_semantics: int) -> None:
         self.replay = replay
         self.floor_ms = replay.floor_ms
         self.propagation = Propagation(replay.keyspace, standby_semantics=standby_semantics)
+        if standby_semantics:
+            replay.applier.executor = self.propagation.execute_batch
         self.items: deque[_Item] = deque()
         self.size = 0
         self.prepared: dict[TransactionId, _JointCommit] = {}
@@ -107,6 +147,36 @@ class MergedLogs:
         self._sources: dict[int, int] = {}
         """Maps each migration to its source group."""
         self._topology: Topology | None = None
+        self.taken: dict[int, int] = {}
+        """Maps each group, even a dropped one, to the number of its items that the merge has consumed.
+
+        A group's items depend only on its log, so these numbers identify the emitted units in any order.
+        """
+
+    def save(self) -> SavedMerge:
+        """Return everything that the groups have applied, but the merge has not emitted."""
+        numbers: dict[_JointCommit, int] = {}
+
+        def number_of(commit: _JointCommit) -> int:
+            return numbers.setdefault(commit, len(numbers))
+
+        def numbered(commits: dict[TransactionId, _JointCommit]) -> dict[TransactionId, int]:
+            return {name: number_of(each) for name, each in commits.items()}
+
+        groups = self._groups.items()
+        items = {number: [_SavedItem.of(each, number_of) for each in group.items] for number, group in groups}
+        prepared = {number: numbered(group.prepared) for number, group in groups}
+        transactions = numbered(self._transactions)
+        return SavedMerge(items, prepared, transactions, [*numbers], self.taken, self._frozen, self._sources)
+
+    def restore(self, saved: SavedMerge) -> None:
+        """Continue a saved merge, whose groups have been added in the state that they had then."""
+        self.taken, self._frozen, self._sources = saved.taken, saved.frozen, saved.sources
+        self._transactions = {name: saved.commits[each] for name, each in saved.transactions.items()}
+        for number, group in self._groups.items():
+            group.items = deque(each.item(saved.commits) for each in saved.items[number])
+            group.size = sum(each.size for each in group.items)
+            group.prepared = {name: saved.commits[each] for name, each in saved.prepared[number].items()}
 
     def follow(self, topology: Topology) -> None:
         """Record the current topology.  Call this after each entry of the topology group."""
@@ -116,6 +186,7 @@ class MergedLogs:
     def add(self, group: int, replay: GroupReplay) -> None:
         """Add a group to the merge, from its next entry.  No transaction or migration may be half done."""
         self._groups[group] = _Group(replay, standby_semantics=self._standby_semantics)
+        self.taken[group] = 0
         self._note(group, 0)
 
     def remove(self, group: int) -> bool:
@@ -138,15 +209,30 @@ class MergedLogs:
 
     def units(self, due: Mapping[int, int]) -> Iterator[list[Effect]]:
         """Yield atomic lists of commands until the log indexes in `due` are reached or entries run out."""
-        while not self.has_passed(due):
-            heads = [(head.unix_ms, group, head) for group in self._all() if (head := self._head(group))]
-            found = min((each for each in heads if self._may_pass(each[2])), default=None)
-            if found is None:
-                return
-            _, group, item = found
-            if (parts := self._pass(item)) is None:
-                return
-            yield from filter(None, map(_combined, self._groups[group].take(parts)))
+        while not self.has_passed(due) and (found := self._next(self._all())):
+            group, first = found
+            for parts in self._groups[group].take(first):
+                self.taken[group] += 1
+                if unit := _combined(parts):
+                    yield unit
+
+    def units_through(self, taken: Mapping[int, int]) -> Iterator[list[Effect]]:
+        """Yield exactly the units that lead to an earlier run's value of `taken`.  Raises StreamError."""
+        while found := self._next(each for each in self._all() if self.taken[each] < taken.get(each, 0)):
+            group, first = found
+            for parts in islice(self._groups[group].take(first), taken[group] - self.taken[group]):
+                self.taken[group] += 1
+                yield _combined(parts)
+        if Counter(self.taken) != Counter(taken):
+            raise StreamError("The logs do not lead from the checkpoint to the standby's position.")
+
+    def _next(self, groups: Iterable[int]) -> tuple[int, list[list[Effect]]] | None:
+        """Pass the earliest item of some groups.  Return its group and commands, or None if all must wait."""
+        heads = [(head.unix_ms, group, head) for group in groups if (head := self._head(group))]
+        found = min((each for each in heads if self._may_pass(each[2])), default=None)
+        if found is None or (parts := self._pass(found[2])) is None:
+            return None
+        return found[1], parts
 
     def _all(self) -> Iterator[int]:
         """Yield all group IDs, including those that splits add during the iteration."""
@@ -230,7 +316,7 @@ class MergedLogs:
         entry, votes = group.replay.applier.applied_index, group.replay.keyspace.transactions.votes
 
         def add(event: list[Effect] | Handover | _Step, effects: Iterable[Effect] = ()) -> None:
-            size = WORD_BYTES + sum(len(word) + WORD_BYTES for each in effects for word in each.words)
+            size = WORD_BYTES + size_of(effects)
             group.items.append(_Item(unix_ms, entry, size, event, group.floor_ms))
             group.size += size
 
@@ -253,6 +339,11 @@ class MergedLogs:
                 group.prepared[each] = transaction
                 add(_Step(transaction, is_vote=True))
         group.floor_ms = group.replay.floor_ms
+
+
+def size_of(effects: Iterable[Effect]) -> int:
+    """Estimate the memory used by commands, in bytes."""
+    return sum([sum(map(len, each.words)) + WORD_BYTES * len(each.words) for each in effects])
 
 
 def _combined(parts: list[list[Effect]]) -> list[Effect]:

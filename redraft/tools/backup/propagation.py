@@ -13,22 +13,24 @@ depend.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 import hiredis
 
-from redraft.base.databases import database_of, name_of, split_database
+from redraft.accel.scan import scan_args
+from redraft.base.databases import MARK, database_of, name_of, split_database
 from redraft.base.limits import KIB
-from redraft.base.long_reply import whole
+from redraft.base.long_reply import Reply, whole
 from redraft.commands.command import Command, CommandKind, Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
 from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import UploadedValue, is_upload
-from redraft.commands.table.all_commands import find_row
+from redraft.commands.table.all_commands import COMMAND_IDS, find_row
+from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.migration.migration_commands import ACCEPTED
 from redraft.storage.engine.value_record import collection_id, deadline_of, has_expiring_fields
 from redraft.storage.keyspace.budget import Budget
@@ -38,6 +40,9 @@ from redraft.storage.keyspace.observers import Journal
 from redraft.tools.backup.key_differences import commands_for
 from redraft.topology.slots import SLOTS, decode_slots
 
+JOINED_BYTES_MAX: Final = 1024 * KIB
+"""The size of the largest batch of SETs that a standby receives as one MSET."""
+_SET: Final = COMMAND_IDS[b"set"]
 REWRITE_GROWTH_BYTES_MAX: Final = 16 * KIB
 """A standby receives differences instead of a module command that its rewrite lengthens by more than this."""
 
@@ -92,6 +97,26 @@ class Propagation:
             raise self._failure
         events, self._events = self._events, []
         return events
+
+    def execute_batch(self, ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
+        """Execute a batch of requests for a standby.
+
+        A plain SET doesn't depend on the key's old state.  A batch of them therefore runs unobserved, in C,
+        and becomes one MSET, which also costs the standby much less.
+        """
+        keyspace = self._keyspace
+        if keyspace.interceptor != self._execute or not (pairs := _plain_sets(data)):
+            return execute_batch(ctx, data, runs)
+        keyspace.interceptor = keyspace.tracker = None
+        try:
+            replies = execute_batch(ctx, data, runs)
+        finally:
+            keyspace.interceptor, keyspace.tracker = self._execute, self
+        if words := [
+            word for pair, reply in zip(pairs, replies, strict=False) if reply == OK for word in pair
+        ]:
+            self._events.append([Effect(0, [b"MSET", *words])])
+        return replies
 
     def _execute(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
         if self._effects is not None:
@@ -250,6 +275,19 @@ class Propagation:
 
     def on_slot_emptied(self, slot: int) -> None:
         """Do nothing, because the command that emptied the slot is handled directly."""
+
+
+def _plain_sets(data: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the keys and values if a batch has only SETs without options in database 0, or else []."""
+    if len(data) > JOINED_BYTES_MAX or not data.startswith(b"*3\r\n$3\r\n") or MARK in data:
+        return []
+    commands, spans = scan_args(data)
+    if set(commands[::3]) != {_SET} or set(commands[2::3]) != {3}:
+        return []
+    return [
+        (data[spans[at] : spans[at + 1]], data[spans[at + 2] : spans[at + 3]])
+        for at in range(2, len(spans), 6)
+    ]
 
 
 def _is_sent_as_command(command: Command, change: KeyDifference) -> bool:

@@ -11,22 +11,26 @@ from __future__ import annotations
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.snapshots.backup_pins import PIN_MS
-from redraft.raft.entry import Entry
+from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.history import Position
 from redraft.storage.archive.frames import entries_of
 from redraft.tools.backup.download import pinned_backup
 from redraft.tools.backup.export import exported_records
+from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import read_manifest
-from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs, StreamError
+from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs, SavedMerge, StreamError
 from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.sources import Sources
@@ -48,6 +52,7 @@ MISSES_MAX: Final = 7
 
 One node may retain what others have compacted.
 """
+_KEPT: Final = "-kept"
 
 T = TypeVar("T")
 
@@ -87,7 +92,7 @@ def open_stream(
         closing(Sources(endpoint, connect)) as sources,
         pinned_backup(sources, backup, endpoint.timeout_s, sleep, spreads=False) as name,
     ):
-        cluster = LogReader(sources, name, backup, endpoint.timeout_s, sleep)
+        cluster = LogReader(sources, name, read_manifest(backup).indexes, endpoint.timeout_s, sleep)
         with repeating(cluster.renew_pins, RENEW_S), open_backup(backup, path.parent) as state:
             shutil.rmtree(backup)
             # Include keys that look expired at the backup's time, because a group may still extend their TTL.
@@ -97,23 +102,35 @@ def open_stream(
             yield ReplicationStream(state, cluster, recipient)
 
 
+def release_pins(sources: Sources, name: str) -> None:
+    """Let the nodes compact all that they retain for the `LogReader` of this name."""
+    sources.release(name)
+    sources.release(name + _KEPT)
+
+
 class LogReader:
-    """Reads the groups' committed log entries from whichever node has them."""
+    """Reads the groups' committed log entries from whichever node has them, within one history."""
 
     def __init__(
         self,
         sources: Sources,
         name: str,
-        backup: Path,
+        indexes: Mapping[int, int],
         timeout_s: float,
         sleep: Callable[[float], None],
         on_outage: Callable[[UnavailableError], None] = lambda _error: None,
     ) -> None:
         self._sources = sources
-        self._name = name
+        self.name = name
         self._timeout_s = timeout_s
         self._sleep, self._on_outage = sleep, on_outage
-        self._needed_after = dict(read_manifest(backup).indexes)
+        self._needed_after = dict(indexes)
+        self._kept_after: Mapping[int, int] = {}
+        self._history = FollowedHistory(sources)
+        self.checksums: dict[int, tuple[int, int]] = {}
+        """The index and CRC of each group's latest batch of writes, if the source has no timelines."""
+        self._to_reread: set[int] = set()
+        """The groups whose checksum must be checked before the next read, because a connection was lost."""
         self._ahead: dict[int, list[Entry]] = {}
         """Maps each group to its prefetched log entries."""
         self._connections_lock = threading.Lock()
@@ -126,35 +143,82 @@ class LogReader:
             try:
                 if self._failure is None:
                     self._read_each(self._needed_after)
+                    self._renew_kept()
             except TransferError as error:
                 self._failure = error
 
+    @property
+    def holders(self) -> dict[int, int]:
+        """Maps each group to the node that retains its log."""
+        return {group: self._sources.node_of(group) for group in self._needed_after}
+
+    def keep_after(self, indexes: Mapping[int, int]) -> None:
+        """Make the nodes retain the logs after these indexes, even once they have been read."""
+        with self._connections_lock:
+            self._kept_after = indexes
+            self._renew_kept()
+
+    def expect(self, checksums: Mapping[int, tuple[int, int]]) -> None:
+        """Require the logs to match the `checksums` of an earlier reader."""
+        self.checksums, self._to_reread = dict(checksums), set(checksums)
+
+    def _renew_kept(self) -> None:
+        self._call_each({group: (self.name + _KEPT, group, at, at) for group, at in self._kept_after.items()})
+
+    def _call_each(self, arguments: dict[int, tuple[str | int, ...]]) -> dict[int, Any]:
+        replies = self._sources.call_each({group: ("BACKUP-LOG", *each) for group, each in arguments.items()})
+        if len(replies) < len(arguments):
+            self._to_reread.update(self.checksums)
+        return replies
+
     def _read_each(self, lasts: dict[int, int]) -> None:
-        after = self._needed_after
-        for group, (index, body) in self._sources.call_each(
-            {group: ("BACKUP-LOG", self._name, group, after[group], last) for group, last in lasts.items()}
-        ).items():
+        after, anchor = self._needed_after, self._history.anchor
+        requests = {
+            group: (self.name, group, after[group], last, *anchor(group)) for group, last in lasts.items()
+        }
+        for group, (index, body, *_) in self._call_each(requests).items():
             if index > after[group]:
-                self._ahead[group], after[group] = entries_of(body, after[group] + 1), index
+                self._ahead[group] = self._received(group, entries_of(body, after[group] + 1))
+
+    def _received(self, group: int, entries: list[Entry]) -> list[Entry]:
+        self._needed_after[group] = entries[-1].index
+        if self._sources.semantics >= RELEASE_0_5:
+            self.checksums.pop(group, None)
+        elif batch := next((each for each in reversed(entries) if each.kind == EntryKind.BATCHES), None):
+            self.checksums[group] = max(
+                self.checksums.get(group, (0, 0)), (batch.index, zlib.crc32(batch.data))
+            )
+        return entries
 
     def read_ahead(self, known: dict[int, int]) -> None:
         """Prefetch the next entries of all groups in one round trip.  `entries` retries any failed reads."""
-        behind = (group for group, after in self._needed_after.items() if after < known.get(group, 0))
+        behind = {group for group, after in self._needed_after.items() if after < known.get(group, 0)}
         with self._connections_lock:
-            self._read_each({group: known[group] for group in behind if group not in self._ahead})
+            self._read_each({group: known[group] for group in behind - self._ahead.keys() - self._to_reread})
 
-    def indexes(self, *, stamps: bool) -> dict[int, int]:
+    def indexes(self, positions: Mapping[int, Position], *, stamps: bool) -> dict[int, int]:
         """Return, for each group, a log index that covers all acknowledged writes.
 
-        With `stamps`, each group first logs an entry with its current time.
+        With `stamps`, each group first logs an entry with its current time.  Like `cut` and `news`, this
+        raises DivergedError unless `positions` lie in the cluster's history.
         """
-        sources, words = self._sources, ["BACKUP-NEWS", "STAMP"] if stamps else ["BACKUP-NEWS"]
-        return dict(self._retry(lambda: sources.call(sources.node_of(TOPOLOGY_GROUP), *words))[0])
+        call = partial(self._call, "BACKUP-NEWS", *(["STAMP"] if stamps else []))
+        return dict(self._retry(lambda: self._history.ask(call, positions))[0])
 
-    def news(self) -> tuple[dict[int, int], list[list[bytes]]]:
+    def cut(self, positions: Mapping[int, Position]) -> dict[int, int]:
+        """Return the indexes of a new consistent cut, for which all slots are locked briefly."""
+        call = partial(self._call, "BACKUP-INSTANT")
+        return dict(self._retry(lambda: self._history.ask(call, positions, ends_at=2))[2])
+
+    def news(self, positions: Mapping[int, Position]) -> tuple[dict[int, int], list[list[bytes]]]:
         """Return each group's log index that covers all acknowledged writes, and new Pub/Sub messages."""
-        pairs, messages = self._retry(lambda: self._sources.first.call("REDRAFT", "BACKUP-NEWS"))
-        return dict(pairs), messages
+        indexes, messages = self._retry(
+            lambda: self._history.ask(partial(self._sources.first.call, "REDRAFT", "BACKUP-NEWS"), positions)
+        )
+        return indexes, messages
+
+    def _call(self, *words: str | int) -> Any:
+        return self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), *words)
 
     def entries(self, group: int, after: int, last: int) -> list[Entry]:
         """Return a group's next batch of entries in (`after`, `last`].
@@ -175,11 +239,30 @@ class LogReader:
     def _read_entries(self, group: int, after: int, last: int) -> list[Entry]:
         if group not in self._sources.groups and group not in self._sources.refresh():
             raise StreamError(f"Group {group} was merged away before its log was read.")
+        if group in self._to_reread:
+            self._reread(group)
+            self._to_reread.remove(group)
+        return self._received(group, self._fetch(group, after, last))
+
+    def _reread(self, group: int) -> None:
+        """Raise DivergedError if a group's latest batch has changed.  Its clock and seed make it unique."""
+        index, checksum = self.checksums.get(group, (0, 0))
+        try:
+            entries = self._fetch(group, index - 1, index) if index else []
+        except RefusedError as error:
+            if error.reply.startswith("GONE"):
+                return
+            raise
+        if any(each.kind != EntryKind.AMENDED and zlib.crc32(each.data) != checksum for each in entries):
+            raise DivergedError
+
+    def _fetch(self, group: int, after: int, last: int) -> list[Entry]:
         node, deadline = self._sources.node_of(group), time.monotonic() + LAG_S_MAX
+        words = "BACKUP-LOG", self.name, group, after, last, *self._history.anchor(group)
         while time.monotonic() < deadline:
-            _, body = self._sources.call(node, "BACKUP-LOG", self._name, group, after, last)
+            with noticing_divergence():
+                _, body, *_ = self._sources.call(node, *words)
             if entries := entries_of(body, after + 1):
-                self._needed_after[group] = entries[-1].index
                 return entries
             self._sleep(ROUND_S)
         self._sources.avoid(node)
@@ -193,6 +276,7 @@ class LogReader:
                     if self._failure is not None:
                         raise self._failure
                     if has_failed:
+                        self._to_reread.update(self.checksums)
                         self._sources.refresh()
                     return attempt()
             except UnavailableError as error:
@@ -210,7 +294,14 @@ class UnitStream:
     acknowledged before one of them started is known by then, and so can be ordered first.
     """
 
-    def __init__(self, state: BackupState, cluster: LogReader, *, standby_semantics: int) -> None:
+    def __init__(
+        self,
+        state: BackupState,
+        cluster: LogReader,
+        *,
+        standby_semantics: int,
+        saved: SavedMerge | None = None,
+    ) -> None:
         self._state = state
         self._cluster = cluster
         self.logs = MergedLogs(self._split_off, standby_semantics=standby_semantics)
@@ -222,13 +313,25 @@ class UnitStream:
         for group, replay in state.groups.items():
             if group != TOPOLOGY_GROUP:
                 self.logs.add(group, replay)
+        if saved is not None:
+            self.logs.restore(saved)
 
-    def begin_round(self, known: dict[int, int]) -> bool:
+    def news(self, *, stamps: bool) -> dict[int, int]:
+        """Return the commit indexes for the next round."""
+        return self._cluster.indexes(self._state.positions(), stamps=stamps)
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the groups have applied exactly the entries that are due, and all writes were emitted."""
+        return self.logs.has_passed(self.due) and self._state.indexes_by_group() == self.due
+
+    def begin_round(self, known: dict[int, int], *, is_cut: bool = False) -> bool:
         """Start a round with new commit indexes, adding and removing groups as the topology requires.
 
-        Return whether the topology group applied any entries.
+        If `known` is a consistent cut, the round goes all the way to it.  Return whether the topology group
+        applied any entries.
         """
-        state, self.due, self._known = self._state, self._known, known
+        state, self.due, self._known = self._state, known if is_cut else self._known, known
         self._cluster.read_ahead(known)
         topology = state.groups[TOPOLOGY_GROUP]
         before = topology.applier.applied_index
@@ -244,10 +347,18 @@ class UnitStream:
 
     def units(self) -> Iterator[list[Effect]]:
         """Yield this round's writes as atomic lists of commands."""
+        self._supply_entries()
+        yield from self.logs.units(self.due)
+
+    def units_through(self, taken: Mapping[int, int]) -> Iterator[list[Effect]]:
+        """Yield the writes up to an earlier run's value of `MergedLogs.taken`."""
+        self._supply_entries()
+        yield from self.logs.units_through(taken)
+
+    def _supply_entries(self) -> None:
         for group, replay in list(self._state.groups.items()):
             if replay.next_ms is None:
                 replay.follow(self._entries(group, replay.applier.applied_index))
-        yield from self.logs.units(self.due)
 
     def _split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
         child = self._state.split_off(parent, migration, group)
@@ -287,7 +398,7 @@ class ReplicationStream(UnitStream):
 
     def round(self) -> Iterator[bytes]:
         """Yield one polling round's encoded function changes, writes and Pub/Sub messages."""
-        known, messages = self._cluster.news()
+        known, messages = self._cluster.news(self._state.positions())
         if self.begin_round(known) and (new := self._state.libraries_by_name()) != self._libraries:
             old, self._libraries = self._libraries, new
             commands = [[b"DELETE", name] for name, code in old.items() if new.get(name) != code]

@@ -83,6 +83,10 @@ class Sources:
         self._voters = {each.id: each.voters for each in self._status.groups}
         self._voters[TOPOLOGY_GROUP] = [member.id for member in self._status.nodes]
 
+    def knows(self, status: Report) -> bool:
+        """Return whether a report comes from a node that was a member at the last `refresh`."""
+        return status.cluster_id == self.cluster_id and status.node in self._voters[TOPOLOGY_GROUP]
+
     def keys_of(self, groups: list[int]) -> int:
         """Estimate the number of keys in the given groups.  A group of unknown size counts as average."""
         average = sum(self._keys.values()) // max(1, len(self._keys))

@@ -18,12 +18,14 @@ import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
-from redraft.base.errors import CorruptionError
+from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.files import default_work_directory
 from redraft.base.limits import MIB
+from redraft.raft.history import Position
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.division import divide
+from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint, open_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.search.model.schema import Definition
 from redraft.storage.archive.frames import decode_entries, frames_of
@@ -32,11 +34,12 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.format import Decoder
 from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.transfer.records import KeyRecord
-from redraft.topology.records import GroupRecord, Topology, decode_topology
+from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
 from redraft.topology.role import ROLE_KEY, ClusterRole
 from redraft.topology.scripts import LibraryRecord
 from redraft.topology.slots import SLOTS, slots_in
@@ -57,6 +60,15 @@ def open_backup(backup: Location | Chain, work_directory: Path | None = None) ->
         yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
 
 
+class SavedGroups(msgspec.Struct):
+    """What `ReopenedState` needs besides the stores of the data groups."""
+
+    topology: bytes
+    topology_snapshot: bytes
+    slots: dict[int, list[int]]
+    indexes: dict[int, int]
+
+
 class BackupState:
     """The cluster's state at the time of a backup, which callers may advance by replaying later entries."""
 
@@ -70,6 +82,7 @@ class BackupState:
         self._load(self._groups[TOPOLOGY_GROUP], TOPOLOGY_GROUP)
         self._unloaded = list(self.topology.groups)
         self._extents = {group: backup.extent(group) for group in manifest.indexes if group != TOPOLOGY_GROUP}
+        self._group_count = len(self._extents)
         self._is_small = sum(each.memory_bytes for each in self._extents.values()) <= MEMORY_BYTES_MAX
         if self._is_small:
             self._load_all()
@@ -109,15 +122,49 @@ class BackupState:
 
     def _new_engine(self) -> Engine:
         """Return a storage engine for a group that shares the memory budget with all other groups."""
-        return self._open_engine(self._stack, fits=self._is_small, sharers=len(self._extents))
+        return self._open_engine(self._stack, fits=self._is_small, sharers=self._group_count)
 
-    def _open_engine(self, stack: ExitStack, *, fits: bool, sharers: int) -> Engine:
+    def _open_engine(
+        self, stack: ExitStack, *, fits: bool, sharers: int, saved: Path | None = None
+    ) -> Engine:
         if fits and self._work_directory is None:
             return stack.enter_context(closing(HashEngine()))
         directory = self._work_directory or default_work_directory()
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
+        if saved is not None:
+            with closing(opener("rocksdb")(saved)) as store:
+                store.copy_to(path := path / "store")
         memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_FACTOR // sharers, ENGINE_MEMORY_BYTES_MIN)
         return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
+
+    def save(self, directory: Path) -> SavedGroups:
+        """Checkpoint the groups, which need a work directory, and link their stores into `directory`."""
+        slots = {}
+        for group, replay in self.groups.items():
+            if (disk := replay.applier.disk) is not None:
+                disk.checkpoint_now(encode_checkpoint(replay.applier, group, 0, b""))
+                disk.store.copy_to(directory / str(group))
+                slots[group] = list(replay.keyspace.slots)
+        builder, blocks = SnapshotBuilder(self._topology, TOPOLOGY_GROUP, 0, b""), []
+        while not builder.finished:
+            blocks += builder.step(SLOTS, MIB)
+        return SavedGroups(encode_topology(self.topology), b"".join(blocks), slots, self.indexes_by_group())
+
+    def indexes_by_group(self) -> dict[int, int]:
+        """Return the index of each group's last applied entry."""
+        return {group: replay.applier.applied_index for group, replay in self.groups.items()}
+
+    def positions(self) -> dict[int, Position]:
+        """Return the index and the timeline of each group's last applied entry."""
+        return {group: replay.position for group, replay in self.groups.items()}
+
+    @property
+    def floor_ms(self) -> int:
+        """A lower bound on the Unix time of all writes that follow a consistent state."""
+        groups = self.groups.items()
+        return min(
+            each.floor_ms for group, each in groups if group != TOPOLOGY_GROUP and each.keyspace.served
+        )
 
     def new_groups(self) -> list[GroupRecord]:
         """Return the topology's groups that have no state here yet, except the children of splits."""
@@ -187,6 +234,13 @@ class BackupState:
             engines[slot := key_slot(key)].get(slot, prefix_of(database) + key) is not None
         )
 
+    def key_reader(self) -> Callable[[int, bytes], KeyRecord | None]:
+        """Return a function that reads a database's key, and is valid until the next log entry is applied."""
+        replays = {slot: replay for replay, slots in self._slots() for slot in slots}
+        return lambda database, key: next(
+            replays[slot := key_slot(key)].records([slot], self.unix_ms, only=prefix_of(database) + key), None
+        )
+
     def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
         """Yield each group with its slots, loading one group at a time.
 
@@ -240,6 +294,28 @@ class BackupState:
         reader = hiredis.Reader()
         reader.feed(self._groups[TOPOLOGY_GROUP].execute(list(words)))
         return list(reader.gets())
+
+
+class ReopenedState(BackupState):
+    """A state that `BackupState.save` has stored.  It has no manifest, and includes expired keys."""
+
+    def __init__(self, saved: SavedGroups, directory: Path, work_directory: Path, stack: ExitStack) -> None:
+        """Open copies of the stores in `directory`.  Raises CorruptionError."""
+        self.unix_ms, self._work_directory, self._stack = 0, work_directory, stack
+        self._unloaded, self._is_small, self._group_count = [], False, len(saved.slots)
+        self._topology = TopologyApplier(decode_topology(saved.topology), None)
+        self._groups = {TOPOLOGY_GROUP: GroupReplay(self._topology)}
+        self._groups[TOPOLOGY_GROUP].load(Decoder().feed(saved.topology_snapshot))
+        for group, slots in saved.slots.items():
+            path = directory / str(group)
+            try:
+                engine = self._open_engine(stack, fits=False, sharers=self._group_count, saved=path)
+            except (OSError, StorageFailedError) as error:
+                raise CorruptionError(f"{path} can't be opened: {error}.") from None
+            if isinstance(engine, DiskEngine) and engine.checkpoint:
+                self._groups[group] = GroupReplay(open_checkpoint(engine, slots, None)[0])
+        if self.indexes_by_group() != saved.indexes:
+            raise CorruptionError(f"The stores in {directory} are incomplete.")
 
 
 def _empty_group(record: GroupRecord, engine: Engine) -> GroupReplay:

@@ -3,42 +3,96 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import compress, zip_longest
 from typing import NamedTuple
 
 from redraft.base.databases import STANDBY_KEY
+from redraft.commands.streams import stream_payload
 from redraft.search.model.schema import Definition
 from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.restore import set_users
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client
-from redraft.tools.standby.writer import Write, Writer
+from redraft.tools.standby.staged_writes import Write
+from redraft.tools.standby.writer import Writer
 from redraft.tools.transfer.indexes import change_index, create_command, definition_of, drop_indexes
 from redraft.tools.transfer.loader import by_database, windows
+from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import Meter
 from redraft.tools.transfer.scan_import import differ, read_keys
-from redraft.tools.transfer.values import commands_for
+from redraft.tools.transfer.values import canonical, commands_for, timed_fields
 from redraft.topology.users import DEFAULT_USER, UserRecord
 from redraft.transactions.scripting.programs import dump_libraries
 
 
-def differing_keys(state: BackupState, writer: Writer, meter: Meter) -> Iterator[Write]:
-    """Yield the writes that make a standby's keys match a backup.  Deletions come first, to free memory."""
+def differing_keys(
+    state: BackupState, writer: Writer, meter: Meter, names: set[bytes] | None = None
+) -> Iterator[Write]:
+    """Yield the writes that make a standby's keys, or those with the given names, match a consistent state.
+
+    Deletions come first, to free memory.
+    """
     client, has_key, shared, done = writer.client, state.key_finder(), set(), 0
-    for database in range(writer.capacity.databases):
-        for key in (key for _, keys in client.scan(database) for key in keys):
+    databases = range(writer.capacity.databases)
+    for database in databases:
+        for key in _existing(client, database, names):
             if has_key(database, key):
                 shared.add(database)
             elif database or key != STANDBY_KEY:
                 yield database, (b"DEL", key)
-    for window in windows(state.records()):
+    read = state.key_reader()
+    named = (read(database, key) for database in databases for key in names or () if has_key(database, key))
+    for window in windows(state.records() if names is None else filter(None, named)):
         for database, records in by_database(window):
-            wanted = {each.key: each for each in records}
-            found = read_keys(client, database, list(wanted)) if database in shared else ()
-            same = {key for part in found for key, each in part.items() if not differ(wanted[key], each)}
+            same = _unchanged(client, records, writer.instant_ms, is_shared=database in shared)
             yield from (
                 (database, words) for each in records if each.key not in same for words in commands_for(each)
             )
         meter.update(done := done + len(window))
+
+
+def _existing(client: Client, database: int, names: set[bytes] | None) -> Iterator[bytes]:
+    if names is None:
+        for _, keys in client.scan(database):
+            yield from keys
+    elif client.call_in(database, [("DBSIZE",)])[0]:
+        for keys in windows(names, size_of=len):
+            yield from compress(keys, client.call_in(database, [("EXISTS", key) for key in keys]))
+
+
+def _unchanged(client: Client, records: list[KeyRecord], unix_ms: int, *, is_shared: bool) -> set[bytes]:
+    """Return the keys of one database that a standby already has right.  Unless `is_shared`, it has none."""
+    left, same = {each.key: each for each in records}, set[bytes]()
+    for part in read_keys(client, records[0].database, list(left)) if is_shared else ():
+        same.update(key for key, each in part.items() if is_equivalent(left.pop(key), each, unix_ms))
+    return same | {key for key, each in left.items() if is_equivalent(each, None, unix_ms)}
+
+
+def is_equivalent(one: KeyRecord, other: KeyRecord | None, unix_ms: int) -> bool:
+    """Return whether two copies of a key agree, except in what has expired by `unix_ms` or doesn't follow."""
+    if other is None:
+        return _has_expired(one, unix_ms)
+    if not differ(one, other) or (_has_expired(one, unix_ms) and _has_expired(other, unix_ms)):
+        return True
+    pairs = zip_longest(_lasting_parts(one, unix_ms), _lasting_parts(other, unix_ms))
+    return one.expires_at_ms == other.expires_at_ms and all(a == b for a, b in pairs)
+
+
+def _has_expired(record: KeyRecord, unix_ms: int) -> bool:
+    if record.expires_at_ms is not None and record.expires_at_ms <= unix_ms:
+        return True
+    fields = timed_fields(record)
+    return bool(fields) and all(at and at <= unix_ms for _, _, at in fields)
+
+
+def _lasting_parts(record: KeyRecord, unix_ms: int) -> Iterator[object]:
+    expired = {each for each in timed_fields(record) if each[2] and each[2] <= unix_ms}
+    for part in canonical(record):
+        if isinstance(part, stream_payload.StreamMetadata):
+            part.max_deleted = b""
+            for consumer in (each for group in part.groups for each in group.consumers):
+                consumer.seen_ms = 0
+        yield part - expired if isinstance(part, set) else part
 
 
 class Definitions(NamedTuple):

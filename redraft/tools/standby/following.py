@@ -5,228 +5,297 @@ These rules hold whichever process or node stops, and whenever the link breaks:
 1. Readers see each atomic unit of the stream whole, in order and exactly once, or else they get -LOADING.
 2. The follower announces an *instant*, and no write still to come is older.  The standby expires keys by that
    instant, so it never drops a key whose TTL the source has extended.
-3. The stored position includes a log index only after its writes and metadata changes have been applied.
-4. Startup and recovery are the same procedure.  A new backup is compared with the standby, which meanwhile
-   stays readable and can be promoted, unless a command has failed.  Only the differences are written, in one
-   transaction if they fit.
-5. Larger differences are written in the LOADING state, which needs nothing more from the source.  The backup
-   is kept until the load ends, so that a restarted follower can finish it.
-6. A cluster's data is replaced only if it is a standby of this same source, or if the operator asks for it.
-7. A follower becomes the owner only once.  After a promotion or a takeover, it makes no further changes.
-
-A round of the stream takes two round trips: one learns the commit indexes, and one reads all groups' logs.
+3. The stored position includes a log index only after its writes and metadata changes are known to have
+   succeeded.  If replies were lost, their keys are compared first.
+4. A follower continues from its checkpoint and the stored position.  In any doubt, a new backup is compared
+   with the standby, which meanwhile stays readable and can be promoted, unless a command has failed.  Only
+   the differences are written, in one transaction if they fit.
+5. Anything larger is staged in a durable file, and then written in the LOADING state.  That needs nothing
+   more from the source, and a restarted follower or a promotion finishes it.
+6. A cluster's data is replaced only if it is a standby of this same history of this same source, or if the
+   operator asks for it.
+7. After a promotion or a takeover, a follower makes no further changes.
 """
 
 from __future__ import annotations
 
 import math
-import pickle
 import shutil
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import IO, Final, NoReturn
+from typing import Final, NoReturn
 
-from redraft.base.errors import RedraftError
-from redraft.base.limits import MIB
-from redraft.base.units import format_size
-from redraft.tools.backup.download import InterruptedBackupError, locked, pinned_backup
+import msgspec
+
+from redraft.base.errors import CorruptionError, RedraftError
+from redraft.tools.backup.download import InterruptedBackupError, pinned_backup
+from redraft.tools.backup.followed_history import DivergedError
 from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest, show_time
 from redraft.tools.backup.merged_logs import StreamError
-from redraft.tools.backup.replication_stream import RENEW_S, ROUND_S, LogReader, UnitStream, repeating
+from redraft.tools.backup.replication_stream import RENEW_S, LogReader, UnitStream, release_pins, repeating
 from redraft.tools.backup.restore import check_is_empty
 from redraft.tools.backup.sources import Sources
-from redraft.tools.backup.state import BackupState, open_backup
+from redraft.tools.backup.state import ReopenedState, open_backup
 from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
-from redraft.tools.standby.differences import Definitions, differing_keys
-from redraft.tools.standby.role import FENCED, Role, check_consent, check_is_source, role_of
-from redraft.tools.standby.writer import BATCH_SHARE, PatientClient, Write, Writer, size_of
-from redraft.tools.transfer.loader import windows
-from redraft.tools.transfer.rehearsal import Rehearsal
+from redraft.tools.standby.feed import STAMP_S, Feed
+from redraft.tools.standby.mirror import Mirror
+from redraft.tools.standby.patient_client import PatientClient, renewed
+from redraft.tools.standby.role import (
+    FENCED,
+    RETIRED,
+    ChangedClusterError,
+    DismissedError,
+    DisplacedError,
+    Role,
+    check_consent,
+    check_is_source,
+    role_of,
+)
+from redraft.tools.standby.staged_writes import is_intact
+from redraft.tools.standby.work_directory import Checkpoint, WorkDirectory, work_directory
+from redraft.tools.standby.writer import Writer
+from redraft.tools.status import Report
 from redraft.tools.transfer.reporter import Reporter
-from redraft.tools.transfer.target import Phase, Position
-from redraft.topology.state import TOPOLOGY_GROUP
 
-STAMP_S: Final = 1.0
-"""The interval at which each source group logs its time, so that an idle standby's clock advances too."""
-ATOMIC_BYTES_MAX: Final = 16 * MIB
-"""The largest difference between a standby and a backup that is attempted as a single transaction."""
 PAUSE_S_MAX: Final = 60.0
 """The upper limit of the backoff between attempts to resynchronize a standby from a new backup."""
 OUTAGE_REPORT_INTERVAL_S: Final = 30.0
 """The minimum interval between messages about an outage."""
+FAILURES_PER_PROBE: Final = 20
+"""After this many failures to reach the source, the follower asks who now answers at the given address."""
 
 
 def follow(
     source: Endpoint,
     standby: Endpoint,
-    directory: Path,
+    path: Path | None,
     reporter: Reporter,
     *,
     flush: bool,
     confirmation: str | None,
 ) -> NoReturn:
-    """Keep a standby in sync until a promotion or takeover raises DismissedError.
+    """Keep a standby in sync until a promotion raises DismissedError.
 
-    `directory` is scratch space that nothing else may use.
+    `path` is a directory that nothing else may use, or None for the default.
     """
     with Client(standby) as client:
         role = role_of(client)
     check_consent(role, role.source, confirmation)
-    follower = _Follower(source, standby, directory, reporter)
-    with closing(follower.writer.client), locked(directory):
-        try:
-            follower.finish_loading(role)
-            with closing(follower.connect(role, flush=flush, confirmation=confirmation)) as sources:
-                follower.run(sources)
-        except TransferError:
-            follower.writer.client.close()  # The connection may be in the middle of a MULTI.
-            follower.writer.check_owner()
-            raise
+    with work_directory(path, standby) as directory:
+        while True:
+            follower = _Follower(source, standby, directory, reporter)
+            try:
+                follower.run(role, flush=flush, confirmation=confirmation)
+            except ChangedClusterError as change:
+                role = follower.role_to_continue_with(role)
+                reporter.say(f"{change} Starting again.")
+            # The operator's consent was for the data that the cluster had at the start.
+            flush, confirmation = False, None
+            time.sleep(STAMP_S)
 
 
 class _Follower:
-    def __init__(self, source: Endpoint, standby: Endpoint, directory: Path, reporter: Reporter) -> None:
-        self._source, self._standby, self._reporter = source, standby, reporter
-        self._backup, self._keys = directory / "backup", directory / "keys"
-        self._complained_at = -math.inf
-        self._definitions = Definitions()
-        self.writer = Writer(standby, self._complain)
+    """One period of ownership of a standby."""
+
+    def __init__(
+        self, source: Endpoint, standby: Endpoint, directory: WorkDirectory, reporter: Reporter
+    ) -> None:
+        self._source, self._standby, self._directory, self._say = source, standby, directory, reporter.say
+        self._complained_at, self._failures = -math.inf, 0
+        self._sources: Sources | None = None
+        self._client = PatientClient(standby, self._complain)
+        self._writer = Writer(self._client)
+        self._mirror = Mirror(self._writer, directory, reporter)
+
+    def run(self, role: Role, *, flush: bool, confirmation: str | None) -> NoReturn:
+        with closing(self._client):
+            try:
+                self._finish_earlier_load(role)
+                with closing(self._connect(role, flush=flush, confirmation=confirmation)) as self._sources:
+                    self._keep_in_sync(self._sources)
+            except TransferError:
+                self._client.close()  # The connection may be in the middle of a MULTI.
+                self._writer.check_owner()
+                raise
+
+    def role_to_continue_with(self, before: Role) -> Role:
+        """Find out what has become of the standby.  Raise if it was promoted or has another follower."""
+        nodes = [self._client.endpoint, *self._client.spares]
+        role = self._role_at([replace(each, greeting=()) for each in nodes])
+        if role.cluster_id != before.cluster_id:
+            role = self._role_at([self._standby])
+        if not role.source or role.owner == self._writer.owner:
+            return role
+        if role.cluster_id != before.cluster_id:
+            raise TransferError(f"The {self._standby} now belongs to another cluster. Nothing was changed.")
+        if role.owner not in {"", FENCED, RETIRED}:
+            raise DisplacedError("Another follower has taken over, or the standby's disks were rolled back.")
+        if self._sources is not None and self._writer.position.copy:
+            with closing(self._sources):
+                release_pins(self._sources, self._writer.position.copy)
+        self._directory.remove()
+        raise DismissedError("The cluster was promoted.")
+
+    def _role_at(self, nodes: list[Endpoint]) -> Role:
+        with closing(PatientClient(nodes[0], self._complain)) as client:
+            client.spares = nodes[1:]
+            return role_of(client)
+
+    # ---- outages ----
 
     def _complain(self, error: RedraftError) -> None:
         if time.monotonic() - self._complained_at >= OUTAGE_REPORT_INTERVAL_S:
             self._complained_at = time.monotonic()
-            self._reporter.say(f"{error} Trying again.")
+            self._say(f"{error} Trying again.")
 
     def _on_source_outage(self, error: RedraftError) -> None:
         self._complain(error)
-        self.writer.check_owner()
+        self._writer.check_owner()
+        self._failures += 1
+        if not self._failures % FAILURES_PER_PROBE:
+            self._check_source_address()
 
-    def finish_loading(self, role: Role) -> None:
-        """Clean up after the previous follower process, and finish its load if it was interrupted."""
-        shutil.rmtree(self._keys, ignore_errors=True)
-        self._keys.mkdir(0o700)
-        if role.loading and (self._backup / MANIFEST).exists():
-            self.writer.take_over(role, role.source)
-            position, manifest = self.writer.key.position(), read_manifest(self._backup)
-            if position and position.history == manifest.checksum:
-                with open_backup(self._backup, self._keys) as state:
-                    self._equalize(state)
-        shutil.rmtree(self._backup, ignore_errors=True)
+    def _check_source_address(self) -> None:
+        """Raise ChangedClusterError if an unknown node answers at the source's address."""
+        if self._sources is not None:
+            with suppress(TransferError), Client(renewed(self._source)) as client:
+                if not self._sources.knows(
+                    msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=Report)
+                ):
+                    raise ChangedClusterError(f"The {self._source} was replaced.")
 
-    def connect(self, role: Role, *, flush: bool, confirmation: str | None) -> Sources:
+    # ---- starting ----
+
+    def _finish_earlier_load(self, role: Role) -> None:
+        """Finish the load of a previous process, before waiting for a source that may be lost."""
+        backup = self._directory.backup
+        if role.loading:
+            self._client.spares = self._writer.take_over(role, role.source)
+            position = self._writer.position
+            try:
+                self._finish_load()
+                # Release 0.4 kept the backup instead of staging the writes.
+                if (
+                    position.history
+                    and (backup / MANIFEST).exists()
+                    and position.history == read_manifest(backup).checksum
+                ):
+                    with open_backup(backup, self._directory.keys) as state:
+                        self._mirror.equalize(state, position)
+            except (StreamError, UnavailableError) as error:
+                self._say(str(error))
+        shutil.rmtree(backup, ignore_errors=True)
+
+    def _finish_load(self) -> None:
+        if (load := self._writer.position.load) is None:
+            return
+        for path in (self._directory.load, Path(load.path)):
+            if is_intact(load, path):
+                self._writer.finish_load(path)
+                self._directory.load.unlink(missing_ok=True)
+                return
+        self._say(f"The unfinished load in {load.path} is missing or damaged.")
+
+    def _connect(self, role: Role, *, flush: bool, confirmation: str | None) -> Sources:
         """Check both clusters, become the standby's owner, and connect to the source.
 
         An unavailable source is retried indefinitely only if the target is already a standby.
         """
-        connect = partial(PatientClient, on_outage=self._on_source_outage)
-        with closing(connect(self._source)) if role.follows else Client(self._source) as client:
+        writer, connect = self._writer, partial(PatientClient, on_outage=self._on_source_outage)
+        source = renewed(self._source)
+        with closing(connect(source, is_proven=False)) if role.follows else Client(source) as client:
             primary = role_of(client)
             if primary.cluster_id == role.cluster_id:
                 raise TransferError("SOURCE and --at are the same cluster, which can't follow itself.")
             check_is_source(primary.owner)
             check_consent(role, primary.cluster_id, confirmation)
             if not flush and (role.follows != primary.cluster_id or role.owner == FENCED):
-                check_is_empty(self.writer.client, "Use")
-            if not self.writer.clock_ms or role.source != primary.cluster_id:
-                self.writer.take_over(role, primary.cluster_id)
+                check_is_empty(self._client, "Use")
+            if not writer.clock_ms or role.source != primary.cluster_id:
+                self._client.spares = writer.take_over(role, primary.cluster_id)
+            if flush and confirmation == str(writer.instant_ms):
+                writer.note(copy="", indexes={}, ends={}, checksums={}, has_diverged=False)
             return client.retry(partial(Sources, self._source, connect, primary.cluster_id))
 
-    def run(self, sources: Sources) -> NoReturn:
-        """Sync the standby from a backup and stream writes, starting over whenever the stream breaks."""
-        pause_s = STAMP_S
+    # ---- following ----
+
+    def _keep_in_sync(self, sources: Sources) -> NoReturn:
+        """Stream writes, starting over from a new backup whenever the stream breaks."""
+        writer, pause_s = self._writer, STAMP_S
         while True:
-            before_ms = self.writer.instant_ms
+            before_ms = writer.instant_ms
             try:
-                self._copy_and_stream(sources)
+                with self._protecting_lost_writes():
+                    self._finish_load()
+                    checkpoint = self._directory.checkpoint(writer.position.copy)
+                    if checkpoint and not (writer.is_loading or writer.position.load):
+                        self._resume(sources, checkpoint)
+                    self._copy(sources)
             except InterruptedBackupError as error:
                 self._on_source_outage(UnavailableError(error.cause))
-            except (StreamError, BackupError, UnavailableError) as error:
-                self._reporter.say(f"{error} Comparing the standby with a new backup.")
-                pause_s = min(2 * pause_s, PAUSE_S_MAX) if self.writer.instant_ms == before_ms else STAMP_S
+                self._check_source_address()
+            except (StreamError, BackupError, CorruptionError, UnavailableError) as error:
+                self._check_source_address()
+                self._say(f"{error} Comparing the standby with a new backup.")
+                pause_s = min(2 * pause_s, PAUSE_S_MAX) if writer.instant_ms == before_ms else STAMP_S
                 time.sleep(pause_s)
-                self.writer.check_owner()
-                shutil.rmtree(self._backup, ignore_errors=True)
+                writer.check_owner()
+                self._directory.discard_checkpoint()
+                shutil.rmtree(self._directory.backup, ignore_errors=True)
 
-    def _copy_and_stream(self, sources: Sources) -> NoReturn:
-        with pinned_backup(sources, self._backup, self._source.timeout_s, time.sleep, spreads=True) as name:
-            logs = LogReader(sources, name, self._backup, math.inf, time.sleep, self._on_source_outage)
-            with repeating(logs.renew_pins, RENEW_S), open_backup(self._backup, self._keys) as state:
-                self._equalize(state)
-                shutil.rmtree(self._backup)
-                self._reporter.say(f"Following the {self._source}.")
-                self._stream(state, logs)
-
-    def _equalize(self, state: BackupState) -> None:
-        """Make the standby equal to a backup."""
-        writer, phase = self.writer, self._reporter.phase
-        instant_ms = min(
-            each.floor_ms for n, each in state.groups.items() if n != TOPOLOGY_GROUP and each.keyspace.served
+    @contextmanager
+    def _protecting_lost_writes(self) -> Iterator[None]:
+        """Refuse another history of the source, because the standby may have the only copy of some writes."""
+        writer = self._writer
+        if not writer.position.has_diverged:
+            try:
+                yield
+            except DivergedError:
+                if not (ends := writer.position.ends):
+                    raise
+                writer.note(indexes={}, has_diverged=not any(each.timeline for each in ends.values()))
+        raise TransferError(
+            "The source has another history than the standby: its disks may have been rolled back or cloned. "
+            f"The standby keeps its data as of {show_time(writer.instant_ms)}, and may have the only copy of "
+            f"some writes. Promote it, or back it up and add --flush --confirm {writer.instant_ms}."
         )
-        if instant_ms < writer.clock_ms:
-            raise StreamError(
-                f"The source's clock is {writer.clock_ms - instant_ms:,} ms behind the standby's."
+
+    def _reader(self, sources: Sources, name: str, indexes: dict[int, int]) -> LogReader:
+        return LogReader(sources, name, indexes, math.inf, time.sleep, self._on_source_outage)
+
+    def _resume(self, sources: Sources, checkpoint: Checkpoint) -> NoReturn:
+        directory, semantics = self._directory, self._writer.capacity.semantics
+        with ExitStack() as stack:
+            state = ReopenedState(
+                checkpoint.groups, directory.path / checkpoint.folder, directory.keys, stack
             )
-        # Include keys that look expired at the backup's time, because the source may still extend their TTL.
-        state.unix_ms = 0
-        writer.position = Position(Phase.SNAPSHOT, state.manifest.cluster_id, state.manifest.checksum)
-        writer.commit()
-        self._write_definitions(state)
-        with tempfile.TemporaryFile(dir=self._keys) as spool:
-            with phase("Comparing", state.key_count, "keys") as meter:
-                spool.writelines(map(pickle.dumps, differing_keys(state, writer, meter)))
-            if (size := spool.tell()) > ATOMIC_BYTES_MAX or not writer.commit(_spooled(spool, size)):
-                with phase("Checking", state.key_count, "keys") as meter:
-                    Rehearsal(writer.capacity).run(state.records(), meter.update)
-                self._reporter.say(f"Loading {format_size(size)}. The standby serves no reads meanwhile.")
-                writer.load(_spooled(spool, size))
-        writer.announce(instant_ms)
-        self._reporter.say(f"The standby has the source's data as of {show_time(instant_ms)}.")
+            sources.holders = checkpoint.holders
+            logs = self._reader(sources, checkpoint.copy, state.indexes_by_group())
+            stack.enter_context(repeating(logs.renew_pins, RENEW_S))
+            stream = UnitStream(state, logs, standby_semantics=semantics, saved=checkpoint.merge)
+            feed = Feed(self._mirror, state, logs, stream)
+            feed.resume()
+            self._say(f"The standby has the source's data as of {show_time(self._writer.instant_ms)}.")
+            self._say(f"Following the {self._source} from the stored position.")
+            feed.run()
 
-    def _write_definitions(self, state: BackupState) -> None:
-        check_is_source(state.standby_owner())
-        definitions = Definitions(
-            state.libraries(),
-            frozenset(state.scripts()),
-            state.indexes(),
-            frozenset(state.topology.acl.users),
-        )
-        definitions.write(self.writer.client, self._definitions, self._reporter.say)
-        self._definitions = definitions
-
-    def _stream(self, state: BackupState, logs: LogReader) -> NoReturn:
-        writer, stream, stamped_at = (
-            self.writer,
-            UnitStream(state, logs, standby_semantics=self.writer.capacity.semantics),
-            -math.inf,
-        )
-        while True:
-            if stamps := (began_at := time.monotonic()) - stamped_at >= STAMP_S:
-                stamped_at = began_at
-            if stream.begin_round(logs.indexes(stamps=stamps)):
-                self._write_definitions(state)
-            for batch in windows(
-                ([(each.database or 0, each.words) for each in unit] for unit in stream.units()),
-                BATCH_SHARE,
-                size_of,
-            ):
-                writer.apply(batch)
-                self._announce(stream.logs.floor_ms)
-            self._announce(stream.logs.floor_ms)
-            if stream.due != writer.position.indexes and stream.logs.has_passed(stream.due):
-                writer.position = Position(Phase.FOLLOW, state.manifest.cluster_id, indexes=stream.due)
-                writer.commit()
-            time.sleep(max(0.0, began_at + ROUND_S - time.monotonic()))
-
-    def _announce(self, instant_ms: int) -> None:
-        if instant_ms - self.writer.instant_ms >= 1000 * STAMP_S / 2:
-            self.writer.announce(instant_ms)
-
-
-def _spooled(file: IO[bytes], size: int) -> Iterator[Write]:
-    file.seek(0)
-    while file.tell() < size:
-        yield pickle.load(file)  # noqa: S301 - this process has written the file, which has no name
+    def _copy(self, sources: Sources) -> NoReturn:
+        writer, backup = self._writer, self._directory.backup
+        self._reader(sources, "", {}).indexes(writer.position.ends, stamps=False)
+        if writer.position.copy:
+            release_pins(sources, writer.position.copy)
+        writer.note(copy="", indexes={})
+        self._directory.discard_checkpoint()
+        with pinned_backup(sources, backup, self._source.timeout_s, time.sleep, spreads=True) as name:
+            logs = self._reader(sources, name, read_manifest(backup).indexes)
+            with repeating(logs.renew_pins, RENEW_S), open_backup(backup, self._directory.keys) as state:
+                stream = UnitStream(state, logs, standby_semantics=writer.capacity.semantics)
+                shutil.rmtree(backup)
+                feed = Feed(self._mirror, state, logs, stream)
+                feed.begin()
+                self._say(f"Following the {self._source}.")
+                feed.run()

@@ -10,14 +10,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
 from typing import Final
 
 from redraft.base.databases import STANDBY_KEY
-from redraft.tools.backup.manifest import show_time
+from redraft.tools.backup.download import locked
+from redraft.tools.backup.followed_history import DivergedError, noticing_divergence
+from redraft.tools.backup.manifest import BackupError, show_time
 from redraft.tools.backup.replication_stream import ROUND_S
 from redraft.tools.client import Client, TransferError
+from redraft.tools.standby.position import StandbyKey, StandbyPosition
 from redraft.tools.standby.role import FENCED, RETIRED, Role, role_of, tell
-from redraft.tools.transfer.target import PositionKey
+from redraft.tools.standby.staged_writes import is_intact
+from redraft.tools.standby.writer import Writer
 
 NEAR_S: Final = 5.0
 """A planned switch stops the source's writes only if the standby lags by less than this many seconds."""
@@ -55,11 +61,15 @@ def promote_alone(standby: Client, *, force: bool) -> str:
     role = role_of(standby)
     if not role.source:
         raise TransferError(f"The {standby.endpoint} is not part of a standby cluster.")
+    if role.loading and not force:
+        _finish_load(standby, role)
+        role = role_of(standby)
     is_partial = role.follows and (role.loading or not role.instant_ms)
     if is_partial and not force:
         raise TransferError(
             "The cluster does not have a complete copy of its source. Let `redraft standby follow` finish "
-            "loading, or add --force to promote it with the keys that it has."
+            "loading, run this command as the follower's user on its machine, or add --force to promote the "
+            "cluster with the keys that it has."
         )
     if role.loading:
         tell(standby, "AT", role.owner, role.instant_ms)
@@ -70,6 +80,26 @@ def promote_alone(standby: Client, *, force: bool) -> str:
         else f"Writes after {show_time(role_of(standby).instant_ms)}"
     )
     return f"The standby is now the primary. {lost} may be lost. Keep clients away from the old primary."
+
+
+def _finish_load(standby: Client, role: Role) -> None:
+    """Finish a load whose file is on this machine, or wait a while for the follower that is finishing it."""
+    deadline = time.monotonic() + standby.endpoint.timeout_s
+    with Client(standby.endpoint) as client, ExitStack() as stack:
+        tell(client, "ATTACH", role.owner)
+        if (load := StandbyKey(client).read().load) is None or not is_intact(load, path := Path(load.path)):
+            return
+        while (role := role_of(standby)).loading and time.monotonic() < deadline:
+            try:
+                stack.enter_context(locked(path.parent))
+            except BackupError:
+                time.sleep(ROUND_S)
+                continue
+            writer = Writer(client)
+            writer.take_over(role, role.source)
+            if writer.position.load and writer.position.load.sha256 == load.sha256:
+                writer.finish_load(path)
+            return
 
 
 def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
@@ -87,16 +117,33 @@ def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
 def _catches_up(source: Client, standby: Client, timeout_s: float) -> bool:
     """Wait until the standby has applied everything that the source has logged.  Return False on timeout."""
     deadline, cut = time.monotonic() + timeout_s, dict[int, int]()
+    before = cut
     while time.monotonic() < deadline:
-        position = PositionKey(standby, STANDBY_KEY).position()
-        applied = position.indexes if position else {}
+        position = StandbyKey(standby).read()
+        applied = position.indexes
         # If a split or merge has changed the groups, newer indexes serve just as well.
         if not cut or cut.keys() != applied.keys():
-            cut = dict(source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP")])[0][0])
-        elif all(applied[group] >= index for group, index in cut.items()):
+            cut, before = _checked_indexes(source, position), applied
+        elif applied != before and all(applied[group] >= index for group, index in cut.items()):
+            _checked_indexes(source, position)
             return True
         time.sleep(ROUND_S)
     return False
+
+
+def _checked_indexes(source: Client, position: StandbyPosition) -> dict[int, int]:
+    """Log an entry in each data group and return all indexes.  Raises DivergedError for another history.
+
+    The standby's position was read before, so it cannot be beyond those entries.
+    """
+    numbers = [number for group, end in position.ends.items() for number in (group, end.index, end.timeline)]
+    words = ["FROM", *numbers] if any(end.timeline for end in position.ends.values()) else []
+    with noticing_divergence():
+        [(rows, _)] = source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP", *words)])
+    indexes = {group: index for group, index, *_ in rows}
+    if position.has_diverged or any(position.indexes.get(group, 0) > indexes[group] for group in indexes):
+        raise DivergedError
+    return indexes
 
 
 def _promote(standby: Client) -> None:

@@ -1,6 +1,7 @@
 """The client side of REDRAFT STANDBY, and the checks before a cluster is made a standby.
 
     STATE                           Return a `Role` as JSON.
+    LIMITS                          Return the settings that are raised on a standby, as JSON.  New in 0.5.
     BEGIN owner source [previous]   Make the cluster a standby with this owner, replacing `previous`.  Other
                                     clients' writes and blocked pops get -READONLY.
     ATTACH owner                    Let this connection read and write, until a takeover or a promotion.
@@ -29,9 +30,19 @@ RETIRED: Final = "retired"
 
 
 class DismissedError(RedraftError):
-    """The standby was promoted or has a new follower, so a service manager must not restart this process."""
+    """The standby was promoted, so a service manager must not restart this process."""
 
     exit_code = 0
+
+
+class DisplacedError(RedraftError):
+    """The standby has a new follower.  The exit code lets a service manager avoid a contest between both."""
+
+    exit_code = 3
+
+
+class ChangedClusterError(RedraftError):
+    """A cluster is not as the follower left it, so the follower must find out whether it may go on."""
 
 
 class Role(msgspec.Struct, frozen=True):
@@ -60,6 +71,13 @@ def role_of(client: Client) -> Role:
     """Ask a cluster whether it is a primary or a standby."""
     [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "STATE")])
     return msgspec.json.decode(client.checked(reply, "REDRAFT STANDBY, which needs redraft 0.4"), type=Role)
+
+
+def limits_of(client: Client) -> dict[str, str]:
+    """Return the values that replace some of a cluster's settings while it is a standby."""
+    [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "LIMITS")])
+    limits = {} if isinstance(reply, Exception) else msgspec.json.decode(reply)
+    return {name: str(value) for name, value in limits.items()}
 
 
 def check_is_source(owner: str) -> None:

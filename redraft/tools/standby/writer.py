@@ -2,147 +2,91 @@
 
 from __future__ import annotations
 
+import dataclasses
 import secrets
-import time
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
-from itertools import chain
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+from itertools import islice
+from pathlib import Path
+from typing import Any, NoReturn
 
 import msgspec
+from msgspec.structs import replace
 
 from redraft.base.databases import STANDBY_KEY
-from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.table.all_commands import find_row
 from redraft.tools.backup.merged_logs import WORD_BYTES, StreamError
-from redraft.tools.client import (
-    RETRY_LAST_SECONDS,
-    Client,
-    Command,
-    Endpoint,
-    RefusedError,
-    T,
-    UnavailableError,
-)
-from redraft.tools.standby.role import DismissedError, Role, tell
+from redraft.tools.client import Client, Command, Endpoint, RefusedError
+from redraft.tools.standby.position import NOWHERE, Load, StandbyKey, StandbyPosition
+from redraft.tools.standby.role import Role, limits_of, role_of, tell
+from redraft.tools.standby.staged_writes import Write, delaying_sigterm, seal, staged
+from redraft.tools.standby.suspects import Suspects
 from redraft.tools.status import Report
 from redraft.tools.transfer.follower import OVER_A_LIMIT
 from redraft.tools.transfer.loader import windows
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity
 from redraft.tools.transfer.replicated_commands import has_failed
-from redraft.tools.transfer.target import Phase, Position, PositionKey
-
-BATCH_SHARE: Final = 4
-"""The loader's batch size is divided by this for a standby's transactions, because they block readers."""
-_FULL: Final = (OVER_MEMORY.decode(), "MISCONF ")
-
-Write = tuple[int, Command]
-"""A database number and a command to run in that database."""
-Unit = Sequence[Write]
-"""A sequence of writes that readers must see either completely or not at all."""
-
-
-def size_of(unit: Unit) -> int:
-    """Estimate the memory used by a sequence of writes, in bytes."""
-    return sum(
-        WORD_BYTES + (0 if isinstance(word, int) else len(word)) for _, words in unit for word in words
-    )
-
-
-class PatientClient(Client):
-    """A client that retries forever, rotating through the alternative endpoints in `spares`."""
-
-    def __init__(self, endpoint: Endpoint, on_outage: Callable[[UnavailableError], None]) -> None:
-        super().__init__(endpoint)
-        self.spares: list[Endpoint] = []
-        self._on_outage = on_outage
-
-    def retry(self, attempt: Callable[[], T]) -> T:
-        """Repeat `attempt` while the cluster is unavailable or full."""
-        while True:
-            try:
-                return attempt()
-            except UnavailableError as error:
-                self.close()
-                self._on_outage(error)
-            self.endpoint, *self.spares = *self.spares, self.endpoint
-            time.sleep(RETRY_LAST_SECONDS / (2 + len(self.spares)))
-
-    def checked(self, reply: Any, subject: str = "") -> Any:
-        """Check a reply, treating a lack of memory or disk space as a temporary outage."""
-        if isinstance(reply, Exception) and any(text in str(reply) for text in _FULL):
-            raise UnavailableError(f"The {self.endpoint} is full: {reply}")
-        if isinstance(reply, Exception) and str(reply).startswith("NOTOWNER"):
-            raise DismissedError("The cluster was promoted, or another follower has taken over.")
-        return super().checked(reply, subject)
-
-    def error_for(self, error: Exception, is_connecting: bool) -> Exception:
-        """Treat every failure of a connection as an outage, because another node may work."""
-        return UnavailableError(str(super().error_for(error, is_connecting)))
 
 
 class Writer:
     """The only writer of a standby, from `take_over` until a promotion or another follower's takeover."""
 
-    def __init__(self, endpoint: Endpoint, on_outage: Callable[[UnavailableError], None]) -> None:
-        self._owner = secrets.token_hex(8)
-        self.client = PatientClient(endpoint, on_outage)
-        self.key = PositionKey(self.client, STANDBY_KEY)
-        self.position = Position(Phase.SNAPSHOT, "")
-        """The replication position that is stored with each transaction."""
-        self.capacity = Capacity.of(self.client, {})
+    def __init__(self, client: Client) -> None:
+        self.owner = secrets.token_hex(8)
+        self.client = client
+        self.key = StandbyKey(client)
+        self.position = NOWHERE
+        """The position that the standby has stored."""
+        self.suspects = Suspects()
+        self.capacity = Capacity.of(client, limits_of(client))
         self.instant_ms = self.clock_ms = 0
-        """The last announced time, and the standby's latest group clock at the takeover.  Both start at 0."""
+        """The standby's instant, and its latest group clock at the takeover.  Both are 0 before that."""
+        self.is_loading = False
 
-    def take_over(self, before: Role, source_id: str) -> None:
-        """Become the standby's only writer, provided that its owner is still the one in `before`."""
+    def take_over(self, before: Role, source_id: str) -> list[Endpoint]:
+        """Become the only writer if the owner is still the one in `before`.  Return the nodes' endpoints."""
         status = msgspec.json.decode(self.client.call_in(0, [("REDRAFT", "STATUS")])[0], type=Report)
-        self.clock_ms = tell(self.client, "BEGIN", self._owner, source_id, before.owner)
-        own = self.client.endpoint = replace(
-            self.client.endpoint, greeting=("REDRAFT", "STANDBY", "ATTACH", self._owner)
+        self.clock_ms = tell(self.client, "BEGIN", self.owner, source_id, before.owner)
+        own = self.client.endpoint = dataclasses.replace(
+            self.client.endpoint, greeting=("REDRAFT", "STANDBY", "ATTACH", self.owner)
         )
-        self.client.spares = [
-            replace(own, address=node.own_address(tls=own.tls is not None), login=own.login_elsewhere)
-            for node in status.nodes
-            if own.login_elsewhere is not None
-        ]
         self.check_owner()
         self.key.own()
+        role, position = role_of(self.client), self.key.read()
+        self.instant_ms, self.is_loading = role.instant_ms, role.loading
+        # An interrupted promotion leaves a position behind, which says nothing about the writes since then.
+        is_current = position.source == source_id and (role.instant_ms or role.loading)
+        self.position = position if is_current else replace(NOWHERE, source=source_id)
+        self.suspects.names = None
+        return [
+            dataclasses.replace(own, address=node.own_address(tls=own.tls is not None), login=login)
+            for node in status.nodes
+            if (login := own.login_elsewhere) is not None
+        ]
 
     def check_owner(self) -> None:
-        """Authorize the connection to write, or raise DismissedError if we no longer own the standby."""
+        """Authorize the connection to write, or raise if we no longer own the standby."""
         if self.clock_ms:
-            tell(self.client, "ATTACH", self._owner)
+            tell(self.client, "ATTACH", self.owner)
 
     def announce(self, instant_ms: int) -> None:
         """Declare that the standby is consistent and has all of the source's writes before `instant_ms`."""
-        tell(self.client, "AT", self._owner, instant_ms)
-        self.instant_ms = instant_ms
 
-    def load(self, writes: Iterable[Write]) -> None:
-        """Execute any number of writes.  Readers get -LOADING until the next `announce`."""
-        tell(self.client, "LOADING", self._owner)
-        for batch in windows(([each] for each in writes), size_of=size_of):
-            self.apply(batch, is_loading=True)
+        def attempt() -> None:
+            self.client.select(0)
+            self.key.check_fields(self.client.call("HGET", STANDBY_KEY, "commit"))
+            self.client.call("REDRAFT", "STANDBY", "AT", self.owner, instant_ms)
 
-    def apply(self, units: Sequence[Unit], *, is_loading: bool = False) -> None:
-        """Execute each atomic sequence of writes exactly once, never exposing a partial one to readers."""
-        if self.commit(chain.from_iterable(units)):
-            return
-        if middle := len(units) // 2:
-            self.apply(units[:middle], is_loading=is_loading)
-            self.apply(units[middle:], is_loading=is_loading)
-        elif not is_loading:
-            self.load(units[0])
-            self.announce(self.instant_ms)
-        # The command is too large for a transaction.  If its reply is lost, the standby is resynchronized.
-        else:
-            [[(database, words)]] = units
-            self.client.select(database)
-            self._check_replies([words], self.client.pipeline([words]))
+        self.client.retry(attempt)
+        self.instant_ms, self.is_loading = instant_ms, False
 
-    def commit(self, writes: Iterable[Write] = ()) -> bool:
-        """Execute writes in one transaction, or return False if they exceed one of its limits."""
+    def note(self, **changes: Any) -> None:
+        """Store a change of the position that needs no writes."""
+        self.commit(replace(self.position, **changes))
+
+    def commit(self, position: StandbyPosition, writes: Iterable[Write] = ()) -> bool:
+        """Execute writes and store a position in one transaction.  Return False if that exceeds a limit."""
         commands, selected = list[Command](), 0
         for database, words in writes:
             if database != selected:
@@ -150,21 +94,88 @@ class Writer:
                 commands.append((b"SELECT", selected := database))
             commands.append(words)
         try:
-            self._check_replies(commands, self.key.commit(self.position, commands))
+            replies = self.key.commit(position, commands)
         except RefusedError as error:
-            if not any(text in error.reply for text in OVER_A_LIMIT):
+            if not (commands and any(text in error.reply for text in OVER_A_LIMIT)):
                 raise
             return False
-        return True
-
-    def _check_replies(self, commands: list[Command], replies: list[Any]) -> None:
-        """If any command failed, block reads on the standby and raise StreamError to force a resync.
-
-        The rest of the transaction was executed, so the standby no longer matches its source.
-        """
+        self.position = position
         for words, reply in zip(commands, replies, strict=False):
             if has_failed(reply):
-                tell(self.client, "LOADING", self._owner)
-                raise StreamError(
-                    f"{words[0]!r} has failed on the standby with {quoted(str(reply).encode())}."
-                )
+                self._give_up(_failure(words, reply))
+        if replies:
+            self.suspects.spread(commands)
+        else:
+            self.suspects.add(words for words in commands if words[0] != b"SELECT")
+        return True
+
+    def send_alone(self, position: StandbyPosition, write: Write) -> None:
+        """Execute a command that no transaction can hold.  Whatever happens, the standby stays consistent."""
+        self.note(copy="")
+        if has_failed(reply := self._send(write)):
+            raise StreamError(_failure(write[1], reply))
+        self.commit(position)
+
+    def _send(self, write: Write) -> Any:
+        database, words = write
+        self.suspects.spread([words])
+        self.client.select(database)
+        return self.client.pipeline([words])[0]
+
+    def _give_up(self, reason: str) -> NoReturn:
+        """Block reads and force a new comparison, because the standby has only a part of some unit."""
+        self.block_reads()
+        self.note(copy="", load=None, indexes={})
+        raise StreamError(reason)
+
+    def block_reads(self) -> None:
+        """Answer readers with -LOADING, and refuse promotions, until the next `announce`."""
+        if not self.is_loading:
+            tell(self.client, "LOADING", self.owner)
+            self.is_loading = True
+
+    # ---- loads ----
+
+    def load(self, position: StandbyPosition, path: Path, instant_ms: int) -> None:
+        """Execute any number of staged writes, which lead to `position`, while readers get -LOADING."""
+        self.commit(replace(position, load=seal(path, instant_ms), offset=0, checked=None))
+        self.finish_load(path)
+
+    def finish_load(self, path: Path) -> None:
+        """Execute the rest of the stored position's load, whose writes are in `path`."""
+        load = self.position.load
+        assert load is not None
+        with delaying_sigterm() if self.instant_ms else nullcontext():
+            self.block_reads()
+            for batch in windows(islice(staged(path), self.position.offset, None), size_of=_size_of):
+                self._load_batch(load, batch)
+            self.announce(load.instant_ms)
+            self.note(load=None, offset=0, checked=None if self.suspects else self.position.taken)
+
+    def _load_batch(self, load: Load, writes: Sequence[Write]) -> None:
+        offset, words = self.position.offset, writes[0][1]
+        if load.sent_alone == offset and not _is_idempotent(words):
+            self._give_up(f"It is unknown whether the standby has executed a large {words[0]!r}.")
+        if self.commit(replace(self.position, offset=offset + len(writes)), writes):
+            return
+        if middle := len(writes) // 2:
+            self._load_batch(load, writes[:middle])
+            self._load_batch(load, writes[middle:])
+            return
+        self.note(load=replace(load, sent_alone=offset))
+        if has_failed(reply := self._send(writes[0])):
+            self._give_up(_failure(words, reply))
+        self.note(offset=offset + 1)
+
+
+def _size_of(write: Write) -> int:
+    return sum(WORD_BYTES + (0 if isinstance(word, int) else len(word)) for word in write[1])
+
+
+def _is_idempotent(words: Command) -> bool:
+    row = find_row([word for word in words[:2] if isinstance(word, bytes)])
+    return row is not None and row.idempotent
+
+
+def _failure(words: Command, reply: object) -> str:
+    return f"{words[0]!r} has failed on the standby with {quoted(str(reply).encode())}."

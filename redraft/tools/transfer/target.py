@@ -38,6 +38,8 @@ from redraft.transactions.scripting.programs import dump_libraries
 POSITION_KEY: Final = b"redraft:import"
 CLIENT_NAME: Final = "redraft-import"
 PREDECESSOR_SECONDS_MAX: Final = 15.0
+CONFLICTS_MAX: Final = 2
+"""The number of attempts at a transaction after which changes to the position key count as an outage."""
 PROGRESS_STEP: Final = 1000
 START_AGAIN: Final = "Use --flush to delete all keys and functions in the cluster and start over."
 
@@ -92,10 +94,15 @@ class TakenOverError(TransferError):
 class PositionKey:
     """The key that makes the transactions of an import or of a standby take effect exactly once."""
 
+    extra_fields: tuple[str, ...] = ()
+    """Further fields of the key that `check_fields` receives."""
+
     def __init__(self, client: Client, name: bytes) -> None:
         self.client, self._name = client, name
         self._owner = secrets.token_hex(8).encode()
         self._commits = 0
+        self.last_commit: bytes | None = None
+        """The token of the latest transaction that is known to have committed."""
 
     def own(self) -> None:
         """Take ownership of the position key, so that a previous owner's transactions can't commit."""
@@ -128,6 +135,9 @@ class PositionKey:
         if owner != self._owner:
             raise TakenOverError("Another `redraft import` has taken over.")
 
+    def check_fields(self, commit: bytes | None, *extra: bytes | None) -> None:
+        """Inspect the stored token and `extra_fields` before a transaction.  An import has no need to."""
+
     def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
         """Execute commands exactly once, in one transaction with the new position.
 
@@ -148,21 +158,26 @@ class PositionKey:
             ("EXEC",),
         ]
 
+        read = ("HMGET", self._name, "owner", "commit", *self.extra_fields)
+
         def attempt() -> list[Any]:
             client.select(0)
-            opening = [("WATCH", self._name), ("HMGET", self._name, "owner", "commit"), ("MULTI",)]
-            owner, last = client.call_all(opening)[1]
-            self._check_owner(owner)
-            if last == token:
-                client.call("DISCARD")
-                return []
-            replies: list[Any] | None = client.call_all(queue)[-1]
-            if replies is None:
-                raise UnavailableError(f"The key {self._name.decode()} keeps changing.")
-            client.checked(replies[-1])
-            return replies[1:-3]
+            for _ in range(CONFLICTS_MAX):
+                owner, last, *extra = client.call_all([("WATCH", self._name), read, ("MULTI",)])[1]
+                self._check_owner(owner)
+                if last == token:
+                    client.call("DISCARD")
+                    return []
+                self.check_fields(last, *extra)
+                replies: list[Any] | None = client.call_all(queue)[-1]
+                if replies is not None:
+                    client.checked(replies[-1])
+                    return replies[1:-3]
+            raise UnavailableError(f"The key {self._name.decode()} keeps changing.")
 
-        return client.retry(attempt)
+        replies = client.retry(attempt)
+        self.last_commit = token
+        return replies
 
 
 class Target(PositionKey):

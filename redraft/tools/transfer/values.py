@@ -135,12 +135,13 @@ def have_same_value(one: KeyRecord, other: KeyRecord) -> bool:
     if one.contents == other.contents:
         return True
     try:
-        return all(a == b for a, b in zip_longest(_canonical(one), _canonical(other)))
+        return all(a == b for a, b in zip_longest(canonical(one), canonical(other)))
     except FormatError as failure:
         raise _unreadable(one, failure) from None
 
 
-def _canonical(record: KeyRecord) -> Iterator[object]:
+def canonical(record: KeyRecord) -> Iterator[object]:
+    """Yield the parts of a value in a form that is independent of its encoding.  Raises FormatError."""
     type_, reader = _open(record)
     yield _data_type(type_).name
     if type_ == STRING:

@@ -16,7 +16,7 @@ from redraft.base.limits import TICK_MS
 from redraft.tools import client as client_module
 from redraft.tools.backup import download, replication_stream, sources
 from redraft.tools.client import Client, Endpoint
-from redraft.tools.standby import following, promotion, writer
+from redraft.tools.standby import comparison, feed, following, patient_client, promotion
 from redraft.tools.standby.role import role_of
 from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.scan_import import differ, read_keys
@@ -33,7 +33,8 @@ class Sites(ExitStack):
         self.follower = None
         self.is_lost = lambda _site, _node, _data: False
         monkeypatch.setattr(Client, "open_socket", lambda client: _Socket(self, client.endpoint))
-        for module in (client_module, download, sources, replication_stream, following, promotion, writer):
+        standby_modules = comparison, feed, following, patient_client, promotion
+        for module in (client_module, download, sources, replication_stream, *standby_modules):
             monkeypatch.setattr(module, "time", self)
         self._readings = 0
 

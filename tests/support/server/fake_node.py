@@ -274,6 +274,14 @@ class FakeNode:
         return 0
 
     @property
+    def bulk_bytes_max(self) -> int:
+        return self.config.proto_max_bulk_len
+
+    @property
+    def request_bytes_max(self) -> int:
+        return self.config.client_query_buffer_limit
+
+    @property
     def controller(self) -> FakeNode:
         return self
 

@@ -9,10 +9,11 @@ from unittest import mock
 import pytest
 
 from redraft.commands.errors import TRANSACTION_TOO_LARGE
+from redraft.node.runtime import health
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.merged_logs import MergedLogs
 from redraft.tools.client import RefusedError, TransferError
-from redraft.tools.standby import following, promotion
+from redraft.tools.standby import feed, mirror, promotion
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
 from redraft.tools.standby.role import DismissedError
 from redraft.tools.transfer.reporter import SILENT
@@ -93,7 +94,7 @@ def test_definitions_follow_but_not_the_followers_user(sites, pair):
 
 def test_a_key_that_was_extended_outlives_a_broken_link(sites, pair, monkeypatch):
     """The instant advances during the catch-up, but never beyond a write that is still to come."""
-    monkeypatch.setattr(following, "BATCH_SHARE", 10**9)
+    monkeypatch.setattr(feed, "BATCH_SHARE", 10**9)
     source, _ = pair
     sites.follow(*pair)
     source.do("HSET a f v|PEXPIRE a 1000|SET short 1 PX 1000")
@@ -145,8 +146,9 @@ def test_a_failed_command_leads_to_a_comparison(sites, pair):
     assert sites.count("WRONGTYPE") == 1
 
 
-def test_the_follower_waits_for_a_full_standby(sites, pair):
+def test_the_follower_waits_for_a_full_standby(sites, pair, monkeypatch):
     """Memory is full when it starts, and the disk when it announces an instant."""
+    monkeypatch.setattr(health, "STANDBY_ROOM_PERCENT", 0)
     standby, disk = pair[1], pair[1].cluster.disks[1]
     standby.do("SET a 1|CONFIG SET maxmemory 1")
     standby.run(500)
@@ -192,16 +194,18 @@ def test_a_unit_that_no_transaction_holds_is_hidden(sites, pair, monkeypatch):
 
 @pytest.mark.parametrize("force", [False, True])
 def test_a_load_is_finished_without_the_source(sites, pair, monkeypatch, force):
-    """Until then, a promotion must be forced."""
-    monkeypatch.setattr(following, "ATOMIC_BYTES_MAX", 0)
+    """Until then, a promotion on another machine must be forced."""
+    monkeypatch.setattr(mirror, "ATOMIC_BYTES_MAX", 0)
     source, standby = pair
     source.do("MSET a 1 b 2")
     sites.start(*pair)
     sites.until(lambda: standby.role.loading)
     sites.start(*pair)
     sites.is_lost = lambda site, *_: site is source
+    moved = (sites.path / "work/load").rename(sites.path / "elsewhere")
     with pytest.raises(TransferError, match="--force"):
         promote_alone(standby.tool, force=False)
+    moved.rename(sites.path / "work/load")
     if force:
         assert "Any of" in promote_alone(standby.tool, force=True)
     else:
