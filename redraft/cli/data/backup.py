@@ -1,7 +1,8 @@
-"""The commands that take, rotate, verify and restore backups: `redraft backup` and `redraft restore`."""
+"""The commands that take, rotate, list, verify and restore backups."""
 
 from __future__ import annotations
 
+import copy
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from typing import Final
 import click
 
 from redraft.base.address import Address
+from redraft.base.errors import RedraftError
 from redraft.base.plurals import counted
 from redraft.base.units import format_size
 from redraft.cli.client.local_path import LocalPath
@@ -25,7 +27,9 @@ from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
+from redraft.tools.backup.archive_check import check_archives, check_key
 from redraft.tools.backup.chain import Chain, Link
+from redraft.tools.backup.destinations import Catalog, is_backup
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
 from redraft.tools.backup.manifest import BackupError, files_of, show_time
 from redraft.tools.backup.point_in_time import Replay, read_archive
@@ -77,7 +81,7 @@ class _WithDefault(click.Group):
 
 @click.group(cls=_WithDefault)
 def backup() -> None:
-    """Back up a running cluster, or verify a backup.
+    """Back up a running cluster, or list or verify backups.
 
     DIR and EARLIER are directories, or URLs such as s3://BUCKET/PATH.
 
@@ -85,6 +89,7 @@ def backup() -> None:
     redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
     redraft backup DIR --since EARLIER   store only what has changed
     redraft backup rotate DIR --keep 7   for cron: add one, delete the oldest
+    redraft backup list DIR
     redraft backup verify DIR
     """
 
@@ -176,13 +181,16 @@ def rotate(
     """Add a backup to a directory of backups, verify it, and then delete the oldest ones.
 
     Each backup is named after its time. Renamed backups and those of other clusters are never deleted.
-    With --archive, also delete the archive's files that no backup in the directory needs.
+    With --archive, also check the archive, and delete its files that no backup in the directory needs.
     """
     keys = Keys(recipients, identities)
     if full_every_ms and recipients and not identities:
         raise click.UsageError(
             "An incremental backup has to decrypt its parent: add --identity, or leave out --full-every."
         )
+    check = partial(
+        check_archives, archives, keys=copy.copy(keys), say=click.echo
+    )  # It gets no temporary key.
     keys.prepare_to_verify()
     endpoint = node_endpoint(address, timeout_s)
 
@@ -215,6 +223,7 @@ def rotate(
             archives,
             keys,
             _REPORTER,
+            check if archives else None,
         ).run()
 
 
@@ -251,6 +260,88 @@ def _say_needed(links: Sequence[Link]) -> None:
     click.echo(f"It is incremental and needs {', '.join(str(link.directory) for link in links)}.")
 
 
+def _choose(catalog: Catalog, to_ms: int | None) -> Location:
+    chosen = catalog.choose(to_ms, int(time.time() * 1000))
+    for why in catalog.unreadable.values():
+        click.echo(f"Warning: an older backup can't be read. {why}", err=True)
+    for path in catalog.unfinished:
+        click.echo(f"Ignoring {path}, which is unfinished.")
+    limit = "" if to_ms is None else f" up to {show_time(to_ms)}"
+    click.echo(
+        f"Using the newest backup{limit}: {chosen}, as of {show_time(catalog.complete[chosen].unix_ms)}."
+    )
+    return chosen
+
+
+@backup.command("list")
+@click.argument("directory", type=_DIRECTORY)
+@_parents_option
+@_archive_option
+@identity_option
+@work_dir_option
+def list_command(
+    directory: Location,
+    parents: Sequence[Location],
+    archives: Sequence[Location],
+    identities: Sequence[Path],
+    work_dir: Path | None,
+) -> None:
+    """List the backups in a directory, newest first. This needs neither a cluster nor a key.
+
+    With --archive, also replay the archive from each backup, to show the times that can be restored. Exits
+    with 1 if there is no complete backup, or if something can't be read or replayed.
+    """
+    keys = Keys(identities=identities)
+    with file_errors(directory):
+        catalog = Catalog(directory)
+    for line in _lines_of(catalog):
+        click.echo(line)
+    if archives:
+        _show_periods(catalog, parents, archives, keys, work_dir)
+    catalog.check_readable()
+    if not catalog.complete:
+        raise BackupError(f"{directory} contains no complete backup.")
+
+
+def _lines_of(catalog: Catalog) -> Iterator[str]:
+    checksums = {each.checksum for each in catalog.complete.values()}
+    for path in catalog.newest_first():
+        manifest = catalog.complete[path]
+        kind = "incremental" if manifest.parent else "full"
+        facts = f"cluster {manifest.cluster_id}, {show_encryption(manifest.recipients or ())}"
+        if manifest.parent and manifest.parent.checksum not in checksums:
+            facts += f", needs {manifest.parent.path}, which is not listed"
+        yield f"{show_time(manifest.unix_ms):24}  {kind:11}  {path}  {facts}"
+    for kind, paths in (("unfinished", catalog.unfinished), ("unreadable", list(catalog.unreadable))):
+        yield from (f"{'-':24}  {kind:11}  {path}" for path in paths)
+
+
+def _show_periods(
+    catalog: Catalog,
+    parents: Sequence[Location],
+    archives: Sequence[Location],
+    keys: Keys,
+    work_dir: Path | None,
+) -> None:
+    """Replay from each backup to the next one of its cluster, as a restore would."""
+    next_ms, failures = dict[str, int](), 0
+    for path in catalog.newest_first():
+        manifest = catalog.complete[path]
+        try:
+            with file_errors(path), open_backup(_chain(path, parents, keys), work_dir) as state:
+                _replay(state, archives, next_ms.get(manifest.cluster_id), keys, may_end_early=True)
+                click.echo(
+                    f"{path.name} restores any time from {show_time(manifest.unix_ms)} "
+                    f"to {show_time(state.unix_ms)}."
+                )
+        except RedraftError as error:
+            click.echo(f"{path.name}: {error}")
+            failures += 1
+        next_ms[manifest.cluster_id] = manifest.unix_ms
+    if failures:
+        raise BackupError(f"The archive can't be fully replayed from {counted(failures, 'backup')}.")
+
+
 @backup.command()
 @click.argument("directory", type=_DIRECTORY)
 @_parents_option
@@ -266,10 +357,14 @@ def verify(
 ) -> None:
     """Check a backup and rehearse the restore of every key in it, without a cluster.
 
-    With --archive, also report the latest time that can be restored. Exits with 1 if a file is damaged, a
-    key can't be restored, or the archive has a hole.
+    In a directory of backups, check the newest. With --archive, also report the latest time that can be
+    restored. Exits with 1 if a file is damaged, a key can't be restored, or the archive has a hole.
     """
     keys = Keys(identities=identities)
+    with file_errors(directory):
+        if not is_backup(directory):
+            (catalog := Catalog(directory)).check_readable()
+            directory = _choose(catalog, None)
     with file_errors(directory), open_backup(chain := _chain(directory, parents, keys), work_dir) as state:
         _verify(state)
         if chain.links[1:]:
@@ -278,6 +373,9 @@ def verify(
             archive = _replay(state, archives, None, keys)
             check_restorable(state, _REPORTER)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
+            if state.unix_ms == chain.manifest.unix_ms:
+                click.echo("Warning: the archive doesn't reach beyond the backup yet.", err=True)
+                check_key(archives, chain.manifest.cluster_id, keys, click.echo)
             if archive.damage:
                 raise BackupError("The archive has damaged files: take a new backup.")
 
@@ -302,7 +400,7 @@ def parse_time(text: str) -> int | None:
     "--to",
     metavar="TIME",
     help="Restore to this time after the backup: ISO 8601 (local time if it has no zone), Unix seconds, or "
-    "`latest`. Needs --archive.",
+    "`latest`. Without --archive, it only chooses among the backups in a directory.",
 )
 @_parents_option
 @_archive_option
@@ -323,12 +421,14 @@ def restore_command(
     work_dir: Path | None,
     timeout_s: float,
 ) -> None:
-    """Restore a backup into a new cluster.
+    """Restore a backup, or the newest one in a directory of backups, into a new cluster.
 
     The cluster can have any number of nodes and groups, and any engine. Nothing is written to it until the
     backup and the archive have been checked.
     """
-    if (to is None) != (not archives):
+    with file_errors(directory):
+        is_single = is_backup(directory)
+    if (archives and to is None) or (is_single and to is not None and not archives):
         raise click.UsageError(
             f"--to and --archive must be used together; `--to {LATEST}` uses the whole archive."
         )
@@ -338,6 +438,9 @@ def restore_command(
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)
+    if not is_single:
+        with file_errors(directory):
+            directory = _choose(Catalog(directory), to_ms)
     with file_errors(directory), open_backup(_chain(directory, parents, keys), work_dir) as state:
         if archives:
             _replay(state, archives, to_ms, keys)
@@ -347,12 +450,21 @@ def restore_command(
             click.echo("The backup's users were restored too; ACL LIST shows all users.")
 
 
-def _replay(state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys) -> Archive:
+def _replay(
+    state: BackupState,
+    directories: Sequence[Location],
+    to_ms: int | None,
+    keys: Keys,
+    *,
+    may_end_early: bool = False,
+) -> Archive:
     archive = read_archive(state, directories, to_ms, keys)
     if keys.identities and archive.has_plain_entries:
         click.echo("Warning: the archive has entries that are not encrypted.", err=True)
     for sentence in archive.damage.values():
         click.echo(sentence, err=True)
+    if may_end_early and to_ms and any(archive.logs[group].complete_ms < to_ms for group in state.groups):
+        to_ms = None
     replay, from_ms = Replay(state, archive), state.unix_ms
     with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
         replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))

@@ -202,10 +202,13 @@ def _find_parent(directory: Location, parent: Parent, places: Sequence[Location]
         with suppress(OSError):
             candidates += sorted(place.iterdir(), key=str)
     why = f"{expected} does not exist."
+    failure: OSError | None = None
     for candidate in candidates:
         try:
             manifest = read_manifest(candidate)
         except (RedraftError, OSError) as error:
+            if isinstance(error, OSError) and candidate is expected:
+                failure = error
             if isinstance(error, OSError) and candidate in (expected, *places):
                 why = f"{candidate}: {error.strerror}."
             elif candidate is expected and expected.is_dir():
@@ -218,7 +221,7 @@ def _find_parent(directory: Location, parent: Parent, places: Sequence[Location]
     raise BackupError(
         f"The backup in {directory} has only the changes since the backup of {show_time(parent.unix_ms)}, "
         f"which was not found: {why} Put that backup next to this one, or pass its directory with --parents."
-    )
+    ) from failure
 
 
 def _items_of_format_1(path: Location, keys: Keys) -> Iterator[Item]:

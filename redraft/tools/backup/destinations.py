@@ -1,4 +1,7 @@
-"""Adds and deletes scheduled backups atomically, in a directory or in a bucket.
+"""Owns a directory or a bucket of backups: lists them, chooses one, and adds and deletes them atomically.
+
+Each backup is complete, unfinished or unreadable.  Only a listing can show that something is no backup, so a
+failed read never makes a backup seem absent.
 
 In a directory, a lock keeps other runs out.  A backup has the name `SCRATCH` while it is written or deleted.
 
@@ -26,9 +29,19 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from redraft.base.errors import RedraftError
 from redraft.base.files import fsync_path
 from redraft.storage.archive.locations import Location, ObjectPath, delete_files
-from redraft.tools.backup.manifest import KEEP, VERIFIED, BackupError, Manifest
+from redraft.tools.backup.manifest import (
+    KEEP,
+    MANIFEST,
+    UNFINISHED,
+    VERIFIED,
+    BackupError,
+    Manifest,
+    read_manifest,
+    show_time,
+)
 
 SCRATCH: Final = ".redraft-incomplete"
 ABANDONED_MS: Final = 24 * 3600 * 1000
@@ -37,6 +50,9 @@ CLOCK_SKEW_MAX_MS: Final = 60_000
 """A backup dated more than this far in the future had a wrong clock, and is not used as a parent."""
 
 _TIME: Final = r"\d{4}-\d\d-\d\dT\d{6}\.\d{3}Z"
+_IN_DIRECTORY: Final = rf"({_TIME})(-copy-{_TIME})?"
+"""The backups of a standby that has stopped following have the same time, so they add that of their run."""
+_IN_BUCKET: Final = rf"{_TIME}-([0-9a-f]{{8}})-[0-9a-f]{{6}}"
 
 Write = Callable[[Location, list[Location]], Manifest]
 """A callback that writes and verifies a backup, given its location and candidate parents, oldest first."""
@@ -48,21 +64,134 @@ def _name_at(unix_ms: int) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H%M%S}.{milliseconds:03}Z"
 
 
+def _tag_of(cluster_id: str) -> str:
+    return hashlib.sha256(cluster_id.encode()).hexdigest()[:8]
+
+
+def is_backup(path: Location) -> bool:
+    """Return whether a location is one backup, rather than a directory of backups; raises OSError."""
+    return (path / MANIFEST).exists() or (path / UNFINISHED).exists() or not path.is_dir()
+
+
+class Catalog:
+    """The backups that a place held when it was listed."""
+
+    def __init__(self, place: Location, cluster_id: str = "") -> None:
+        """With `cluster_id`, omit the backups that are known to be of other clusters.  Raises OSError."""
+        self.place, self._cluster_id = place, cluster_id
+        self.complete: dict[Location, Manifest] = {}
+        self.unfinished: list[Location] = []
+        self.unreadable: dict[Location, str] = {}
+        """Maps whatever may be a backup, but can't be read, to a sentence that says why."""
+        paths = sorted(place.iterdir(), key=str)
+        is_single = not cluster_id and any(each.name in (MANIFEST, UNFINISHED) for each in paths)
+        for path in [place] if is_single else paths:
+            try:
+                self._add(path)
+            except OSError as error:
+                self.unreadable[path] = f"{error.filename or path}: {error.strerror}."
+            except RedraftError as error:
+                self.unreadable[path] = str(error)
+
+    def _add(self, path: Location) -> None:
+        run = re.fullmatch(_IN_BUCKET, path.name) if isinstance(path, ObjectPath) else None
+        if run and self._cluster_id and run[1] != _tag_of(self._cluster_id):
+            return
+        names = _names_in(path)
+        has_data = any(re.match(r"group-\d+\.(snapshot|log)", name) for name in names)
+        if not has_data and names.isdisjoint((UNFINISHED, KEEP)) and not re.match(_TIME, path.name):
+            return
+        if run:
+            is_unfinished = not names >= {KEEP, VERIFIED}
+        else:
+            is_unfinished = path.name == SCRATCH or (
+                MANIFEST not in names and (UNFINISHED in names or not has_data)
+            )
+        if not is_unfinished:
+            if self._cluster_id in ("", (manifest := read_manifest(path)).cluster_id):
+                self.complete[path] = manifest
+        elif names:  # Some stores go on listing a directory whose objects are deleted.
+            self.unfinished.append(path)
+
+    def newest_first(self) -> list[Location]:
+        """Return the complete backups, ordered by the time of their data."""
+        return sorted(self.complete, key=lambda path: (self.complete[path].unix_ms, path.name), reverse=True)
+
+    def check_readable(self) -> None:
+        """Raise BackupError if anything is unreadable."""
+        if self.unreadable:
+            raise BackupError(
+                f"Not all backups in {self.place} can be read. {' '.join(self.unreadable.values())}"
+            )
+
+    def choose(self, to_ms: int | None, now_ms: int) -> Location:
+        """Return the newest backup that is not after `to_ms`.  Raises BackupError if there is any doubt."""
+        advice = f"Name one of the backups that `redraft backup list {self.place}` shows."
+        paths = self.newest_first()
+        if len(clusters := {self.complete[each].cluster_id: each.name for each in reversed(paths)}) > 1:
+            newest = ", ".join(f"{name} of {cluster}" for cluster, name in clusters.items())
+            raise BackupError(
+                f"{self.place} has backups of several clusters. The newest are {newest}. {advice}"
+            )
+        chosen = next((each for each in paths if to_ms is None or self.complete[each].unix_ms <= to_ms), None)
+        for path, why in self.unreadable.items():
+            if chosen is None or not _is_earlier_run(path.name, chosen.name):
+                raise BackupError(f"{path.name} may be the backup to use, but can't be read. {why} {advice}")
+        if not paths:
+            raise BackupError(f"{self.place} is not a backup, and contains no complete backup.")
+        if chosen is None:
+            oldest = show_time(self.complete[paths[-1]].unix_ms)
+            raise BackupError(
+                f"The oldest backup in {self.place} is from {oldest}, which is after that time."
+            )
+        if paths[1:] and self.complete[chosen].unix_ms > now_ms + CLOCK_SKEW_MAX_MS:
+            raise BackupError(f"{chosen.name} is dated in the future, so it may not be the newest. {advice}")
+        return chosen
+
+
+def _names_in(path: Location) -> set[str]:
+    """List a possible backup.  Files, and closed directories that file systems create, count as empty."""
+    if isinstance(path, ObjectPath) and path.version:
+        return set()
+    try:
+        return {each.name for each in path.iterdir()}
+    except NotADirectoryError:
+        return set()
+    except FileNotFoundError:  # A link such as `latest` may outlive its backup.
+        if isinstance(path, ObjectPath) or re.match(_TIME, path.name):
+            raise
+    except PermissionError:
+        if path.name != "lost+found" and not path.name.startswith("."):
+            raise
+    return set()
+
+
+def _is_earlier_run(name: str, other: str) -> bool:
+    """Return whether the names alone show that one scheduled backup precedes another."""
+    if (run := re.fullmatch(_IN_BUCKET, name)) and (other_run := re.fullmatch(_IN_BUCKET, other)):
+        return run[1] == other_run[1] and name < other
+    return all(re.fullmatch(_IN_DIRECTORY, each) for each in (name, other)) and name < other
+
+
 class DirectoryDestination:
     """A local directory of scheduled backups, used by one run while it holds the directory's lock."""
 
     def __init__(self, directory: Path, now_ms: int) -> None:
         self._directory = directory
         self._scratch = directory / SCRATCH
+        self._now_ms = now_ms
         self._last_name = _name_at(now_ms + CLOCK_SKEW_MAX_MS)
 
     def add(self, write: Write) -> Location:
         """Clean up after any interrupted run, write a new backup and return its location."""
         if self._scratch.exists():
             shutil.rmtree(self._scratch)
-        dated = sorted(each for each in self._directory.iterdir() if re.fullmatch(_TIME, each.name))
+        dated = sorted(each for each in self._directory.iterdir() if re.fullmatch(_IN_DIRECTORY, each.name))
         manifest = write(self._scratch, [each for each in dated if each.name <= self._last_name])
-        added = self._scratch.rename(self._directory / _name_at(manifest.unix_ms))
+        name = _name_at(manifest.unix_ms)
+        if any(each.name.startswith(name) for each in dated):
+            name += f"-copy-{_name_at(self._now_ms)}"
+        added = self._scratch.rename(self._directory / name)
         fsync_path(self._directory)
         return added
 
@@ -71,7 +200,9 @@ class DirectoryDestination:
 
     def owns(self, backup: Location, manifest: Manifest) -> bool:
         """Return whether the rotation may delete a backup: it has its original name and is not a symlink."""
-        return backup.name == _name_at(manifest.unix_ms) and not (self._directory / backup.name).is_symlink()
+        name = re.fullmatch(_IN_DIRECTORY, backup.name)
+        is_original = name is not None and name[1] == _name_at(manifest.unix_ms)
+        return is_original and not (self._directory / backup.name).is_symlink()
 
     def delete(self, backup: Location) -> None:
         shutil.rmtree((self._directory / backup.name).rename(self._scratch))
@@ -84,7 +215,7 @@ class BucketDestination:
     """
 
     def __init__(self, directory: ObjectPath, now_ms: int, cluster_id: str) -> None:
-        cluster = hashlib.sha256(cluster_id.encode()).hexdigest()[:8]
+        cluster = _tag_of(cluster_id)
         self._pattern = f"{_TIME}-{cluster}-[0-9a-f]{{6}}"
         self._place = directory / f"{_name_at(now_ms)}-{cluster}-{secrets.token_hex(3)}"
         self._now_ms = now_ms

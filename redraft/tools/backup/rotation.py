@@ -3,14 +3,14 @@
 Nothing is deleted until the new backup is verified, and only earlier runs' backups of the same cluster are
 deleted.  An empty replacement for a lost cluster therefore can't displace the backups needed to restore it.
 Children are deleted before their parents, and the archive last, so a run may be killed at any point.
+Nothing is deleted after an error, because a backup that can't be read may need any parent or archive file.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,7 @@ from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.layout import node_directories, prune_archive
 from redraft.storage.archive.locations import Location
 from redraft.tools.backup.chain import Chain
-from redraft.tools.backup.destinations import BucketDestination, DirectoryDestination
+from redraft.tools.backup.destinations import BucketDestination, Catalog, DirectoryDestination
 from redraft.tools.backup.download import check_parent, locked
 from redraft.tools.backup.manifest import (
     KEEP,
@@ -39,7 +39,7 @@ _GROUP_OBJECT: Final = r"group-\d+\.[a-z]+_[0-9a-f]{16}"
 """Matches group objects in a bucket.  A backup that couldn't clean up has some that its manifest omits."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class Rotation:
     """One run of a scheduled backup, including the pruning of old backups."""
 
@@ -56,6 +56,9 @@ class Rotation:
     archives: Sequence[Location] = ()
     keys: Keys = NO_KEYS
     reporter: Reporter = SILENT
+    check_archives: Callable[[Manifest | None, Manifest], bool] | None = None
+    """A callback that is given the previous and the new backup, and returns whether the archive is in use."""
+    _has_read_error: bool = field(default=False, init=False)
 
     def run(self) -> Location:
         """Take a backup, prune old ones, and return the new location.  Raises RedraftError or OSError."""
@@ -69,11 +72,18 @@ class Rotation:
             added = destination.add(self._write)
             manifest = read_manifest(added)
             self.reporter.say(f"Backed up the cluster to {added}.")
-            self.record(manifest.unix_ms)
-            if later := destination.end_other_runs():
+            # Earlier runs must end before the listing, or they could add a child that it misses.
+            later = destination.end_other_runs()
+            try:
+                backups = self._check_and_record(added, manifest)
+            except RedraftError as error:
+                raise BackupError(f"{error} The new backup was kept, and nothing was pruned.") from None
+            if self._has_read_error:
+                self.reporter.say("Nothing was pruned, because an earlier backup could not be read.")
+                return added
+            if later:
                 self.reporter.say(f"Nothing was pruned, because a later run has started {later}.")
                 return added
-            backups = self._backups() | {added: manifest}
             for backup in self._expired(backups, added, destination.owns):
                 parents = {each.parent.checksum for each in backups.values() if each.parent}
                 if backups[backup].checksum not in parents:
@@ -82,6 +92,20 @@ class Rotation:
                     self.reporter.say(f"Deleted {backup}.")
             self._prune_archives(list(backups.values()))
         return added
+
+    def _check_and_record(self, added: Location, manifest: Manifest) -> dict[Location, Manifest]:
+        """Check what surrounds the new backup, and return all backups of the cluster."""
+        catalog = Catalog(self.directory, self.cluster_id)
+        manifests = (catalog.complete[each] for each in catalog.newest_first())
+        previous = next((each for each in manifests if each.unix_ms < manifest.unix_ms), None)
+        if previous and previous.recipients and not manifest.recipients:
+            self.reporter.say("Warning: the previous backup is encrypted, but this one is not.")
+        if self.check_archives is None or self.check_archives(previous, manifest):
+            self.record(manifest.unix_ms)
+        else:
+            self.reporter.say("The backup was not recorded as verified, because the archive is not in use.")
+        catalog.check_readable()
+        return catalog.complete | {added: manifest}
 
     def _write(self, place: Location, earlier: list[Location]) -> Manifest:
         self.take(place, self._parent(earlier) if self.full_every_ms else None)
@@ -98,22 +122,10 @@ class Rotation:
             chain = Chain(last, (), self.reporter, self.keys)
             check_parent(chain, self.cluster_id, self.keys)
         except (RedraftError, OSError) as error:
+            self._has_read_error = isinstance(error.__cause__ or error, OSError)
             self.reporter.say(f"Taking a full backup, because the last one can't be a parent: {error}")
             return None
         return chain if abs(self.now_ms - chain.links[-1].manifest.unix_ms) < self.full_every_ms else None
-
-    def _backups(self) -> dict[Location, Manifest]:
-        """Return the cluster's backups.
-
-        Transient I/O errors are raised, because overlooking an incremental backup could get its parent
-        deleted.
-        """
-        backups: dict[Location, Manifest] = {}
-        for each in self.directory.iterdir():
-            with suppress(RedraftError, PermissionError, FileNotFoundError, IsADirectoryError):
-                if (manifest := read_manifest(each)).cluster_id == self.cluster_id:
-                    backups[each] = manifest
-        return backups
 
     def _expired(
         self, backups: dict[Location, Manifest], added: Location, owns: Callable[[Location, Manifest], bool]
@@ -138,11 +150,16 @@ class Rotation:
         """Delete the archive files that no retained backup needs.
 
         The oldest backup is found by log index, because the clock may have been set back between backups.
+        After a rollback of disks, each group may have its lowest index in a different backup.
         """
         oldest = min(kept, key=lambda each: (each.indexes[TOPOLOGY_GROUP], sum(each.indexes.values())))
+        indexes = {
+            group: min(each.indexes.get(group, index) for each in kept)
+            for group, index in oldest.indexes.items()
+        }
         unix_ms = min(each.unix_ms for each in kept)
         for archive in self.archives:
-            if count := prune_archive(archive, self.cluster_id, oldest.indexes, unix_ms):
+            if count := prune_archive(archive, self.cluster_id, indexes, unix_ms):
                 self.reporter.say(
                     f"Deleted {counted(count, 'file')} from before {show_time(unix_ms)} in {archive}."
                 )

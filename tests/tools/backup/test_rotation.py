@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import nullcontext
 
 import click
 import pytest
@@ -42,8 +43,8 @@ def test_new_backup_is_kept_after_the_clock_was_set_back(tmp_path):
 def test_only_own_backups_that_nothing_needs_are_deleted(tmp_path):
     other = rotate(tmp_path, 1, cluster="lost")
     renamed = rotate(tmp_path, 2).rename(tmp_path / "before the upgrade")
-    damaged = rotate(tmp_path, 3)
-    (damaged / MANIFEST).write_text("{")
+    (foreign := tmp_path / "web site").mkdir()
+    (foreign / MANIFEST).write_text("{")
     parent = rotate(tmp_path, 4)
     write_backup(child := tmp_path / "changes", 5, parent=Parent(read_manifest(parent).checksum, 0, ""))
     (notes := tmp_path / "notes.txt").touch()
@@ -51,7 +52,7 @@ def test_only_own_backups_that_nothing_needs_are_deleted(tmp_path):
     (added_to / "dump.rdb").touch()
     rotate(tmp_path, 7, keep=1)
     newest = rotate(tmp_path, 8, keep=1)
-    assert set(tmp_path.iterdir()) == {other, renamed, damaged, parent, child, notes, added_to, newest}
+    assert set(tmp_path.iterdir()) == {other, renamed, foreign, parent, child, notes, added_to, newest}
 
 
 def test_failed_run_deletes_nothing_and_the_next_one_cleans_up(tmp_path):
@@ -101,7 +102,10 @@ def test_keep_counts_chains(tmp_path):
 def test_damage_anywhere_in_the_chain_leads_to_one_full_backup(tmp_path, link, name):
     chain = [rotate(tmp_path, day, full_every_ms=9 * DAY_MS) for day in (1, 2)]
     (chain[link] / name).write_text("damaged")
-    full, child = (read_manifest(rotate(tmp_path, day, full_every_ms=9 * DAY_MS)) for day in (3, 4))
+    for day in (3, 4):
+        with pytest.raises(BackupError, match="nothing was pruned") if name == MANIFEST else nullcontext():
+            rotate(tmp_path, day, full_every_ms=9 * DAY_MS)
+    full, child = map(read_manifest, sorted(tmp_path.iterdir())[2:])
     assert (bool(full.parent), child.parent.checksum) == (False, full.checksum)
 
 
@@ -111,18 +115,48 @@ def test_backups_of_other_clusters_or_from_the_future_do_not_end_a_chain(tmp_pat
     assert child.parent.checksum == read_manifest(own).checksum
 
 
-def test_child_behind_a_read_error_keeps_its_parent(tmp_path, monkeypatch):
+@pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.ENOENT])
+def test_child_behind_a_read_error_keeps_its_parent(tmp_path, monkeypatch, number):
     def read(path):
         if path == child:
-            raise OSError(errno.EIO, "no answer")
+            raise OSError(number, "no answer")
         return read_manifest(path)
 
     parent, child = (rotate(tmp_path, day, full_every_ms=9 * DAY_MS) for day in (1, 2))
     monkeypatch.setattr("redraft.tools.backup.rotation.read_manifest", read)
-    with pytest.raises(OSError, match="no answer"):
+    monkeypatch.setattr("redraft.tools.backup.destinations.read_manifest", read)
+    with pytest.raises(BackupError, match="no answer"):
         rotate(tmp_path, 3, keep=1, full_every_ms=9 * DAY_MS)
     *old, new = sorted(tmp_path.iterdir())
     assert (old, bool(read_manifest(new).parent)) == ([parent, child], False)
+
+
+@pytest.mark.parametrize("text", [None, "", "{", '{"format": 99}'])
+def test_nothing_is_deleted_beside_a_missing_or_damaged_manifest(tmp_path, text):
+    earlier = [rotate(tmp_path, day) for day in (1, 2)]
+    path = earlier[1] / MANIFEST
+    path.unlink() if text is None else path.write_text(text)
+    with pytest.raises(BackupError, match="nothing was pruned"):
+        rotate(tmp_path, 3, keep=1)
+    assert sorted(tmp_path.iterdir())[:-1] == earlier
+
+
+@pytest.mark.parametrize("link", [0, 1])
+def test_one_failed_read_of_a_parent_postpones_the_pruning(tmp_path, monkeypatch, link):
+    def read(path):
+        if path == chain[link]:
+            raise PermissionError(errno.EACCES, "denied")
+        return read_manifest(path)
+
+    chain = [rotate(tmp_path, day, full_every_ms=9 * DAY_MS) for day in (1, 2)]
+    monkeypatch.setattr("redraft.tools.backup.chain.read_manifest", read)
+    new = rotate(tmp_path, 3, keep=1, full_every_ms=9 * DAY_MS)
+    assert sorted(tmp_path.iterdir()) == [*chain, new]
+
+
+def test_backups_of_the_same_instant_are_rotated(tmp_path):
+    added = [rotate(tmp_path, day, take=lambda place, _: write_backup(place, 1)) for day in range(1, 5)]
+    assert sorted(tmp_path.iterdir()) == added[2:]
 
 
 def test_archive_is_kept_for_a_renamed_backup_even_from_a_wrong_clock(tmp_path, monkeypatch):
