@@ -461,7 +461,7 @@ def _replay(
     archive = read_archive(state, directories, to_ms, keys)
     if keys.identities and archive.has_plain_entries:
         click.echo("Warning: the archive has entries that are not encrypted.", err=True)
-    for sentence in archive.damage.values():
+    for sentence in (*archive.notes, *archive.damage.values()):
         click.echo(sentence, err=True)
     if may_end_early and to_ms and any(archive.logs[group].complete_ms < to_ms for group in state.groups):
         to_ms = None

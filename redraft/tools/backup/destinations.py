@@ -83,7 +83,7 @@ class Catalog:
         self.unfinished: list[Location] = []
         self.unreadable: dict[Location, str] = {}
         """Maps whatever may be a backup, but can't be read, to a sentence that says why."""
-        paths = sorted(place.iterdir(), key=str)
+        paths: list[Location] = sorted(place.iterdir(), key=str)
         is_single = not cluster_id and any(each.name in (MANIFEST, UNFINISHED) for each in paths)
         for path in [place] if is_single else paths:
             try:

@@ -357,7 +357,9 @@ class _Download:
         history, node = FollowedHistory(self._sources), self._sources.node_of(TOPOLOGY_GROUP)
         positions = {group: self._position(group) for group in self._indexes}
         call = partial(self._sources.call, node, "BACKUP-INSTANT")
+        instant_ms = self._sources.standby_instant_ms()
         unix_ms, topology, ends = history.ask(call, positions, ends_at=2)
+        unix_ms = min(unix_ms, instant_ms or unix_ms)
         indexes = dict(sorted(ends.items()))
         if indexes.keys() != self._indexes.keys():
             raise UnavailableError("The groups keep changing.")

@@ -15,12 +15,14 @@ from redraft.tools.backup.manifest import BackupError
 from redraft.tools.client import (
     Client,
     Endpoint,
+    RefusedError,
     TransferError,
     UnavailableError,
     Word,
     encode,
     encode_command,
 )
+from redraft.tools.standby.role import FENCED, RETIRED, Role
 from redraft.tools.status import Report
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -116,6 +118,18 @@ class Sources:
         """The connection to the node that the user has named."""
         with self._using(self._clients, self._first) as client:
             return client
+
+    def standby_instant_ms(self) -> int:
+        """Return the Unix time through which a standby has its source's writes, or 0 for a primary."""
+        if "standby_lag_seconds" not in self._status.replication:
+            return 0
+        try:
+            role = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STANDBY", "STATE"), type=Role)
+        except RefusedError:  # The user may have only the commands for backups.
+            asked_s = time.time()
+            self.refresh()
+            return int(1000 * (asked_s - float(self._status.replication.get("standby_lag_seconds", 0))))
+        return 0 if role.owner in {"", FENCED, RETIRED} else role.instant_ms
 
     def nodes_of(self, group: int) -> list[int]:
         """Return a group's voters that have never failed, or else the voter that failed least recently."""

@@ -88,3 +88,11 @@ def test_the_list_shows_every_state(tmp_path, days, capsys):
         ["-", "unreadable", str(days[1])],
     ]
     assert run(["backup", "list", str(days[2])]) == 0
+
+
+def test_a_backup_of_a_standby_has_the_time_of_its_data(site):
+    client = site.client()
+    client.call("REDRAFT", "STANDBY", "BEGIN", "owner", "source")
+    assert client.call("REDRAFT", "STANDBY", "AT", "owner", instant_ms := site.unix_ms) == "OK"
+    site.run(2000)
+    assert site.back_up().unix_ms == instant_ms
