@@ -35,7 +35,7 @@ from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.client import Client, Endpoint, RefusedError, TransferError, UnavailableError
+from redraft.tools.client import Client, Command, Endpoint, RefusedError, TransferError, UnavailableError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -165,7 +165,7 @@ class LogReader:
     def _renew_kept(self) -> None:
         self._call_each({group: (self.name + _KEPT, group, at, at) for group, at in self._kept_after.items()})
 
-    def _call_each(self, arguments: dict[int, tuple[str | int, ...]]) -> dict[int, Any]:
+    def _call_each(self, arguments: dict[int, Command]) -> dict[int, Any]:
         replies = self._sources.call_each({group: ("BACKUP-LOG", *each) for group, each in arguments.items()})
         if len(replies) < len(arguments):
             self._to_reread.update(self.checksums)
@@ -173,7 +173,7 @@ class LogReader:
 
     def _read_each(self, lasts: dict[int, int]) -> None:
         after, anchor = self._needed_after, self._history.anchor
-        requests = {
+        requests: dict[int, Command] = {
             group: (self.name, group, after[group], last, *anchor(group)) for group, last in lasts.items()
         }
         for group, (index, body, *_) in self._call_each(requests).items():
@@ -258,7 +258,7 @@ class LogReader:
 
     def _fetch(self, group: int, after: int, last: int) -> list[Entry]:
         node, deadline = self._sources.node_of(group), time.monotonic() + LAG_S_MAX
-        words = "BACKUP-LOG", self.name, group, after, last, *self._history.anchor(group)
+        words: Command = "BACKUP-LOG", self.name, group, after, last, *self._history.anchor(group)
         while time.monotonic() < deadline:
             with noticing_divergence():
                 _, body, *_ = self._sources.call(node, *words)

@@ -11,11 +11,12 @@ from typing import Any, Final
 
 from redraft.base.configuration.config_loader import read_password
 from redraft.base.errors import ConfigError
-from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
 from redraft.commands.errors import OVER_MEMORY
 from redraft.tools.client import RETRY_LAST_SECONDS, Client, Endpoint, T, UnavailableError
 from redraft.tools.standby.role import ChangedClusterError
 
+LOGIN_PAUSE_S: Final = 2.0
+"""The pause after a refused password, because nodes delay the logins of a client that fails often."""
 _FULL: Final = (OVER_MEMORY.decode(), "MISCONF ")
 
 
@@ -50,6 +51,7 @@ class PatientClient(Client):
         if str(reply).startswith("NOTOWNER"):
             raise ChangedClusterError(f"The {self.endpoint} no longer knows this follower.")
         if str(reply).startswith("WRONGPASS") and self._is_proven and (path := self.endpoint.password_file):
+            time.sleep(LOGIN_PAUSE_S)
             raise UnavailableError(f"The {self.endpoint} refuses the password in {path}.")
         return super().checked(reply, subject)
 
@@ -65,9 +67,7 @@ class PatientClient(Client):
 
 def renewed(endpoint: Endpoint) -> Endpoint:
     """Reread an endpoint's password and certificates.  A file that is being replaced keeps its old value."""
-    path, is_local = endpoint.password_file, endpoint.login[:1] == (LOCAL_USER.decode(),)
-    # A local user's password must not go to the other nodes, for which the endpoint has another login.
-    if path and endpoint.login and (is_local or path.name != LOCAL_LOGIN):
+    if (path := endpoint.password_file) and endpoint.login:
         with suppress(ConfigError):
             endpoint = replace(endpoint, login=(*endpoint.login[:-1], read_password(path)))
     if endpoint.load_tls:

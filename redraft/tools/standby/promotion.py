@@ -19,7 +19,7 @@ from redraft.tools.backup.download import locked
 from redraft.tools.backup.followed_history import DivergedError, noticing_divergence
 from redraft.tools.backup.manifest import BackupError, show_time
 from redraft.tools.backup.replication_stream import ROUND_S
-from redraft.tools.client import Client, TransferError
+from redraft.tools.client import Client, Command, TransferError
 from redraft.tools.standby.position import StandbyKey, StandbyPosition
 from redraft.tools.standby.role import FENCED, RETIRED, Role, role_of, tell
 from redraft.tools.standby.staged_writes import is_intact
@@ -137,7 +137,7 @@ def _checked_indexes(source: Client, position: StandbyPosition) -> dict[int, int
     The standby's position was read before, so it cannot be beyond those entries.
     """
     numbers = [number for group, end in position.ends.items() for number in (group, end.index, end.timeline)]
-    words = ["FROM", *numbers] if any(end.timeline for end in position.ends.values()) else []
+    words: Command = ["FROM", *numbers] if any(end.timeline for end in position.ends.values()) else []
     with noticing_divergence():
         [(rows, _)] = source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP", *words)])
     indexes = {group: index for group, index, *_ in rows}

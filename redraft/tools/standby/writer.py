@@ -59,8 +59,12 @@ class Writer:
         is_current = position.source == source_id and (role.instant_ms or role.loading)
         self.position = position if is_current else replace(NOWHERE, source=source_id)
         self.suspects.names = None
+        # A local user's password must not go to the other nodes, for which there is another login.
+        path = own.password_file if own.login_elsewhere == own.login else None
         return [
-            dataclasses.replace(own, address=node.own_address(tls=own.tls is not None), login=login)
+            dataclasses.replace(
+                own, address=node.own_address(tls=own.tls is not None), login=login, password_file=path
+            )
             for node in status.nodes
             if (login := own.login_elsewhere) is not None
         ]

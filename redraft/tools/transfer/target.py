@@ -157,8 +157,7 @@ class PositionKey:
             ("HSET", self._name, *fields),
             ("EXEC",),
         ]
-
-        read = ("HMGET", self._name, "owner", "commit", *self.extra_fields)
+        read: Command = ("HMGET", self._name, "owner", "commit", *self.extra_fields)
 
         def attempt() -> list[Any]:
             client.select(0)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
 
 import hiredis
@@ -82,25 +81,10 @@ class Site(ServedCluster):
             self.run(40)
             trio.run(archiver.write_all, self.writers[number])
 
-    def copy_disks(self):
-        """Return a snapshot of the disks of all nodes, which keep running."""
-        cluster = self.cluster
-        return copy.deepcopy((cluster.disks, cluster.memories, cluster.snapshot_files, cluster.incarnations))
-
-    def roll_back(self, disks):
-        """Kill all nodes, and start them from a result of `copy_disks`."""
-        cluster = self.cluster
-        for number in self.fronts:
-            self.crash(number)
-        cluster.disks, cluster.memories, cluster.snapshot_files, cluster.incarnations = copy.deepcopy(disks)
-        for number in self.fronts:
-            cluster.disks[number].crash()
-            cluster.snapshot_files[number].crash()
-            self.start(number)
-            writer = self.writers[number] = ArchiveWriter(self.archive_dir, "in memory", number)
-            cluster.nodes[number].archiver.resume(writer.recover(), writer.timelines)
-        cluster.elect()
-        self.run(500)
+    def start_rolled_back(self, number):
+        self.start(number)
+        writer = self.writers[number] = ArchiveWriter(self.archive_dir, "in memory", number)
+        self.cluster.nodes[number].archiver.resume(writer.recover(), writer.timelines)
 
     def restored(self, to_ms=0, work_dir=None, keys=NO_KEYS):
         """Return the strings as of the backup, of a time, or of the archive's end (None)."""

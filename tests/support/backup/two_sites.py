@@ -45,6 +45,16 @@ class Sites(ExitStack):
         self.align()
         return site
 
+    def replace(self, old):
+        """Put a new, empty cluster at the address of another."""
+        new = self.add(size=1, groups=1)
+        self.all = [new if each is old else each for each in self.all]
+        old.restart(1)
+        return new
+
+    def has_sent(self, text):
+        return any(text in each for each in self.requests)
+
     def align(self):
         now_ms = max(site.unix_ms for site in self.all)
         for site in self.all:
@@ -126,6 +136,16 @@ class _Site(ServedCluster):
     def do(self, lines):
         """Execute commands that are separated by "|", and return the last reply."""
         return [self.tool.call(*line.split()) for line in lines.split("|")][-1]
+
+    def tamper(self, lines):
+        """Execute commands on a standby behind the back of its follower."""
+        reply = self.do(f"REDRAFT STANDBY ATTACH {self.role.owner}|{lines}")
+        self.tool.close()
+        return reply
+
+    def roll_back(self, disks):
+        super().roll_back(disks)
+        self.tool.close()
 
     def records(self):
         return {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 
 import hiredis
@@ -47,6 +48,27 @@ class ServedCluster:
         self.cluster.start(node)
         self.reactors[node] = Reactor()
         self.fronts[node] = bare_front_end(self.cluster.nodes[node].api, self.reactors[node])
+
+    def copy_disks(self):
+        """Return a snapshot of the disks of all nodes, which keep running."""
+        cluster = self.cluster
+        return copy.deepcopy((cluster.disks, cluster.memories, cluster.snapshot_files, cluster.incarnations))
+
+    def roll_back(self, disks):
+        """Kill all nodes, and start them from a result of `copy_disks`."""
+        cluster = self.cluster
+        for number in self.fronts:
+            self.crash(number)
+        cluster.disks, cluster.memories, cluster.snapshot_files, cluster.incarnations = copy.deepcopy(disks)
+        for number in self.fronts:
+            cluster.disks[number].crash()
+            cluster.snapshot_files[number].crash()
+            self.start_rolled_back(number)
+        cluster.elect()
+        self.run(500)
+
+    def start_rolled_back(self, number):
+        self.start(number)
 
     def cycle(self):
         for _ in range(3):

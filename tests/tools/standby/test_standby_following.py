@@ -20,21 +20,8 @@ from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.target import PositionKey
 from tests.support import campaign
 from tests.support.backup.bank import ACCOUNTS, SKEW_MS, Bank
-from tests.support.backup.two_sites import Sites
 
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
-
-
-@pytest.fixture
-def sites(tmp_path, monkeypatch, caplog):
-    with Sites(tmp_path, monkeypatch) as started:
-        yield started
-    assert not [each for each in caplog.get_records("call") if each.exc_info]
-
-
-@pytest.fixture
-def pair(sites):
-    return sites.add(size=1, log_tail_bytes=0), sites.add(size=1, groups=2)
 
 
 def test_every_type_arrives_exactly(sites, pair):
@@ -134,8 +121,7 @@ def test_a_failed_command_leads_to_a_comparison(sites, pair):
     """The standby has a key of another type."""
     source, standby = pair
     sites.follow(*pair)
-    standby.do(f"REDRAFT STANDBY ATTACH {standby.role.owner}|SET a 1")
-    standby.tool.close()
+    standby.tamper("SET a 1")
     source.do("MULTI|RPUSH a x|SET b 1|EXEC")
     sites.until(lambda: sites.count("WRONGTYPE"))
     assert "LOADING" in str(standby.tool.pipeline([("GET", "b")]))
@@ -318,9 +304,10 @@ def test_the_follower_keeps_its_place_through_outages(sites):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", campaign.seeds(1, 20))
-def test_totals_are_right_at_every_read(sites, seed):
+def test_totals_are_right_at_every_read(sites, seed, monkeypatch):
     """Requests and replies are lost, clocks differ, groups change, and nodes and the follower restart."""
     rng = random.Random(seed)
+    monkeypatch.setattr(feed, "CHECKPOINT_S", 0.5)
     pair = source, standby = sites.add(), sites.add(groups=2)
     bank = Bank(source, rng)
     sites.follow(*pair)
@@ -359,3 +346,26 @@ def test_totals_are_right_at_every_read(sites, seed):
     bank.work()
     switch(source.tool, standby.tool, SILENT.say)
     assert standby.records() == source.records()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", campaign.seeds(1, 20))
+def test_a_follower_resumes_from_any_checkpoint(sites, seed, monkeypatch):
+    """Checkpoints fall between any two units, while transactions, a split and a migration are under way."""
+    monkeypatch.setattr(feed, "BATCH_SHARE", 10**9)
+    monkeypatch.setattr(feed, "CHECKPOINT_S", 0.2)
+    rng = random.Random(seed)
+    pair = source, standby = sites.add(), sites.add(size=1, groups=1)
+    bank = Bank(source, rng)
+    sites.follow(*pair)
+    for change in ("STATUS", "SPLIT-GROUP 2", "MOVE-SLOTS 16000-16383 1", "STATUS"):
+        source.tool.pipeline([("REDRAFT", *change.split())])
+        for _ in range(8):
+            bank.work()
+            sites.step(rng.randrange(50))
+            assert sum(int(each or 0) for each in standby.tool.call("MGET", *ACCOUNTS)) == 0
+        assert not sites.count("Correcting")
+        sites.follow(*pair)
+        assert sites.count("stored position"), sites.said
+    sites.check_equal(*pair)
+    assert not sites.count("Correcting")
