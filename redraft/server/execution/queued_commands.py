@@ -215,7 +215,9 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
     numbers = {each.number for each in remote}
     slots = {each.slot for each in remote} - {NO_KEY}
     groups = {each.group for each in remote if each.slot != NO_KEY or each.group == SEVERAL}
-    if queue.slot_map is not port.slot_map and SEVERAL not in groups:
+    # The coordinator locates the keys itself, which is worth not doing twice for a standby's large batches.
+    is_divided = SEVERAL in groups or (connection.standby_owner and len(groups - {NO_KEY}) > 1)
+    if queue.slot_map is not port.slot_map and not is_divided:
         groups = {port.slot_map[slot] for slot in slots_of_requests(_joined(remote))}
     groups.update([each.group for each in watched])
     if 0 in groups:

@@ -54,6 +54,11 @@ class GroupReplay:
         return self.applier.history.end
 
     @property
+    def next_kind(self) -> int | None:
+        """The kind of the next log entry, or None if there is no entry."""
+        return None if self._next is None else self._next.kind
+
+    @property
     def next_ms(self) -> int | None:
         """The Unix time of the next log entry: 0 if it has no timestamp, or None if there is no entry."""
         entry, offset_ms = self._next, self.applier.clock_offset_ms

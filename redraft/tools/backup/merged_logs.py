@@ -23,6 +23,7 @@ import msgspec
 
 from redraft.base.errors import RedraftError
 from redraft.base.limits import MIB
+from redraft.raft.entry import EntryKind
 from redraft.storage.keyspace.group_votes import Phase, TransactionId
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.propagation import Committed, Effect, Handover, Propagation
@@ -31,6 +32,8 @@ from redraft.topology.slots import SLOTS
 
 AHEAD_BYTES_MAX: Final = 256 * MIB
 """The most bytes of a group's commands to buffer while reading ahead for a transaction's outcome."""
+EARLY_BYTES_MAX: Final = MIB
+"""The most bytes of a group's commands that are prepared while a standby executes earlier ones."""
 WORD_BYTES: Final = 48
 """The estimated memory overhead of one command argument, in bytes."""
 
@@ -225,6 +228,17 @@ class MergedLogs:
                 yield _combined(parts)
         if Counter(self.taken) != Counter(taken):
             raise StreamError("The logs do not lead from the checkpoint to the standby's position.")
+
+    def apply_ahead(self, received: Mapping[int, int]) -> None:
+        """Apply entries before they are needed, without fetching any beyond the indexes in `received`."""
+        for number, group in self._groups.items():
+            # A step fetches the entry after the one that it applies, and a split fetches its child's entries.
+            while (
+                group.replay.applier.applied_index + 1 < received.get(number, 0)
+                and group.replay.next_kind == EntryKind.BATCHES
+                and group.size < EARLY_BYTES_MAX
+            ):
+                self._step(number)
 
     def _next(self, groups: Iterable[int]) -> tuple[int, list[list[Effect]]] | None:
         """Pass the earliest item of some groups.  Return its group and commands, or None if all must wait."""

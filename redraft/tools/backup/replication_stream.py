@@ -8,6 +8,7 @@ replica must resynchronize.  A standby cluster uses the same `UnitStream` (`redr
 
 from __future__ import annotations
 
+import math
 import shutil
 import threading
 import time
@@ -124,7 +125,8 @@ class LogReader:
         self.name = name
         self._timeout_s = timeout_s
         self._sleep, self._on_outage = sleep, on_outage
-        self._needed_after = dict(indexes)
+        self.received = dict(indexes)
+        """Maps each group to the index of the last entry that has arrived."""
         self._kept_after: Mapping[int, int] = {}
         self._history = FollowedHistory(sources)
         self.checksums: dict[int, tuple[int, int]] = {}
@@ -142,7 +144,7 @@ class LogReader:
         with self._connections_lock:
             try:
                 if self._failure is None:
-                    self._read_each(self._needed_after)
+                    self._read_each(self.received)
                     self._renew_kept()
             except TransferError as error:
                 self._failure = error
@@ -150,7 +152,7 @@ class LogReader:
     @property
     def holders(self) -> dict[int, int]:
         """Maps each group to the node that retains its log."""
-        return {group: self._sources.node_of(group) for group in self._needed_after}
+        return {group: self._sources.node_of(group) for group in self.received}
 
     def keep_after(self, indexes: Mapping[int, int]) -> None:
         """Make the nodes retain the logs after these indexes, even once they have been read."""
@@ -172,16 +174,16 @@ class LogReader:
         return replies
 
     def _read_each(self, lasts: dict[int, int]) -> None:
-        after, anchor = self._needed_after, self._history.anchor
+        after, anchor = self.received, self._history.anchor
         requests: dict[int, Command] = {
             group: (self.name, group, after[group], last, *anchor(group)) for group, last in lasts.items()
         }
         for group, (index, body, *_) in self._call_each(requests).items():
             if index > after[group]:
-                self._ahead[group] = self._received(group, entries_of(body, after[group] + 1))
+                self._ahead[group] = self._note_arrival(group, entries_of(body, after[group] + 1))
 
-    def _received(self, group: int, entries: list[Entry]) -> list[Entry]:
-        self._needed_after[group] = entries[-1].index
+    def _note_arrival(self, group: int, entries: list[Entry]) -> list[Entry]:
+        self.received[group] = entries[-1].index
         if self._sources.semantics >= RELEASE_0_5:
             self.checksums.pop(group, None)
         elif batch := next((each for each in reversed(entries) if each.kind == EntryKind.BATCHES), None):
@@ -192,7 +194,7 @@ class LogReader:
 
     def read_ahead(self, known: dict[int, int]) -> None:
         """Prefetch the next entries of all groups in one round trip.  `entries` retries any failed reads."""
-        behind = {group for group, after in self._needed_after.items() if after < known.get(group, 0)}
+        behind = {group for group, after in self.received.items() if after < known.get(group, 0)}
         with self._connections_lock:
             self._read_each({group: known[group] for group in behind - self._ahead.keys() - self._to_reread})
 
@@ -240,13 +242,15 @@ class LogReader:
         if group not in self._sources.groups and group not in self._sources.refresh():
             raise StreamError(f"Group {group} was merged away before its log was read.")
         if group in self._to_reread:
-            self._reread(group)
+            self._reread(group, last)
             self._to_reread.remove(group)
-        return self._received(group, self._fetch(group, after, last))
+        return self._note_arrival(group, self._fetch(group, after, last))
 
-    def _reread(self, group: int) -> None:
+    def _reread(self, group: int, last: int) -> None:
         """Raise DivergedError if a group's latest batch has changed.  Its clock and seed make it unique."""
         index, checksum = self.checksums.get(group, (0, 0))
+        if index > last:
+            raise DivergedError
         try:
             entries = self._fetch(group, index - 1, index) if index else []
         except RefusedError as error:
@@ -266,6 +270,8 @@ class LogReader:
                 return entries
             self._sleep(ROUND_S)
         self._sources.avoid(node)
+        if self._timeout_s == math.inf:  # A rolled-back log may never reach the entry.
+            self._history.ask(partial(self._call, "BACKUP-NEWS"), {})
         raise UnavailableError(f"Node {node} lags behind in group {group}.")
 
     def _retry(self, attempt: Callable[[], T]) -> T:
@@ -354,6 +360,10 @@ class UnitStream:
         """Yield the writes up to an earlier run's value of `MergedLogs.taken`."""
         self._supply_entries()
         yield from self.logs.units_through(taken)
+
+    def apply_ahead(self) -> None:
+        """Prepare later units from the entries that have already arrived."""
+        self.logs.apply_ahead(self._cluster.received)
 
     def _supply_entries(self) -> None:
         for group, replay in list(self._state.groups.items()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from itertools import compress, zip_longest
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ from redraft.search.model.schema import Definition
 from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.restore import set_users
 from redraft.tools.backup.state import BackupState
-from redraft.tools.client import Client
+from redraft.tools.client import Client, RefusedError
 from redraft.tools.standby.staged_writes import Write
 from redraft.tools.standby.writer import Writer
 from redraft.tools.transfer.indexes import change_index, create_command, definition_of, drop_indexes
@@ -63,8 +64,9 @@ def _existing(client: Client, database: int, names: set[bytes] | None) -> Iterat
 def _unchanged(client: Client, records: list[KeyRecord], unix_ms: int, *, is_shared: bool) -> set[bytes]:
     """Return the keys of one database that a standby already has right.  Unless `is_shared`, it has none."""
     left, same = {each.key: each for each in records}, set[bytes]()
-    for part in read_keys(client, records[0].database, list(left)) if is_shared else ():
-        same.update(key for key, each in part.items() if is_equivalent(left.pop(key), each, unix_ms))
+    with suppress(RefusedError):  # A value that is too large for DUMP is written again.
+        for part in read_keys(client, records[0].database, list(left)) if is_shared else ():
+            same.update(key for key, each in part.items() if is_equivalent(left.pop(key), each, unix_ms))
     return same | {key for key, each in left.items() if is_equivalent(each, None, unix_ms)}
 
 

@@ -130,7 +130,7 @@ class Feed:
         """Execute each unit exactly once, never exposing a partial one to readers."""
         writer, position = self._writer, self._position(units[-1][1])
         writes = [(each.database or 0, each.words) for unit, _ in units for each in unit]
-        if writer.commit(position, writes):
+        if writer.commit(position, writes, self._stream.apply_ahead):
             return
         if middle := len(units) // 2:
             self._apply(units[:middle])

@@ -46,7 +46,6 @@ from redraft.tools.standby.mirror import Mirror
 from redraft.tools.standby.patient_client import PatientClient, renewed
 from redraft.tools.standby.role import (
     FENCED,
-    RETIRED,
     ChangedClusterError,
     DismissedError,
     DisplacedError,
@@ -132,7 +131,7 @@ class _Follower:
             return role
         if role.cluster_id != before.cluster_id:
             raise TransferError(f"The {self._standby} now belongs to another cluster. Nothing was changed.")
-        if role.owner not in {"", FENCED, RETIRED}:
+        if role.owner:
             raise DisplacedError("Another follower has taken over, or the standby's disks were rolled back.")
         if self._sources is not None and self._writer.position.copy:
             with closing(self._sources):
@@ -288,7 +287,7 @@ class _Follower:
         self._reader(sources, "", {}).indexes(writer.position.ends, stamps=False)
         if writer.position.copy:
             release_pins(sources, writer.position.copy)
-        writer.note(copy="", indexes={})
+        writer.note(copy="", indexes={}, cuts=None)
         self._directory.discard_checkpoint()
         with pinned_backup(sources, backup, self._source.timeout_s, time.sleep, spreads=True) as name:
             logs = self._reader(sources, name, read_manifest(backup).indexes)

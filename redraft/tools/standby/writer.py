@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from itertools import islice
 from pathlib import Path
@@ -89,7 +89,12 @@ class Writer:
         """Store a change of the position that needs no writes."""
         self.commit(replace(self.position, **changes))
 
-    def commit(self, position: StandbyPosition, writes: Iterable[Write] = ()) -> bool:
+    def commit(
+        self,
+        position: StandbyPosition,
+        writes: Iterable[Write] = (),
+        meanwhile: Callable[[], None] = lambda: None,
+    ) -> bool:
         """Execute writes and store a position in one transaction.  Return False if that exceeds a limit."""
         commands, selected = list[Command](), 0
         for database, words in writes:
@@ -98,7 +103,7 @@ class Writer:
                 commands.append((b"SELECT", selected := database))
             commands.append(words)
         try:
-            replies = self.key.commit(position, commands)
+            replies = self.key.commit(position, commands, meanwhile)
         except RefusedError as error:
             if not (commands and any(text in error.reply for text in OVER_A_LIMIT)):
                 raise

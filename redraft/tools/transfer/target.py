@@ -26,6 +26,7 @@ from redraft.tools.client import (
     RefusedError,
     TransferError,
     UnavailableError,
+    encode,
     encode_command,
 )
 from redraft.tools.transfer.indexes import drop_indexes
@@ -138,10 +139,16 @@ class PositionKey:
     def check_fields(self, commit: bytes | None, *extra: bytes | None) -> None:
         """Inspect the stored token and `extra_fields` before a transaction.  An import has no need to."""
 
-    def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
+    def commit(
+        self,
+        position: Position,
+        commands: Sequence[Command] = (),
+        meanwhile: Callable[[], None] = lambda: None,
+    ) -> list[Any]:
         """Execute commands exactly once, in one transaction with the new position.
 
-        Return their replies, or [] if the transaction committed but its reply was lost.
+        Return their replies, or [] if the transaction committed but its reply was lost.  `meanwhile` runs
+        while the cluster works, and must not use the client.
         """
         client = self.client
         self._commits += 1
@@ -168,7 +175,13 @@ class PositionKey:
                     client.call("DISCARD")
                     return []
                 self.check_fields(last, *extra)
-                replies: list[Any] | None = client.call_all(queue)[-1]
+                client.send(encode(queue))
+                try:
+                    meanwhile()
+                except BaseException:
+                    client.close()
+                    raise
+                replies: list[Any] | None = [client.checked(each) for each in client.receive(len(queue))][-1]
                 if replies is not None:
                     client.checked(replies[-1])
                     return replies[1:-3]

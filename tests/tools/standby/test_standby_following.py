@@ -165,10 +165,10 @@ def test_a_unit_that_no_transaction_holds_is_hidden(sites, pair, monkeypatch):
     """One of its commands is too large even alone."""
     (source, standby), commit, seen = pair, PositionKey.commit, []
 
-    def limited(key, position, commands):
+    def limited(key, position, commands, meanwhile):
         if len(commands) > 2 or any(b"large" in words for words in commands):
             raise RefusedError("", TRANSACTION_TOO_LARGE.decode())
-        return commit(key, position, commands)
+        return commit(key, position, commands, meanwhile)
 
     monkeypatch.setattr(PositionKey, "commit", limited)
     sites.follow(*pair)
