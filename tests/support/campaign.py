@@ -8,6 +8,7 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
 - Simulator: new seeds.
 - Backups: restores to random times amid transactions, splits and merges; a split at each step of a backup;
   random backup chains against a model.
+- Copies: faults that must break their law; backups, archives and standbys through an upgrade from 0.4.
 - Imports, backups and Redis replicas: steady writes while the logs are compacted many times.
 - Redis replicas: kills, splits and merges; the limit on the number of Redis replicas.
 - Compatibility: rolling upgrades from each earlier release, and rollbacks, on each engine, with snapshots and

@@ -103,10 +103,10 @@ class Catalog:
             return
         if run:
             is_unfinished = not names >= {KEEP, VERIFIED}
+        elif MANIFEST in names or path.name == SCRATCH:
+            is_unfinished = path.name == SCRATCH
         else:
-            is_unfinished = path.name == SCRATCH or (
-                MANIFEST not in names and (UNFINISHED in names or not has_data)
-            )
+            is_unfinished = UNFINISHED in names or not has_data
         if not is_unfinished:
             if self._cluster_id in ("", (manifest := read_manifest(path)).cluster_id):
                 self.complete[path] = manifest
@@ -138,7 +138,10 @@ class Catalog:
             if chosen is None or not _is_earlier_run(path.name, chosen.name):
                 raise BackupError(f"{path.name} may be the backup to use, but can't be read. {why} {advice}")
         if not paths:
-            raise BackupError(f"{self.place} is not a backup, and contains no complete backup.")
+            raise BackupError(
+                f"{self.place} is not a backup: {self.place / MANIFEST} does not exist. "
+                "It contains no complete backup either."
+            )
         if chosen is None:
             oldest = show_time(self.complete[paths[-1]].unix_ms)
             raise BackupError(
