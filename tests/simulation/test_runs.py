@@ -142,7 +142,7 @@ def test_simulation_holds_while_the_controller_gathers_and_spreads(monkeypatch: 
 @pytest.mark.slow
 def test_simulation_of_expiring_fields_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random_run, "FIELDS_SHARE", 1.0)
-    totals = check(seeds(3, 60), RunOptions(kind=Kind.PLAIN, steps=SHORT))
+    totals = check(seeds(4, 60), RunOptions(kind=Kind.PLAIN, steps=SHORT))
     for name in ("expired_field", "extended_field", "json_or_bloom"):
         assert totals.counts[name], name
 

@@ -28,7 +28,6 @@ from redraft.storage.keyspace import group_votes
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
-from redraft.topology.cluster_map import Group
 from redraft.transactions import attempt, reads
 from redraft.transactions.commit import Branches, Commit
 from redraft.transactions.plan import Plan
@@ -446,8 +445,9 @@ def read_votes() -> Iterator[None]:
 
 @mutation("a backup finds its instant while all slots are locked")
 def backup_instant_unlocked() -> Iterator[None]:
-    def read_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
-        return backup._read_indexes(commit._node, [group.group_id for group in groups if group.slots])
+    def read_all(_commit: Commit, node: NodeApi) -> tuple[dict[int, int], int]:
+        groups = [group.group_id for group in node.groups if group.slots]
+        return backup._read_indexes(node, groups), int(node.wall_ms())
 
     with replaced(backup, _lock_all=read_all):
         yield

@@ -62,6 +62,7 @@ class Writer:
         """Return whether another process of the same node began while this one went on writing files."""
         return (
             bool(self.id and other.id)
+            and self.id != other.id
             and self.node == other.node
             and self.first_number <= other.first_number <= self.last_number
             and self.overlaps(other)

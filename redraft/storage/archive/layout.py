@@ -68,7 +68,7 @@ def _show_time(unix_ms: float) -> str:
 def node_directories(archive: Location, cluster_id: str) -> list[Location]:
     """Return the directory of each node that has written to the archive."""
     try:
-        found = list((archive / cluster_id).iterdir())
+        found: list[Location] = list((archive / cluster_id).iterdir())
     except (FileNotFoundError, NotADirectoryError):
         if isinstance(archive, Path):
             return []

@@ -5,13 +5,12 @@
     HEADER    = msgpack of `Header`
     KEYS      = slot u32, count u32, { key length u32 }, { record length u32 }, keys, records
     MEMBERS   = collection id u64, then as in KEYS, with names and values
-    SESSION   = msgpack of `SessionState`; a session with many replies has several
+    SESSION   = msgpack of `SessionState`; a session with many replies has several.  See also `HISTORY_ORIGIN`
     MODIFIED  = msgpack of `ModifiedIndexes`; missing if nothing was ever written
     OWNERSHIP = `OwnershipState.state`; missing if the group never took part in a slot migration
     TRANSACTIONS = `TransactionsState.state`; may repeat; missing if there is no transaction state
     DATABASE  = msgpack of `DatabaseState`; one for each database with keys, except 0
     FIELDS    = msgpack of `FieldExpiryState`; missing if no hash field has a deadline, and none has expired
-    HISTORY   = msgpack of `redraft.raft.history.History`; missing before the first timeline
     FOOTER    = msgpack of `Footer`
 
 Numbers are little-endian.  The crc is the CRC-32C of the rest of the block, continued from the crc of the
@@ -40,7 +39,11 @@ from redraft.storage.engine.interface import Chunk
 
 MAGIC: Final = b"rdrsnap1"
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE, FIELDS = range(1, 11)
-HISTORY: Final = 11
+HISTORY_ORIGIN: Final = -1
+"""The origin of a pseudo session whose only reply is the group's `History`, once that has a timeline.
+
+The backup tool of release 0.4 preserves it.  That tool would reject a new block, and drop a new field.
+"""
 BLOCK_BYTES: Final = 256 * 1024
 """The target size of a snapshot block.  A larger record gets a block of its own."""
 PIECE_BYTES: Final = 2 << 20
@@ -148,7 +151,6 @@ _PACKED: Final[dict[int, type[Item]]] = {
     MODIFIED: ModifiedIndexes,
     DATABASE: DatabaseState,
     FIELDS: FieldExpiryState,
-    HISTORY: History,
 }
 """The types of blocks whose payload is an item in MessagePack, apart from the header and the footer."""
 _OPAQUE: Final[dict[int, type[OwnershipState | TransactionsState]]] = {
@@ -192,6 +194,10 @@ class Encoder:
                 yield self.header(item)
             elif isinstance(item, SessionState):
                 yield from self.session(item)
+            elif isinstance(item, History):
+                yield from self.session(
+                    SessionState(HISTORY_ORIGIN, 0, 0, {0: [msgspec.msgpack.encode(item)]})
+                )
             elif isinstance(item, OwnershipState | TransactionsState):
                 yield from self._any_block(_BLOCK_TYPES[type(item)], item.state)
             elif type(item) in _BLOCK_TYPES:
@@ -277,6 +283,12 @@ class Encoder:
         return self._crc.to_bytes(4, "little")
 
 
+def _unwrapped(item: Item) -> Item:
+    if isinstance(item, SessionState) and item.origin == HISTORY_ORIGIN:
+        return msgspec.msgpack.decode(item.replies[0][0], type=History)
+    return item
+
+
 class Decoder:
     """Decodes a snapshot from pieces of any size.
 
@@ -332,7 +344,7 @@ class Decoder:
             if block_type == MEMBERS:
                 return self._chunk(payload[_ID.size :], *_ID.unpack_from(payload))
             if block_type in _PACKED:
-                return msgspec.msgpack.decode(payload, type=_PACKED[block_type])
+                return _unwrapped(msgspec.msgpack.decode(payload, type=_PACKED[block_type]))
             if block_type in _OPAQUE:
                 return _OPAQUE[block_type](payload)
             if block_type == HEADER and not self._blocks:

@@ -522,7 +522,7 @@ class _Download:
             reply = self._sources.call(
                 node, "BACKUP-LOG", self.name, group, after, last, *anchor, group=group
             )
-        index, body, timeline = reply if anchor else (*reply, 0)
+        index, body, timeline = reply[0], reply[1], reply[2] if anchor else 0
         self._sources.holders[group] = node
         if index == after:
             return 0

@@ -129,15 +129,17 @@ def write_json(path: Location, content: msgspec.Struct, *, exclusive: bool = Fal
 def read_manifest(directory: Location) -> Manifest:
     """Read and validate a backup's manifest.  Use `check_files` to verify the files that it lists."""
     path = directory / MANIFEST
-    if not path.exists():
+    try:
+        text = path.read_bytes()
+    except (FileNotFoundError, NotADirectoryError):  # Any other error leaves open whether it exists.
         if (directory / UNFINISHED).exists():
             raise BackupError(
                 f"The backup in {directory} is not complete: run `redraft backup` again to resume it."
-            )
-        raise BackupError(f"{directory} is not a backup: {path} does not exist.")
+            ) from None
+        raise BackupError(f"{directory} is not a backup: {path} does not exist.") from None
     try:
         # `json` also accepts other encodings in which an editor may have saved the file.
-        fields = json.loads(path.read_bytes())
+        fields = json.loads(text)
         if fields["format"] > NEWEST_FORMAT:
             raise OutdatedError(
                 f"The backup in {directory} was written by a newer release: use that release."

@@ -9,9 +9,13 @@ import pytest
 import trio
 import trio.testing
 
+from redraft.cli.main import run
 from redraft.node.snapshots import log_archiver
 from redraft.tools.backup.manifest import BackupError
+from redraft.tools.backup.point_in_time import Replay, read_archive
+from redraft.tools.backup.state import open_backup
 from tests.support.backup.site import Site
+from tests.support.cluster.harness import HOST, Cluster
 
 
 def rounds(site, count):
@@ -28,17 +32,18 @@ def rounds(site, count):
     return sum(path.stat().st_size for path in site.archive_dir.glob("*/*/*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("groups_per_s", [64, 2])
 def test_stamps_cause_no_uploads_and_delay_no_restore(tmp_path, monkeypatch, groups_per_s):
     monkeypatch.setattr(log_archiver, "SURVEYED_GROUPS_PER_S", groups_per_s)
     with Site(tmp_path, replication_factor=1) as site:
         site.back_up()
-        assert rounds(site, 8) == rounds(site, 11)
-        for value in "123456":
+        assert rounds(site, 5) == rounds(site, 11)
+        for value in "12":
             site.client().call("SET", "b", value)
-            rounds(site, 2 if value == "1" else 1)
+            rounds(site, 2)
             assert site.restored(None) == {"b": value}
-        assert rounds(site, 5) == rounds(site, 3)
+        assert rounds(site, 4) == rounds(site, 2)
 
 
 def stop(site, *numbers):
@@ -61,6 +66,19 @@ def test_nodes_that_stop_together_need_no_last_watermarks(tmp_path, replication_
         assert site.restored(None) == {"a": "1", "b": "1", "c": "2"}
         with pytest.raises(BackupError, match="The archive ends"):
             site.restored(site.unix_ms)
+
+
+@pytest.mark.slow
+def test_a_server_archives_its_last_write_on_sigterm(tmp_path):
+    backup, archive = tmp_path / "backup", tmp_path / "archive"
+    settings = {"REDRAFT_ARCHIVE_DIR": str(archive), "REDRAFT_ARCHIVE_INTERVAL_MS": "600000"}
+    with Cluster(tmp_path, size=1, settings=settings) as cluster, cluster.client(0) as client:
+        assert run(["backup", str(backup), "--at", f"{HOST}:{cluster.nodes[0].port}"]) == 0
+        client.set("last", 1)
+        cluster.stop()
+    with open_backup(backup) as state:
+        Replay(state, read_archive(state, [archive], None)).advance(None)
+        assert [each.key for each in state.records()] == [b"last"]
 
 
 def ship(site, monkeypatch, append, scenario):

@@ -108,6 +108,13 @@ def test_a_restart_of_all_nodes_is_no_fork_and_repeats_nothing(site, caplog):
     assert "archiving the log again" not in caplog.text
 
 
+def test_a_second_copy_of_the_archive_is_no_clone(site):
+    site.ship()
+    site.run(1500)
+    site.ship()
+    assert not Archive([site.archive_dir] * 2, "in memory", {}).notes
+
+
 def test_groups_that_were_split_off_in_both_histories_are_kept_apart(site):
     site.back_up()
     disks, keys, expected = site.copy_disks(), list(map(str, range(20))), {}
