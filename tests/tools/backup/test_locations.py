@@ -278,7 +278,7 @@ def test_a_small_backup_is_read_with_one_request_for_each_file(source, front):
     files = source.back_up().files
     front.requests.clear()
     assert source.restored() == KEYS
-    assert len(front.requests) == len(files) + 3
+    assert len(front.requests) == len(files) + 2
 
 
 def test_opening_a_snapshot_fetches_only_its_last_frame(source, front, monkeypatch):
