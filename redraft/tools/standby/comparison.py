@@ -108,12 +108,15 @@ def _differences(wanted: BackupState, found: BackupState, meter: Meter) -> Itera
     if sorted(map(create_words, wanted.indexes())) != sorted(map(create_words, found.indexes())):
         yield "The search indexes differ."
     unix_ms, read, has_key, done = wanted.floor_ms, found.key_reader(), wanted.key_finder(), 0
+    unmatched = found.key_count - found.key_finder()(0, STANDBY_KEY)
     for window in windows(wanted.records()):
         for each in window:
-            if not is_equivalent(each, other := read(each.database, each.key), unix_ms):
+            other = read(each.database, each.key)
+            unmatched -= other is not None
+            if not is_equivalent(each, other, unix_ms):
                 verdict = "differs" if other else "is missing"
                 yield f"The key {quoted(each.key)} of database {each.database} {verdict} on the standby."
         meter.update(done := done + len(window))
-    for each in found.records():
+    for each in found.records() if unmatched else ():
         if not has_key(each.database, each.key) and not is_equivalent(each, None, unix_ms):
             yield f"The key {quoted(each.key)} of database {each.database} is only on the standby."
