@@ -142,7 +142,7 @@ class NodeParts:
             scheduler=context.scheduler,
             submit=self.submit_save,
         )
-        self.archiver = LogArchiver(context, replicas, self.requests.submit)
+        self.archiver = LogArchiver(context, replicas, self.requests.submit, lambda: self.topology.current)
         self.snapshots = SnapshotScheduler(
             context,
             self.hosted,

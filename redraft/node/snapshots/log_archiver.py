@@ -34,6 +34,7 @@ from redraft.replica.replica import Replica
 from redraft.replica.state.stored_reads import INDEX_REQUEST, NOW, LastChange, decode_answer, encode_fetch
 from redraft.storage.archive.frames import Frame, Kind, Provenance, Stop, Watermark, encode_entries
 from redraft.storage.archive.writer import ArchiveWriter
+from redraft.topology.records import Topology
 
 INTERVAL_S: Final = 0.5
 BUCKET_INTERVAL_S: Final = 1.0
@@ -72,10 +73,12 @@ class LogArchiver:
         context: NodeContext,
         replicas: Mapping[int, Replica],
         submit: Submit,
+        topology: Callable[[], Topology],
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._submit = submit
+        self._topology = topology
         self._asked: set[int] = set()
         self._watermarks: dict[int, Watermark] = {}
         self._watermarks_asked_ms: dict[int, float] = {}
@@ -253,7 +256,7 @@ class LogArchiver:
             await self._stopped.wait()
 
     async def _wait_for_round(self, began_s: float, default_s: float) -> None:
-        """Wait for the end of the interval, or until the node has a reason to free its logs."""
+        """Wait for the end of the interval, or until the logs should be freed or a watermark is urgent."""
         least_bytes = self._log_bytes()
         while not self._stopped.is_set():
             config = self._context.config
@@ -261,8 +264,17 @@ class LogArchiver:
             await self._pause(max(0, min(left_s, default_s)))
             least_bytes = min(least_bytes, log_bytes := self._log_bytes())
             is_large = log_bytes - least_bytes >= min(SYNC_BYTES, config.log_bytes_max // 2)
-            if left_s <= default_s or is_large or self._is_awaited:
+            if left_s <= default_s or is_large or self._is_awaited or self._needs_watermarks():
                 return
+
+    def _needs_watermarks(self) -> bool:
+        """Return whether a local group lacks its first watermark, or may be gone after the interval.
+
+        The first watermarks date a new history.  A restore can't pass a merge without the source's last one.
+        """
+        return not self._replicas.keys() <= self._covered_ms.keys() or any(
+            each.dropping and each.group_id in self._replicas for each in self._topology().groups
+        )
 
     def _log_bytes(self) -> int:
         return sum(replica.raft.log.bytes for replica in self._replicas.values())

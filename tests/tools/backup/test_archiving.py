@@ -81,7 +81,7 @@ def test_a_server_archives_its_last_write_on_sigterm(tmp_path):
         assert [each.key for each in state.records()] == [b"last"]
 
 
-def ship(site, monkeypatch, append, scenario):
+def ship(site, monkeypatch, append, scenario, wake=None):
     """Run node 1's archiver during a scenario and then stop it.  Return how long the stop took."""
     archiver = site.cluster.nodes[1].archiver
     writer = SimpleNamespace(is_in_bucket=False, recover=dict, timelines={}, append=append)
@@ -92,7 +92,7 @@ def ship(site, monkeypatch, append, scenario):
 
     async def main():
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(archiver.ship, writer, lambda: site.run(40), ())
+            nursery.start_soon(archiver.ship, writer, wake or (lambda: site.run(40)), ())
             await scenario()
             began = trio.current_time()
             await archiver.finish()
@@ -113,6 +113,27 @@ def test_the_interval_holds_unless_the_log_grows_or_the_node_stops(tmp_path, mon
         times = []
         assert ship(site, monkeypatch, lambda *_: times.append(int(trio.current_time())), scenario) == 0
         assert times == [0, 30, 60, 70, 80]
+
+
+def test_a_long_interval_misses_neither_the_start_nor_the_end_of_a_merged_group(tmp_path, monkeypatch):
+    async def run_both(duration_ms):
+        for _ in range(0, duration_ms, 500):
+            await trio.sleep(0.5)
+            site.run(500)
+
+    async def scenario():
+        site.client().call("SET", "a", 1)
+        await run_both(1500)
+        assert site.restored(None) == {"a": "1"}
+        site.client().call("REDRAFT", "MERGE-GROUPS", 3, 1)
+        await run_both(12_000)
+        assert 3 not in site.cluster.nodes[1].replicas
+        site.client().call("SET", "a", 2)
+
+    with Site(tmp_path, size=1, archive_interval_ms=600_000) as site:
+        site.back_up()
+        ship(site, monkeypatch, site.writers[1].append, scenario, wake=lambda: None)
+        assert site.restored(None) == {"a": "2"}
 
 
 def test_a_stop_gives_up_on_a_failing_archive_and_says_so(site, monkeypatch, caplog):
