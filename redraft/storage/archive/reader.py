@@ -206,6 +206,7 @@ class Archive:
     def _add_watermarks(self, scan: _Scan, writer: Writer, watermarks: list[Watermark]) -> None:
         if not writer.has_timelines:
             self._notice_rollback(scan, watermarks)
+        scan.watermarks |= {each.group: each for each in watermarks}
         for group, index, unix_ms in watermarks:
             self._log_of(writer, group).add_watermark(index, unix_ms)
             scan.is_complete[group] = unix_ms > self._until_ms and index <= scan.ends.get(group, index)
@@ -218,7 +219,7 @@ class Archive:
     def _notice_rollback(self, scan: _Scan, watermarks: list[Watermark]) -> None:
         """If a log has become shorter, use only the side of that moment on which the backup was taken."""
         for new in watermarks:
-            old, scan.watermarks[new.group] = scan.watermarks.get(new.group, new), new
+            old = scan.watermarks.get(new.group, new)
             if new.last_index >= old.last_index or new.unix_ms <= old.unix_ms:
                 continue
             if new.unix_ms > self._from_ms:

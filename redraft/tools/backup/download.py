@@ -106,7 +106,9 @@ class _Snapshot(msgspec.Struct):
     objects: dict[str, str] = {}
     """Maps the name of each of the group's objects in a bucket to its SHA-256."""
     timeline: int = 0
-    """The timeline of the last entry copied.  It is saved first, so a crash at worst causes a new copy."""
+    """The timeline of the last entry read.  It is saved before the entries, which a crash may lose."""
+    timeline_index: int = 0
+    """An index in that timeline, or 0 if the snapshot ends in it."""
 
 
 class _Unfinished(msgspec.Struct):
@@ -504,12 +506,14 @@ class _Download:
                 raise UnavailableError(f"Node {node} lags behind in group {group}.")
 
     def _position(self, group: int) -> Position:
-        return Position(self._indexes[group], self._state.snapshots[group].timeline)
+        """Return a position whose history contains all that was copied of a group."""
+        snapshot = self._state.snapshots[group]
+        return Position(max(self._indexes[group], snapshot.timeline_index), snapshot.timeline)
 
     def _copy_entries(self, group: int, last: int, anchor: tuple[int, ...] = ()) -> int:
         """Copy a group's next log entries, up to index `last`.  Return the number of bytes copied.
 
-        The node's history must contain `anchor`, which defaults to the last entry copied.
+        The node's history must contain `anchor`, which defaults to the group's position.
         """
         after, node, snapshot = (
             self._indexes[group],
@@ -517,7 +521,7 @@ class _Download:
             self._state.snapshots[group],
         )
         if not anchor and (self._sources.has_timelines or snapshot.timeline):
-            anchor = after, snapshot.timeline
+            anchor = self._position(group).index, snapshot.timeline
         with self._restarting_if_gone(group):
             reply = self._sources.call(
                 node, "BACKUP-LOG", self.name, group, after, last, *anchor, group=group
@@ -527,7 +531,7 @@ class _Download:
         if index == after:
             return 0
         if timeline != snapshot.timeline:
-            snapshot.timeline = timeline or 0
+            snapshot.timeline, snapshot.timeline_index = timeline or 0, index
             write_json(self._directory / UNFINISHED, self._state)
         self._bytes += len(body)
         self._indexes[group] = index

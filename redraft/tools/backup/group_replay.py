@@ -74,7 +74,7 @@ class GroupReplay:
     def runs_back(self) -> bool:
         """Whether the next entry is older than the last one, which proves that they are of two histories."""
         entry, ownership = self._next, self.keyspace.ownership
-        if entry is None or entry.kind != EntryKind.BATCHES:
+        if entry is None or entry.kind in _WITHOUT_CLOCK or entry.kind == EntryKind.END_SESSIONS:
             return False
         imported_ms = 0 if ownership is None else ownership.clock_ms
         return max(decode_header(entry.data).clock_ms, imported_ms) < self.applier.clock_ms

@@ -102,7 +102,7 @@ class Site(ServedCluster):
 class _Client(Client):
     def __init__(self, endpoint, site):
         super().__init__(endpoint)
-        self._site, self._number, self._client = site, 0, None
+        self._site, self._number, self._client, self._front = site, 0, None, None
 
     def __enter__(self):
         return self
@@ -111,10 +111,13 @@ class _Client(Client):
         self._client = None
 
     def send(self, requests):
+        if self._client is not None and self._front is not self._site.fronts[self._number]:
+            self.close()
+            raise UnavailableError("The node has restarted.")
         if self._client is None:  # as with a real client, a request after `close` opens a new connection
             number = self.endpoint.address.port - 7000
             self._number = next(self._site.balanced) if number == BALANCER else number
-            self._client = self._site.client(self._number)
+            self._client, self._front = self._site.client(self._number), self._site.fronts[self._number]
         reader = hiredis.Reader()
         reader.feed(requests)
         self._requests = [

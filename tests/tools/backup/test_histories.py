@@ -12,10 +12,12 @@ import msgspec
 import pytest
 
 from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.history import ORIGIN, History, Timeline
 from redraft.replica import apply
+from redraft.replica.request_batch import encode_payload
 from redraft.storage.archive import layout
 from redraft.storage.archive.archived_log import ForkError
-from redraft.storage.archive.frames import Frame, Kind, encode_entries
+from redraft.storage.archive.frames import Frame, Kind, Provenance, encode_entries
 from redraft.storage.archive.reader import Archive
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.tools.backup.followed_history import DivergedError, FollowedHistory
@@ -164,11 +166,7 @@ def test_a_live_clone_in_the_same_archive_needs_a_backup_from_after_the_fork(sit
             assert each.restored(None) == strings(each)
 
 
-@LENGTHS
-def test_a_resumed_backup_starts_over_in_another_history(site, old, new):
-    disks = site.copy_disks()
-    append(site, old)
-
+def interrupt_backup(site):
     def interrupt(_node, words):
         if words[0] == "BACKUP-INSTANT":
             raise KeyboardInterrupt
@@ -177,6 +175,37 @@ def test_a_resumed_backup_starts_over_in_another_history(site, old, new):
     with pytest.raises(KeyboardInterrupt):
         site.back_up()
     site.before_call = lambda _node, _words: None
+
+
+def test_a_resumed_backup_takes_no_election_for_a_fork(site, caplog):
+    interrupt_backup(site)
+    site.roll_back(site.copy_disks())
+    append(site, "s")
+    interrupt_backup(site)
+    for path in site.backup_dir.glob("*.log"):  # In a bucket, these entries would not be uploaded yet.
+        path.unlink()
+    site.back_up()
+    assert site.restored() == both("s")
+    assert "again" not in caplog.text
+
+
+@LENGTHS
+def test_the_stream_of_a_redis_replica_ends_in_another_history(site, old, new):
+    with site.stream() as stream:
+        disks = site.copy_disks()
+        append(site, old)
+        assert b"APPEND" in b"".join([*stream.round(), *stream.round()])
+        site.roll_back(disks)
+        append(site, new)
+        with pytest.raises(DivergedError):
+            list(stream.round())
+
+
+@LENGTHS
+def test_a_resumed_backup_starts_over_in_another_history(site, old, new):
+    disks = site.copy_disks()
+    append(site, old)
+    interrupt_backup(site)
     site.roll_back(disks)
     append(site, new)
     site.back_up()
@@ -246,3 +275,25 @@ def test_an_old_archive_is_used_on_one_side_of_a_rollback(tmp_path):
     assert old_archive(tmp_path, *frames).logs[1].complete_ms == 100
     log = old_archive(tmp_path, *frames, from_ms=250, after=3).logs[1]
     assert (log.last_index, log.resumes_at) == (3, 6)
+
+
+def test_disks_from_before_the_upgrade_do_not_extend_the_upgraded_history(tmp_path):
+    old_archive(tmp_path, entries(1, 2), watermark(2, 100))
+    upgraded, histories = ArchiveWriter(tmp_path, "cluster", 1), {1: History(9, (ORIGIN, Timeline(4, 77)))}
+    upgraded.recover()
+    upgraded.append([entries(3, 9), watermark(9, 200)], Provenance(histories, histories))
+    (tmp_path / "cluster/node-1" / layout.file_name(3, "0badcafe")).write_bytes(watermark(5, 300).encode())
+    assert Archive([tmp_path], "cluster", {1: 0}).logs[1].complete_ms == 200
+
+
+@pytest.mark.parametrize("kind", [EntryKind.BATCHES, EntryKind.EXPIRE])
+def test_an_old_archive_shows_a_fork_by_a_falling_clock(site, kind):
+    site.back_up()
+    append(site, "s")
+    replica = site.cluster.nodes[1].replicas[1]
+    index = replica.applier.applied_index + 1
+    payload = encode_payload(replica.applier.clock_ms - 1, 0, False, [], replica.applier.semantics)
+    body = encode_entries([Entry(replica.raft.term, index, kind, payload)])
+    site.writers[1].append([Frame(Kind.ENTRIES, body, 1, index, index)])
+    with pytest.raises(ForkError, match=f"mixes two histories at entry {index} of group 1"):
+        site.restored(None)
