@@ -74,9 +74,22 @@ class _WithDefault(click.Group):
     """`redraft backup DIR` is short for `redraft backup save DIR`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if args and args[0] not in (*self.commands, *ctx.help_option_names):
+        if args and self._saves_to_list(ctx, args):
+            click.echo("Saving a backup to ./list. To list backups, name their directory.", err=True)
+            args = ["save", *args]
+        elif args and args[0] not in (*self.commands, *ctx.help_option_names):
             args = ["save", *args]
         return super().parse_args(ctx, args)
+
+    def _saves_to_list(self, ctx: click.Context, args: list[str]) -> bool:
+        """Return whether "list" names a new backup, as in release 0.4: only options of `save` follow it."""
+        if args[0] != "list" or {*args} & {*ctx.help_option_names}:
+            return False
+        try:
+            _options, others, _order = save.make_parser(click.Context(save)).parse_args(args.copy())
+        except click.UsageError:
+            return False
+        return not others
 
 
 @click.group(cls=_WithDefault)

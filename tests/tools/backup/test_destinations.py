@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from redraft.cli.data.backup import backup
 from redraft.cli.main import run
 from redraft.storage.archive.locations import location_of
 from redraft.tools.backup.destinations import SCRATCH, Catalog
@@ -96,3 +97,17 @@ def test_a_backup_of_a_standby_has_the_time_of_its_data(site):
     assert client.call("REDRAFT", "STANDBY", "AT", "owner", instant_ms := site.unix_ms) == "OK"
     site.run(2000)
     assert site.back_up().unix_ms == instant_ms
+
+
+@pytest.mark.parametrize(
+    ("line", "command"),
+    [
+        ("list", "save"),
+        ("list --at a:1 --since b", "save"),
+        ("list --identity a b", "list"),
+        ("list --help", "list"),
+    ],
+)
+def test_list_without_a_place_names_a_new_backup(line, command):
+    context = backup.make_context("backup", line.split())
+    assert (context.args == line.split()) == (command == "save")
