@@ -11,6 +11,10 @@ from typing import Final
 import msgspec
 
 ROLE_KEY: Final = b"{06S}role"
+FENCED: Final = "fenced"
+"""The placeholder owner that blocks a primary's writes while a planned switch can still be cancelled."""
+RETIRED: Final = "retired"
+"""The placeholder owner of an old primary once the standby has all its writes and may be promoted."""
 
 
 class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,7 +1,7 @@
 """The backups, the encrypted archive and the running standby of release 0.4 go on through an upgrade.
 
-The tools execute the source's log, so those of 0.4 work until the source switches to today's formats.  They
-must then fail without harm, and today's tools must continue their work.
+The tools execute the source's log, so those of 0.4 work until the source switches to today's formats.  The
+switch waits for a follower.  A rotation must fail without harm, and today's must continue its work.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ from tests.support.cluster.wait import wait_until
 pytestmark = pytest.mark.campaign
 
 WAIT_S = 90
+DELAY_MS = 8000
+"""It gives a follower the time to reconnect."""
 
 
 def environment_of(code):
@@ -63,6 +65,10 @@ def upgrade(cluster, delay_ms=3_600_000):
 
 def switch(cluster):
     upgrade(cluster, delay_ms=1000)
+    await_switch(cluster)
+
+
+def await_switch(cluster):
     [node] = cluster.nodes
     wait_until(lambda: status(cluster, node)["semantics"] >= RELEASE_0_5, timeout_s=WAIT_S, what="the switch")
 
@@ -154,20 +160,22 @@ def test_a_standby_goes_on(tmp_path, old, order):
         write_and_await()
         for name in order.split():
             if name == "follower":
-                if follower.running:
-                    follower.stop()
+                follower.stop()
                 follower.environment |= environment_of(release.ROOT)
                 follower.start()
+                if order.startswith("primary"):
+                    await_switch(primary)
+            elif name == "primary" and order.startswith(name):
+                upgrade(primary, DELAY_MS)
+                end_ms = now_ms() + 2 * DELAY_MS
+                while now_ms() < end_ms:
+                    write_and_await()
+                assert "waits for `redraft standby follow`" in primary.nodes[0].process.tail()
             else:
                 upgrade(clusters[name])
                 write_and_await()
                 switch(clusters[name])
-            if name == "primary" and order.startswith(name):
-                assert follower.wait(WAIT_S)
-                states.check(standby, math.inf)
-                states.write(primary)
-            else:
-                write_and_await()
+            write_and_await()
         states.write(primary)
         done(redraft(release.ROOT, "standby", "promote", url, at=standby))
         states.check(standby, math.inf)

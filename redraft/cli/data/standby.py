@@ -28,8 +28,9 @@ from redraft.tools.client import Client
 from redraft.tools.standby.comparison import compare
 from redraft.tools.standby.following import follow
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
-from redraft.tools.standby.role import FENCED, RETIRED, role_of
+from redraft.tools.standby.role import role_of
 from redraft.tools.transfer.reporter import Reporter
+from redraft.topology.role import FENCED, RETIRED
 
 
 @click.group()

@@ -4,6 +4,8 @@ Every node applies the topology group's entries, so the version of the newest en
 That group's leader therefore makes the switch by proposing a single entry.  Nodes can be rolled back only
 before then, so the switch waits for `upgrade_delay_ms`.  A new cluster has no earlier release to return to,
 and switches at once.
+
+A standby's follower of release 0.4 can't execute newer entries, so each sign of one restarts the delay.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.replica.replica import Replica
+from redraft.replica.stored_scripts import OLD_FOLLOWER, record_of, versioned
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -51,6 +54,8 @@ class SemanticsUpgrade:
         self._is_new_cluster = first_start and topology.current.epoch == INITIAL_EPOCH
         self._lacks_first_users = founded_with_users and not topology.current.acl.version
         self._known_since_ms: float | None = None
+        self._follower_notes = 0
+        self._has_named_follower = False
         self.newest = semantics.NEWEST
         """The newest semantics version that this node supports.  The simulator lowers it for old nodes."""
 
@@ -78,8 +83,17 @@ class SemanticsUpgrade:
         if replica is None or version <= replica.applier.semantics:
             self._known_since_ms = None
             return
+        notes, _seen_ms = versioned(record_of(replica.applier.keyspace, OLD_FOLLOWER))
         if self._known_since_ms is None:
             self._known_since_ms = now_ms
+        elif notes != self._follower_notes:
+            if not self._has_named_follower:
+                log.warning(
+                    "the switch to semantics version %d waits for `redraft standby follow` to be upgraded",
+                    version,
+                )
+            self._known_since_ms, self._has_named_follower = now_ms, True
+        self._follower_notes = notes
         delay_ms = (
             0 if self._is_new_cluster or self._lacks_first_users else self._context.config.upgrade_delay_ms
         )

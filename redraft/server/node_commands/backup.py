@@ -25,7 +25,7 @@ from redraft.replica.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
-from redraft.replica.stored_scripts import LAST_BACKUP, versioned
+from redraft.replica.stored_scripts import LAST_BACKUP, OLD_FOLLOWER, versioned
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in_task, require_semantics
@@ -42,6 +42,7 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import Retries
 
 NAME_BYTES_MAX: Final = 64
+OLD_FOLLOWER_NOTE_MS_MAX: Final = 10_000
 
 _CHANGED: Final = "TRYAGAIN The groups have changed meanwhile"
 _SYNTAX: Final = "ERR syntax error"
@@ -162,19 +163,30 @@ def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, Hist
     return histories if node.semantics < semantics.RELEASE_0_5 else None
 
 
+def _note_old_follower(node: NodeApi, delay_ms: int) -> None:
+    """Postpone the switch to newer semantics, several times in each `upgrade_delay_ms`."""
+    (version, seen_ms), now_ms = versioned(node.script_record(OLD_FOLLOWER)), int(node.wall_ms())
+    if delay_ms and abs(now_ms - int(seen_ms or 0)) >= min(delay_ms // 4, OLD_FOLLOWER_NOTE_MS_MAX):
+        request = topology_request(StoreNewer(OLD_FOLLOWER, version + 1, b"%d" % now_ms))
+        send_all(node.submit, {TOPOLOGY_GROUP: request}, write=True).result()
+
+
 @in_task
 def _news(connection: Session, args: list[bytes]) -> Value:
     """REDRAFT BACKUP-NEWS: reply with a log index for each group that covers all acknowledged writes.
 
     The child process of a replication stream also gets the messages published so far.  With STAMP, each group
     first logs an entry, whose timestamp tells a standby that no earlier write can follow.  With FROM, the
-    given positions must lie in the groups' histories, and each index is followed by its timeline.
+    given positions must lie in the groups' histories, and each index is followed by its timeline.  STAMP
+    without FROM comes from a follower of release 0.4.
     """
     stamps = [word.upper() for word in args[2:3]] == [b"STAMP"]
     positions = _positions(args[3:] if stamps else args[2:])
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
     begin_wait(connection)
+    if stamps and positions is None and node.semantics == semantics.RELEASE_0_4:
+        _note_old_follower(node, connection.front.config.upgrade_delay_ms)
     if stamps:
         send_all(node.submit, {each.group_id: STAMP_REQUEST for each in node.groups}, write=True).result()
     count = len(messages)

@@ -42,6 +42,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 ROUND_S: Final = 0.025
 """The interval at which the replication stream polls the groups for new entries."""
+OLD_NODE_S: Final = 10.0
+"""How long a node that has rejected a newer option is assumed not to have been upgraded."""
 PING_S: Final = 10.0
 """The interval between PINGs on an idle stream.  A replica disconnects after `repl-timeout` of silence."""
 LAG_S_MAX: Final = 5.0
@@ -128,6 +130,7 @@ class LogReader:
         self.received = dict(indexes)
         """Maps each group to the index of the last entry that has arrived."""
         self._kept_after: Mapping[int, int] = {}
+        self._node_is_old_until = 0.0
         self._history = FollowedHistory(sources)
         self.checksums: dict[int, tuple[int, int]] = {}
         """The index and CRC of each group's latest batch of writes, if the source has no timelines."""
@@ -204,7 +207,7 @@ class LogReader:
         With `stamps`, each group first logs an entry with its current time.  Like `cut` and `news`, this
         raises DivergedError unless `positions` lie in the cluster's history.
         """
-        call = partial(self._call, "BACKUP-NEWS", *(["STAMP"] if stamps else []))
+        call = self._stamp if stamps else partial(self._call, "BACKUP-NEWS")
         return dict(self._retry(lambda: self._history.ask(call, positions))[0])
 
     def cut(self, positions: Mapping[int, Position]) -> dict[int, int]:
@@ -218,6 +221,17 @@ class LogReader:
             lambda: self._history.ask(partial(self._sources.first.call, "REDRAFT", "BACKUP-NEWS"), positions)
         )
         return indexes, messages
+
+    def _stamp(self, *words: str | int) -> Any:
+        """Send FROM to any node that knows it, or the cluster would postpone its upgrade for this process."""
+        if not words and time.monotonic() >= self._node_is_old_until:
+            try:
+                return self._call("BACKUP-NEWS", "STAMP", "FROM")
+            except RefusedError as error:
+                if not error.reply.startswith("ERR syntax"):
+                    raise
+                self._node_is_old_until = time.monotonic() + OLD_NODE_S
+        return self._call("BACKUP-NEWS", "STAMP", *words)
 
     def _call(self, *words: str | int) -> Any:
         return self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), *words)

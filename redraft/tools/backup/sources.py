@@ -22,8 +22,8 @@ from redraft.tools.client import (
     encode,
     encode_command,
 )
-from redraft.tools.standby.role import FENCED, RETIRED, Role
 from redraft.tools.status import Report
+from redraft.topology.role import FENCED, RETIRED
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SILENCE_MAX_S: Final = 20.0
@@ -124,12 +124,12 @@ class Sources:
         if "standby_lag_seconds" not in self._status.replication:
             return 0
         try:
-            role = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STANDBY", "STATE"), type=Role)
+            role = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STANDBY", "STATE"))
         except RefusedError:  # The user may have only the commands for backups.
             asked_s = time.time()
             self.refresh()
             return int(1000 * (asked_s - float(self._status.replication.get("standby_lag_seconds", 0))))
-        return 0 if role.owner in {"", FENCED, RETIRED} else role.instant_ms
+        return 0 if role["owner"] in {"", FENCED, RETIRED} else int(role["instant_ms"])
 
     def nodes_of(self, group: int) -> list[int]:
         """Return a group's voters that have never failed, or else the voter that failed least recently."""

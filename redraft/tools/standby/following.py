@@ -45,7 +45,6 @@ from redraft.tools.standby.feed import STAMP_S, Feed
 from redraft.tools.standby.mirror import Mirror
 from redraft.tools.standby.patient_client import PatientClient, renewed
 from redraft.tools.standby.role import (
-    FENCED,
     ChangedClusterError,
     DismissedError,
     DisplacedError,
@@ -59,6 +58,7 @@ from redraft.tools.standby.work_directory import Checkpoint, WorkDirectory, work
 from redraft.tools.standby.writer import Writer
 from redraft.tools.status import Report
 from redraft.tools.transfer.reporter import Reporter
+from redraft.topology.role import FENCED
 
 PAUSE_S_MAX: Final = 60.0
 """The upper limit of the backoff between attempts to resynchronize a standby from a new backup."""

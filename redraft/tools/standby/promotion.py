@@ -21,9 +21,10 @@ from redraft.tools.backup.manifest import BackupError, show_time
 from redraft.tools.backup.replication_stream import ROUND_S
 from redraft.tools.client import Client, Command, TransferError
 from redraft.tools.standby.position import StandbyKey, StandbyPosition
-from redraft.tools.standby.role import FENCED, RETIRED, Role, role_of, tell
+from redraft.tools.standby.role import Role, role_of, tell
 from redraft.tools.standby.staged_writes import is_intact
 from redraft.tools.standby.writer import Writer
+from redraft.topology.role import FENCED, RETIRED
 
 NEAR_S: Final = 5.0
 """A planned switch stops the source's writes only if the standby lags by less than this many seconds."""

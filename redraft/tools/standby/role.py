@@ -16,17 +16,13 @@ The command needs the `@admin` category, and a wrong owner gets -NOTOWNER.  Afte
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from redraft.base.errors import RedraftError
 from redraft.tools.client import Client, TransferError, Word
-
-FENCED: Final = "fenced"
-"""The placeholder owner that blocks a primary's writes while a planned switch can still be cancelled."""
-RETIRED: Final = "retired"
-"""The placeholder owner of an old primary once the standby has all its writes and may be promoted."""
+from redraft.topology.role import FENCED, RETIRED
 
 
 class DismissedError(RedraftError):

@@ -10,6 +10,7 @@ from redraft.node.node import Node
 from redraft.topology.state import TOPOLOGY_GROUP
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import Cluster, Link
+from tests.support.server.served_cluster import ServedCluster
 
 DELAY_MS = 2000
 
@@ -65,6 +66,27 @@ def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.Monke
     cluster.run(DELAY_MS / 2)
     assert versions(cluster) == {semantics.OLDEST}
     assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_older_follower_postpones_the_switch(monkeypatch: pytest.MonkeyPatch, is_forced: bool) -> None:
+    """It need not be a client of the topology group's leader."""
+
+    def follow(*words: str) -> set[int]:
+        for _ in range(6):
+            assert isinstance(client.call("REDRAFT", "BACKUP-NEWS", "STAMP", *words), list)
+            served.run(DELAY_MS // 4)
+        return versions(served.cluster)
+
+    monkeypatch.setattr(Link, "semantics", semantics.RELEASE_0_4)
+    with ServedCluster(groups=1, upgrade_delay_ms=0 if is_forced else DELAY_MS) as served:
+        nodes = served.cluster.nodes
+        client = served.client(next(each for each in nodes if not nodes[each].replicas[TOPOLOGY_GROUP].leads))
+        monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
+        for node in nodes.values():
+            node.semantics_upgrade._is_new_cluster = False
+        assert follow() == {semantics.NEWEST if is_forced else semantics.RELEASE_0_4}
+        assert follow("FROM") == {semantics.NEWEST}
 
 
 def test_restarted_cluster_keeps_its_version() -> None:
