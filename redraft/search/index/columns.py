@@ -9,9 +9,11 @@ from typing import Any, Final
 
 from pyroaring import BitMap
 
+from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, load_list
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.model.query import Range, Word
 from redraft.search.model.schema import NumericField, TagField, TextField
+from redraft.search.model.selection import blocks
 from redraft.search.model.words import decode, encode, expand, fold
 
 CHECK_COST: Final = 8
@@ -110,6 +112,29 @@ class Column:
         pause()
         is_folded = self.field.is_sortable and not self.field.is_unnormalized
         return encode(fold(value) if is_folded else value)
+
+    def move_to(self, other: Column, rows: BitMap, pause: Callable[[], None]) -> None:
+        """Move some rows to an empty column that has as many cells."""
+        for block in blocks(rows, pause):
+            for row in block:
+                other.cells[row], self.cells[row] = self.cells[row], ()
+            if self._tuple_bytes:
+                other._tuple_bytes += sum(map(_size_of, map(other.cells.__getitem__, block)))
+        self._tuple_bytes -= other._tuple_bytes
+        self.several, other.several = self.several - rows, self.several & rows
+        self.sorted.move_to(other.sorted, rows, pause)
+
+    def dump(self) -> Chunks:
+        yield self.several.serialize(), self._tuple_bytes
+        kibibytes_per_row = self._tuple_bytes // max(1, len(self.cells)) >> 10
+        yield from dump_list(self.cells, 1 + CHUNK_ITEMS // (1 + kibibytes_per_row))
+        yield from self.sorted.dump()
+
+    def load(self, chunks: Chunks) -> None:
+        several, self._tuple_bytes = next(chunks)
+        self.several = BitMap.deserialize(several)
+        load_list(self.cells, chunks)
+        self.sorted.load(chunks)
 
 
 def _size_of(cell: Any) -> int:

@@ -72,7 +72,11 @@ class Evaluation:
         rows = self._match(self._query.filter, rows)
         if self._scorer and selection.limit and self._statistics is None:
             self._statistics = scoring.statistics(
-                index.texts, self._query, lambda clause: self._match(clause, index.rows), self._pause
+                index.texts,
+                self._query,
+                lambda clause: self._match(clause, index.rows),
+                self._pause,
+                index.hidden,
             )
         total, limit, name = len(rows), selection.limit, selection.sort_by
         is_descending = selection.is_descending or name is None
@@ -89,7 +93,11 @@ class Evaluation:
 
     def _tags(self, field: bytes) -> Found:
         hits, size = [], 0
-        for tag in self._index.columns[field].sorted.irange(""):
+        tags, hidden = self._index.columns[field].sorted, self._index.hidden
+        for tag in tags.irange(""):
+            if hidden and tags.rows_of(tag) <= hidden:
+                self._pause()
+                continue
             hits.append(Hit(tag.encode(errors="surrogateescape")))
             if (size := size + len(hits[-1].key)) > ANSWER_BYTES_MAX or len(hits) > LISTED_TAGS_MAX:
                 raise CommandError("ERR The field has too many tags to list them")

@@ -2,27 +2,32 @@
 
 A new document gets the lowest free row.  Row numbers differ between replicas, so no answer may depend on
 them.  If `pause` raises during an update, the index is inconsistent and can only be cleared.
+
+Rows of slots that the group does not serve are *hidden*: the columns hold them, but no answer may show them.
 """
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+import numpy as np
 from pyroaring import BitMap
 
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
+from redraft.search.index.chunks import Chunks, dump_list, load_list
 from redraft.search.index.columns import Column
 from redraft.search.index.documents import Document
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.index.texts import Texts
 from redraft.search.index.vectors import Vectors
-from redraft.search.model.schema import Definition, TextField, VectorField
+from redraft.search.model.schema import Definition, Field, TextField, VectorField
 from redraft.search.model.selection import BLOCK_ROWS, Figures, blocks
+from redraft.topology.slots import SLOTS
 
-ROW_BYTES: Final = 18
+ROW_BYTES: Final = 20
 EMPTY_FIELD_BYTES: Final = 1200
 
 
@@ -30,23 +35,35 @@ class Index:
     """The indexed documents of one replica.  Queries may overlap each other, but not an update."""
 
     def __init__(self, definition: Definition) -> None:
+        self.definition = definition
         self.keys = untracked([])
+        self._slots = array("H")
+        self._unserved = SlotSet()
         self.by_key = SortedRows()
         self.scores = array("d")
         self.has_scores = definition.score != 1 or definition.score_field is not None
         self.rows = BitMap()
-        """The searchable rows, which exclude free rows and documents that failed to index."""
+        """The searchable rows, which exclude free and hidden rows and documents that failed to index."""
+        self.hidden = BitMap()
+        self._failed = BitMap()
         self._free = BitMap()
         self._last_failure = b"", ""
-        self.columns: dict[bytes, Any] = {
-            field.name: Vectors(field) if isinstance(field, VectorField) else Column(field)
-            for field in definition.fields
-        }
-        self.missing = {field.name: BitMap() for field in definition.fields if field.indexes_missing}
+        self.columns: dict[bytes, Any] = {}
+        self.missing: dict[bytes, BitMap] = {}
         self.texts = Texts(definition)
-        self._text_names = {
-            each.name for each in definition.fields if isinstance(each, TextField) and each.is_indexed
-        }
+        self._text_names: set[bytes] = set()
+        for field in definition.fields:
+            self._add_column(field)
+
+    def _add_column(self, field: Field) -> None:
+        column = self.columns[field.name] = (
+            Vectors(field) if isinstance(field, VectorField) else Column(field)
+        )
+        column.cells += [()] * len(self.keys)
+        if field.indexes_missing:
+            self.missing[field.name] = BitMap()
+        if isinstance(field, TextField) and field.is_indexed:
+            self._text_names.add(field.name)
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -58,7 +75,7 @@ class Index:
 
     def figures(self) -> Figures:
         """Return this index's statistics for FT.INFO."""
-        failures = len(self.keys) - len(self._free) - len(self.rows)
+        failures = len(self._failed - self.hidden)
         return Figures(
             documents=len(self),
             memory_bytes=self.memory_bytes,
@@ -90,15 +107,22 @@ class Index:
                 return None
             row = self._take_row()
             self.keys[row] = self.by_key.add(key, row)
+            self._slots[row] = slot = key_slot(key)
+            if slot in self._unserved:
+                self.hidden.add(row)
         self.rows.discard(row)
+        self._failed.discard(row)
         if document is None:
             self.by_key.remove(key, row)
             self.keys[row] = None
             self._free.add(row)
+            self.hidden.discard(row)
         elif document.failure:
             self._last_failure = key, document.failure
+            self._failed.add(row)
         else:
-            self.rows.add(row)
+            if row not in self.hidden:
+                self.rows.add(row)
             self.scores[row] = document.score
         return row
 
@@ -107,6 +131,7 @@ class Index:
             self._free.remove(row := self._free.min())
             return row
         self.keys.append(None)
+        self._slots.append(0)
         self.scores.append(0)
         for column in self.columns.values():
             column.cells.append(())
@@ -130,6 +155,76 @@ class Index:
         """Yield the keys in `slots`, even if they failed to index.  The index may change meanwhile."""
         for keys in blocks(self.keys, pause):
             yield from (key for key in keys if key is not None and key_slot(key) in slots)
+
+    @property
+    def used_rows(self) -> BitMap:
+        """The rows that have a key, even if it is hidden or failed to index."""
+        return self.rows | self.hidden | self._failed
+
+    def rows_in(self, slots: Iterable[int]) -> BitMap:
+        """Return the used rows whose keys are in `slots`."""
+        if not self.keys:
+            return BitMap()
+        is_wanted = np.zeros(SLOTS, bool)
+        is_wanted[np.fromiter(slots, np.intp)] = True
+        rows = np.flatnonzero(is_wanted[np.asarray(self._slots)]).astype(np.uint32)
+        return BitMap(array("I", rows.tobytes())) - self._free
+
+    def hide(self, unserved: SlotSet) -> None:
+        """Hide the present and future rows of these slots, and show all others."""
+        used = self.used_rows
+        self._unserved, self.hidden = unserved, self.rows_in(unserved)
+        self.rows = used - self.hidden - self._failed
+
+    def extend(self, definition: Definition) -> None:
+        """Add the fields that a definition has appended.  A row lacks them until it is updated."""
+        for field in definition.fields[len(self.columns) :]:
+            self._add_column(field)
+            if isinstance(field, TextField):
+                self.texts.add_field(field)
+        self.definition = definition
+
+    def split_off(self, rows: BitMap, pause: Callable[[], None]) -> Index:
+        """Move used rows to a new index, in which they keep their numbers and are not hidden."""
+        other, count = Index(self.definition), len(self.keys)
+        other.keys += [None] * count
+        for block in blocks(rows, pause):
+            for row in block:
+                other.keys[row], self.keys[row] = self.keys[row], None
+        other._slots, other.scores, other._last_failure = self._slots[:], self.scores[:], self._last_failure
+        other.rows, other._failed, other._free = rows - self._failed, rows & self._failed, rows.flip(0, count)
+        other.missing = {name: each & rows for name, each in self.missing.items()}
+        for each in self.rows, self.hidden, self._failed, *self.missing.values():
+            each.difference_update(rows)
+        self._free |= rows
+        self.by_key.move_to(other.by_key, rows, pause)
+        for name, column in self.columns.items():
+            other.columns[name].cells += [()] * count
+            column.move_to(other.columns[name], rows, pause)
+        self.texts.move_to(other.texts, rows, pause)
+        return other
+
+    def _bitmaps(self) -> list[BitMap]:
+        return [self.rows, self.hidden, self._failed, self._free, *self.missing.values()]
+
+    def dump(self) -> Chunks:
+        """Yield the contents of the index, which must not change meanwhile."""
+        yield self._slots.tobytes(), self.scores.tobytes(), self._last_failure
+        yield from (each.serialize() for each in self._bitmaps())
+        yield from dump_list(self.keys)
+        for part in self.by_key, *self.columns.values(), self.texts:
+            yield from part.dump()
+
+    def load(self, chunks: Chunks) -> None:
+        """Fill an empty index from the dump of one with the same definition."""
+        slots, scores, self._last_failure = next(chunks)
+        self._slots, self.scores = array("H", slots), array("d", scores)
+        for each in self._bitmaps():
+            each.update(BitMap.deserialize(next(chunks)))
+        load_list(self.keys, chunks)
+        for part in self.by_key, *self.columns.values():
+            part.load(chunks)
+        self.texts.load(chunks, {name: self.columns[name].cells for name in self._text_names})
 
     def clear(self, pause: Callable[[], None]) -> None:
         """Free the index incrementally.  It can't be used afterwards."""

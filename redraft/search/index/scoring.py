@@ -68,18 +68,19 @@ def _name(term: str | Word | Tags) -> str:
 
 
 def statistics(
-    texts: Texts, query: Query, match: Callable[[Clause], BitMap], pause: Callable[[], None]
+    texts: Texts, query: Query, match: Callable[[Clause], BitMap], pause: Callable[[], None], hidden: BitMap
 ) -> TextStatistics:
-    """Return this index's share of the totals that scores depend on.  `match` searches all rows."""
+    """Return this index's share of the totals that scores depend on.  `match` searches all visible rows."""
     counts, clauses = {}, [query.filter]
     while clauses:
         clauses += _parts(clause := clauses.pop())
         for term in _terms(clause, query.language):
             counts[_name(term)] = len(
-                match(term) if isinstance(term, Tags) else texts.rows_of(term, None, pause)
+                match(term) if isinstance(term, Tags) else texts.rows_of(term, None, pause) - hidden
             )
             pause()
-    return TextStatistics(len(match(And(()))), texts.total_length, counts)
+    words = texts.total_length - (texts.length_of(hidden) if hidden else 0)
+    return TextStatistics(len(match(And(()))), words, counts)
 
 
 def _at(values: array[float], rows: NDArray[Any]) -> NDArray[Any]:

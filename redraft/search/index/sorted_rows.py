@@ -9,11 +9,15 @@ from __future__ import annotations
 import ctypes
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import compress
+from operator import not_
 from sys import getsizeof
 from typing import Any, Final, NamedTuple
 
 from pyroaring import BitMap
+
+from redraft.search.index.chunks import Chunks, until_end
 
 PAGE_VALUES: Final = 1024
 VALUE_BYTES: Final = 32
@@ -34,6 +38,12 @@ def _bytes_to_add(bitmap: BitMap, row: int) -> int:
     """Estimate the bytes needed to add a row to a Roaring bitmap, which may require a new container."""
     first = row - row % CONTAINER_ROWS
     return 3 if bitmap.range_cardinality(first, first + CONTAINER_ROWS) else 80
+
+
+def _bytes_of(bitmap: BitMap) -> int:
+    """Return the sum of the estimates that `SortedRows.add` makes for a bitmap."""
+    containers = 1 if bitmap.max() < CONTAINER_ROWS else bitmap.get_statistics()["n_containers"]
+    return BITMAP_BYTES + 3 * (len(bitmap) - containers) + 80 * (containers - 1)
 
 
 class _Page(NamedTuple):
@@ -133,3 +143,46 @@ class SortedRows:
         for page in ordered(self.pages):
             yield from zip(ordered(page.rows), ordered(page.shared), strict=True)
             pause()
+
+    def move_to(self, other: SortedRows, rows: BitMap, pause: Callable[[], None]) -> None:
+        """Move some rows to an empty map."""
+        pages = self.pages[::-1]
+        self.pages, self._starts, self.memory_bytes = SortedRows().pages, [], 0
+        while pages:
+            page = pages.pop()
+            twin = _Page(page.values, page.rows[:], page.shared[:])
+            goes = list(map(rows.__contains__, page.rows))
+            stays = list(map(not_, goes))
+            for at, bitmap in enumerate(page.shared if any(page.shared) else ()):
+                if bitmap is not None:
+                    goes[at], stays[at] = _store(twin, at, bitmap & rows), _store(page, at, bitmap - rows)
+                    pause()
+            self._append_page(*(compress(each, stays) for each in page))
+            other._append_page(*(compress(each, goes) for each in twin))
+            pause()
+
+    def _append_page(self, values: Iterable[Any], rows: Iterable[Any], shared: Iterable[Any]) -> None:
+        page = _Page(untracked(list(values)), array("I", rows), untracked(list(shared)))
+        if not self.pages[0].values:
+            self.pages[0] = page
+        elif page.values:
+            self._starts.append(page.values[0])
+            self.pages.append(page)
+        self.memory_bytes += sum(map(getsizeof, page.values)) + VALUE_BYTES * len(page.values)
+        self.memory_bytes += sum(map(_bytes_of, filter(None, page.shared)))
+
+    def dump(self) -> Chunks:
+        for values, rows, shared in self.pages:
+            yield values, rows.tobytes(), [each and each.serialize() for each in shared]
+        yield None
+
+    def load(self, chunks: Chunks) -> None:
+        for values, rows, shared in until_end(chunks):
+            self._append_page(values, rows, [each and BitMap.deserialize(each) for each in shared])
+
+
+def _store(page: _Page, at: int, rows: BitMap) -> bool:
+    """Replace the rows of a page's value, and return whether there are any."""
+    if count := len(rows):
+        page.rows[at], page.shared[at] = rows.min(), rows if count > 1 else None
+    return count > 0

@@ -13,11 +13,13 @@ from array import array
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Final
 
+import numpy as np
 from pyroaring import BitMap
 
+from redraft.search.index.chunks import Chunks
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.model.query import And, Clause, Maybe, Or, Term, Word
 from redraft.search.model.schema import Definition, TextField
@@ -204,6 +206,57 @@ class Texts:
             ]
             pause()
         return places
+
+    def length_of(self, rows: BitMap) -> float:
+        """Return the total length of some rows.  Lengths are whole numbers, so their order doesn't matter."""
+        numbers = np.asarray(rows.to_array())
+        return float(np.asarray(self.lengths)[numbers[numbers < len(self.lengths)]].sum(dtype=np.float64))
+
+    def add_field(self, field: TextField) -> None:
+        """Append a field that no row has yet."""
+        self._fields.append(field)
+        self._texts[field.name], self._postings[field.name] = (
+            untracked([()] * len(self.lengths)),
+            SortedRows(),
+        )
+
+    def move_to(self, other: Texts, rows: BitMap, pause: Callable[[], None]) -> None:
+        """Move some rows to an empty inverted index."""
+        self._expansions.clear()
+        rows = rows & BitMap(range(len(self.lengths)))
+        other.total_length = self.length_of(rows)
+        self.total_length -= other.total_length
+        numbers = np.asarray(rows.to_array())
+        for ours, theirs in (self.lengths, other.lengths), (self.top_frequencies, other.top_frequencies):
+            theirs.frombytes(bytes(4 * len(ours)))
+            np.asarray(theirs)[numbers], np.asarray(ours)[numbers] = np.asarray(ours)[numbers], 0
+        for name, cells in self._texts.items():
+            moved = other._texts[name] = untracked([()] * len(cells))
+            for row in chain.from_iterable(blocks(rows, pause)):
+                moved[row], cells[row] = cells[row], ()
+            self._postings[name].move_to(other._postings[name], rows, pause)
+        for bit, postings in self.frequency_bits.items():
+            postings.move_to(other.frequency_bits[bit], rows, pause)
+
+    def dump(self) -> Chunks:
+        yield (
+            self.lengths.tobytes(),
+            self.top_frequencies.tobytes(),
+            self.total_length,
+            [*self.frequency_bits],
+        )
+        for each in self._maps():
+            yield from each.dump()
+
+    def load(self, chunks: Chunks, strings: Mapping[bytes, list[tuple[str, ...]]]) -> None:
+        """Load what `dump` gave.  `strings` has the cells of each indexed field's column."""
+        lengths, top_frequencies, self.total_length, bits = next(chunks)
+        self.lengths, self.top_frequencies = array("f", lengths), array("f", top_frequencies)
+        self.frequency_bits.update((bit, SortedRows()) for bit in bits)
+        for name, cells in self._texts.items():
+            cells.extend(strings[name][: len(self.lengths)] if name in strings else [()] * len(self.lengths))
+        for each in self._maps():
+            each.load(chunks)
 
 
 def _are_near(clause: And, parts: list[list[int] | None], pause: Callable[[], None]) -> bool:

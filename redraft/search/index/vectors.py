@@ -19,6 +19,7 @@ from pyroaring import BitMap
 
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths.values import ARRAYS, Value
+from redraft.search.index.chunks import Chunks, dump_list, until_end
 from redraft.search.index.sorted_rows import untracked
 from redraft.search.model.query import Nearest, VectorRange
 from redraft.search.model.schema import VectorField
@@ -239,3 +240,48 @@ class Vectors:
             return 1 - products, lengths * (length * self._error) + self._error
         squares = lengths * lengths + length * length
         return squares - 2 * products, squares * self._error
+
+    def move_to(self, other: Vectors, rows: BitMap, pause: Callable[[], None]) -> None:
+        """Move some rows to an empty column that has as many cells.  Only one block is ever held twice."""
+        blocks, owners, lengths = self.blocks[::-1], np.asarray(self._owners), np.asarray(self._lengths)
+        self.blocks, self._owners, self._lengths = [], array("I"), array("d")
+        self.rows, other.rows, other._most_per_row = self.rows - rows, self.rows & rows, self._most_per_row
+        is_moved = np.zeros(len(self.cells), bool)
+        is_moved[np.asarray(rows.to_array())] = True
+        cells, self.cells = self.cells, untracked([()] * len(self.cells))
+        for first in range(0, len(owners), self._per_block):
+            matrix = np.frombuffer(blocks.pop(), np.uint8).reshape(-1, self._size)
+            goes = is_moved[owners[first : first + len(matrix)]]
+            for column, chosen in (self, np.flatnonzero(~goes)), (other, np.flatnonzero(goes)):
+                column._extend(matrix[chosen].ravel().data, lengths[first + chosen].tobytes())
+                for old, row in zip((first + chosen).tolist(), owners[first + chosen].tolist(), strict=True):
+                    # A new position is never above the old one, so it can't be taken for a later old one.
+                    positions = column.cells[row] = cells[row]
+                    positions[positions.index(old)] = len(column._owners)
+                    column._owners.append(row)
+                pause()
+
+    def _extend(self, data: memoryview, lengths: bytes) -> None:
+        self._lengths.frombytes(lengths)
+        block_bytes = self._per_block * self._size
+        while data:
+            if not self.blocks or len(self.blocks[-1]) == block_bytes:
+                self.blocks.append(bytearray())
+            room = block_bytes - len(self.blocks[-1])
+            self.blocks[-1] += data[:room]
+            data = data[room:]
+
+    def dump(self) -> Chunks:
+        yield self.rows.serialize(), self._owners.tobytes(), self._most_per_row
+        yield from dump_list(self.cells)
+        for data, _, lengths in self._all_blocks():
+            yield data, array("d", lengths).tobytes()
+        yield None
+
+    def load(self, chunks: Chunks) -> None:
+        rows, owners, self._most_per_row = next(chunks)
+        self.rows, self._owners = BitMap.deserialize(rows), array("I", owners)
+        for cells in until_end(chunks):
+            self.cells += [cell and untracked(cell) for cell in cells]
+        for data, lengths in until_end(chunks):
+            self._extend(memoryview(data), lengths)
