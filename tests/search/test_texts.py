@@ -9,6 +9,7 @@ import pytest
 from redraft.search.index import scoring
 from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
+from redraft.search.index.field_words import TERM_BYTES
 from redraft.search.index.index import Index
 from redraft.search.model.schema import Definition, TagField, TextField
 from redraft.search.model.selection import Selection
@@ -117,4 +118,5 @@ def test_replaced_texts_leave_no_trace(scorer):
     for number, values in enumerate(TEXTS):
         index.update({b"%d" % number: Document(list(map(tuple, values)))}, no_pause)
     assert search(index, "cat | runs | re*", scorer) == search(filled(), "cat | runs | re*", scorer)
-    assert index.texts.memory_bytes == pytest.approx(filled().texts.memory_bytes, abs=32)
+    free_bytes = sum(TERM_BYTES * len(words._free) for words in index.texts.fields.values())
+    assert index.texts.memory_bytes - free_bytes == pytest.approx(filled().texts.memory_bytes, abs=32)

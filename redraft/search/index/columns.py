@@ -8,6 +8,7 @@ from sys import getsizeof
 from typing import Any, Final
 
 from pyroaring import BitMap
+from zstandard import ZstdCompressor, ZstdDecompressor
 
 from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, load_list
 from redraft.search.index.sorted_rows import SortedRows, untracked
@@ -18,6 +19,11 @@ from redraft.search.model.words import decode, encode, expand, fold
 
 CHECK_COST: Final = 8
 """The cost of testing one row against a numeric range, relative to collecting one row in a range scan."""
+COMPRESSED_CHARACTERS: Final = range(128, 1 << 20)
+"""The lengths of the texts that are kept compressed, unless their field is SORTABLE."""
+
+_compress: Final = ZstdCompressor(level=1).compress
+_decompress: Final = ZstdDecompressor().decompress
 
 
 class Column:
@@ -29,7 +35,8 @@ class Column:
         self.cells = untracked([])
         """A tuple of values for each row.
 
-        To save memory, a single indexed value is stored bare and shares its object with `sorted`.
+        To save memory, a single indexed value is stored bare and shares its object with `sorted`.  A single
+        text is stored bare too, or as compressed bytes.
         """
         self.sorted = SortedRows()
         self.several = BitMap()
@@ -42,12 +49,18 @@ class Column:
 
     def values(self, row: int) -> tuple[Any, ...]:
         cell = self.cells[row]
+        if type(cell) is bytes:
+            return (_decompress(cell).decode(errors="surrogatepass"),)
         return cell if type(cell) is tuple else (cell,)
 
     def put(self, row: int, values: tuple[Any, ...], pause: Callable[[], None]) -> bool:
         """Replace the values of a row, and return whether they have changed."""
         if (old := self.values(row)) == values:
             return False
+        if isinstance(self.field, TextField):
+            self._put_texts(row, values)
+            pause()
+            return True
         if old:
             for term in self._terms(old):
                 self.sorted.remove(term, row)
@@ -64,10 +77,18 @@ class Column:
             self.several.add(row)
         return True
 
+    def _put_texts(self, row: int, texts: tuple[str, ...]) -> None:
+        cell: Any = texts[0] if len(texts) == 1 else texts
+        if isinstance(cell, str) and len(cell) in COMPRESSED_CHARACTERS and not self.field.is_sortable:
+            # The compressor's result keeps the allocation for the worst case, which a copy doesn't.
+            cell = bytes(memoryview(_compress(cell.encode(errors="surrogatepass"))))
+        self._tuple_bytes += _size_of_texts(cell) - _size_of_texts(self.cells[row])
+        self.cells[row] = cell
+
     def _terms(self, values: Collection[Any]) -> Collection[Any]:
         """Return the distinct numbers or normalized tags under which a field's values are indexed."""
         field, separator = self.field, self._separator
-        if isinstance(field, TextField) or not field.is_indexed:
+        if not field.is_indexed:
             return ()
         if isinstance(field, TagField):
             if separator:
@@ -115,11 +136,12 @@ class Column:
 
     def move_to(self, other: Column, rows: BitMap, pause: Callable[[], None]) -> None:
         """Move some rows to an empty column that has as many cells."""
+        size_of = _size_of_texts if isinstance(self.field, TextField) else _size_of
         for block in blocks(rows, pause):
             for row in block:
                 other.cells[row], self.cells[row] = self.cells[row], ()
             if self._tuple_bytes:
-                other._tuple_bytes += sum(map(_size_of, map(other.cells.__getitem__, block)))
+                other._tuple_bytes += sum(map(size_of, map(other.cells.__getitem__, block)))
         self._tuple_bytes -= other._tuple_bytes
         self.several, other.several = self.several - rows, self.several & rows
         self.sorted.move_to(other.sorted, rows, pause)
@@ -135,6 +157,10 @@ class Column:
         self.several = BitMap.deserialize(several)
         load_list(self.cells, chunks)
         self.sorted.load(chunks)
+
+
+def _size_of_texts(cell: Any) -> int:
+    return _size_of(cell) if type(cell) is tuple else getsizeof(cell)
 
 
 def _size_of(cell: Any) -> int:

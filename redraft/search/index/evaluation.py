@@ -3,6 +3,9 @@
 Each clause examines only the rows that the cheaper clauses have left, so a selective query takes about as
 long in a large index as in a small one.  A bitmap that is passed or returned may belong to the index, and
 must not be modified.
+
+The index may change at every pause.  The rows that were searchable at the start are pinned and keep their
+values, so whatever is read from the index must be restricted to them.
 """
 
 from __future__ import annotations
@@ -21,7 +24,9 @@ from redraft.base.resp import CommandError
 from redraft.search.index import scoring
 from redraft.search.index.columns import Column
 from redraft.search.index.index import Index
+from redraft.search.index.positions import Proximity
 from redraft.search.index.sorted_rows import SortedRows
+from redraft.search.index.texts import TextReader
 from redraft.search.model.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
 from redraft.search.model.query import (
     And,
@@ -41,7 +46,12 @@ from redraft.search.model.selection import Found, Hit, Selection, blocks, rank
 
 WALK_STEPS: Final = 8
 """The cost of sorting one row, measured in steps of a walk through presorted values."""
+_POSITIONS_COST: Final = 5.5
 _COSTS: Final = {Tags: 0, Missing: 0, Term: 1, Range: 2, And: 3, Or: 4, Not: 5, VectorRange: 6, Maybe: 7}
+
+
+def _has_positions(clause: Clause) -> bool:
+    return isinstance(clause, And) and (clause.slop is not None or clause.in_order)
 
 
 class Evaluation:
@@ -51,6 +61,8 @@ class Evaluation:
         self._index, self._selection, self._pause = index, selection, pause
         self._query = selection.query
         self._aliases: dict[bytes, Nearest | VectorRange] = {}
+        self._proximities: dict[int, Proximity] = {}
+        """The positional checks by the identity of their clauses, which scoring matches again."""
         self._statistics = selection.statistics
         self._scorer = selection.scorer if selection.scorer == "DOCSCORE" else None
         """The scorer in effect.
@@ -61,22 +73,22 @@ class Evaluation:
 
     def run(self, expect_hits: Callable[[int], None] = lambda _count: None) -> Found:
         """Return the top matches in sort order.  A KNN query returns its nearest neighbors by distance."""
-        index, selection, rows = self._index, self._selection, self._index.rows
-        if selection.tags_of is not None:
-            return self._tags(selection.tags_of)
+        with self._index.pinned() as rows:
+            if self._selection.tags_of is not None:
+                return self._tags(self._selection.tags_of, rows)
+            self._texts = TextReader(self._index.texts, self._pause)
+            return self._select(rows, expect_hits)
+
+    def _select(self, pinned: BitMap, expect_hits: Callable[[int], None]) -> Found:
+        index, selection, rows = self._index, self._selection, pinned
         if selection.keys is not None:
-            found = (
-                row for keys in blocks(selection.keys, self._pause) for row in map(index.by_key.row_of, keys)
-            )
-            rows = rows & BitMap([row for row in found if row is not None])
+            rows = BitMap()
+            for keys in blocks(selection.keys, self._pause):
+                rows |= pinned & BitMap.union(*map(index.by_key.rows_of, keys))
         rows = self._match(self._query.filter, rows)
         if self._scorer and selection.limit and self._statistics is None:
             self._statistics = scoring.statistics(
-                index.texts,
-                self._query,
-                lambda clause: self._match(clause, index.rows),
-                self._pause,
-                index.hidden,
+                self._texts, self._query, lambda clause: self._match(clause, pinned), self._pause
             )
         total, limit, name = len(rows), selection.limit, selection.sort_by
         is_descending = selection.is_descending or name is None
@@ -91,17 +103,15 @@ class Evaluation:
         hits = [hit for block in blocks(first, self._pause) for hit in self._hits(block, name)]
         return Found(total, hits, self._statistics)
 
-    def _tags(self, field: bytes) -> Found:
-        hits, size = [], 0
-        tags, hidden = self._index.columns[field].sorted, self._index.hidden
+    def _tags(self, field: bytes, rows: BitMap) -> Found:
+        hits, size, tags = [], 0, self._index.columns[field].sorted
         for tag in tags.irange(""):
-            if hidden and tags.rows_of(tag) <= hidden:
-                self._pause()
+            self._pause()
+            if not rows.intersect(tags.rows_of(tag)):
                 continue
             hits.append(Hit(tag.encode(errors="surrogateescape")))
             if (size := size + len(hits[-1].key)) > ANSWER_BYTES_MAX or len(hits) > LISTED_TAGS_MAX:
                 raise CommandError("ERR The field has too many tags to list them")
-            self._pause()
         return Found(len(hits), hits)
 
     def _match(self, clause: Clause, within: BitMap) -> BitMap:
@@ -113,7 +123,7 @@ class Evaluation:
                 rows = within & index.columns[clause.field].tagged(clause.tags, pause)
             case Term():
                 self._scorer = self._selection.scorer
-                rows = within & index.texts.match(clause, self._query.language, pause)
+                rows = within and within & self._texts.match(clause, self._query.language)
             case Range() | VectorRange():
                 rows = index.columns[clause.field].in_range(clause, within, pause)
                 if isinstance(clause, VectorRange) and clause.alias is not None:
@@ -123,8 +133,8 @@ class Evaluation:
             case And():
                 for part in sorted(clause.clauses, key=self._cost):
                     rows = self._match(part, rows)
-                if rows and (clause.slop is not None or clause.in_order):
-                    rows = index.texts.near(clause, rows, self._query.language, pause)
+                if rows and _has_positions(clause):
+                    rows = self._near(clause, rows)
             case Or():
                 rows = BitMap()
                 for part in clause.clauses:
@@ -136,7 +146,15 @@ class Evaluation:
                 self._match(clause.clause, BitMap())
         return rows
 
+    def _near(self, clause: And, rows: BitMap) -> BitMap:
+        if id(clause) not in self._proximities:
+            self._proximities[id(clause)] = Proximity(self._texts, clause, self._query.language, self._pause)
+        return self._proximities[id(clause)].filter(rows)
+
     def _cost(self, clause: Clause) -> float:
+        inner = clause.clause if isinstance(clause, Not) else clause
+        if any(map(_has_positions, inner.clauses if isinstance(inner, Or) else [inner])):
+            return _POSITIONS_COST
         share: float = self._index.columns[clause.field].share_of(clause) if isinstance(clause, Range) else 0
         return _COSTS[type(clause)] + share
 
@@ -182,9 +200,13 @@ class Evaluation:
 
         Give up and return all `rows` once the walk costs more than sorting them.
         """
+        if len(rows) <= limit:
+            return rows
         found = BitMap()
         for row, tied in islice(order.walk(self._pause, reverse=is_descending), WALK_STEPS * len(rows)):
-            if tied is not None:
+            if tied is not None and order is self._index.by_key:  # The key also has a retired row.
+                found |= tied & rows
+            elif tied is not None:
                 found |= self._leading(self._index.by_key, tied & rows, limit)
                 self._pause()
             elif row in rows:
@@ -198,7 +220,7 @@ class Evaluation:
         assert scorer
         assert self._statistics
         scores = scoring.scores(
-            index.texts,
+            self._texts,
             self._query,
             scorer,
             self._statistics,

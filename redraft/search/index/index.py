@@ -4,12 +4,15 @@ A new document gets the lowest free row.  Row numbers differ between replicas, s
 them.  If `pause` raises during an update, the index is inconsistent and can only be cleared.
 
 Rows of slots that the group does not serve are *hidden*: the columns hold them, but no answer may show them.
+A running query *pins* the rows that it can see.  An update gives a pinned document a new row and *retires*
+the old one, which keeps its values until no query pins it.
 """
 
 from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import numpy as np
@@ -32,7 +35,7 @@ EMPTY_FIELD_BYTES: Final = 1200
 
 
 class Index:
-    """The indexed documents of one replica.  Queries may overlap each other, but not an update."""
+    """The indexed documents of one replica.  Queries may overlap each other and `update`."""
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
@@ -43,8 +46,10 @@ class Index:
         self.scores = array("d")
         self.has_scores = definition.score != 1 or definition.score_field is not None
         self.rows = BitMap()
-        """The searchable rows, which exclude free and hidden rows and documents that failed to index."""
+        """The searchable rows, which exclude free, hidden, retired and failed rows."""
         self.hidden = BitMap()
+        self.retired = BitMap()
+        self._pins: dict[int, BitMap] = {}
         self._failed = BitMap()
         self._free = BitMap()
         self._last_failure = b"", ""
@@ -86,12 +91,40 @@ class Index:
             last_failure=self._last_failure if failures else (b"", ""),
         )
 
+    @contextmanager
+    def pinned(self) -> Iterator[BitMap]:
+        """Provide the searchable rows, whose keys and values no update changes until the block ends."""
+        rows = self.rows.copy()
+        self._pins[id(rows)] = rows
+        try:
+            yield rows
+        finally:
+            del self._pins[id(rows)]
+
+    def reclaimable(self, count: int) -> BitMap:
+        """Return up to `count` retired rows that no query pins."""
+        rows = self.retired
+        for pinned in self._pins.values():
+            rows = rows and rows - pinned
+        return rows[:count]
+
+    def row_of(self, key: bytes) -> int | None:
+        """Return the current row of a key, if it has one."""
+        if self.retired:
+            return next(iter(self.by_key.rows_of(key) - self.retired), None)
+        return self.by_key.row_of(key)
+
     def update(self, documents: Mapping[bytes, Document | None], pause: Callable[[], None]) -> None:
         """Add or replace documents, and remove keys that map to None.
 
-        A document that failed to index is counted, but isn't searchable.
+        A document that failed to index is counted, but isn't searchable.  For each key, the update also
+        frees a retired row if it can.
         """
-        values = {}
+        values: dict[int, list[Any]] = {}
+        for old in self.reclaimable(len(documents)):
+            self.retired.remove(old)
+            self._free_row(old)
+            values[old] = [()] * len(self.columns)
         for key, document in documents.items():
             if (row := self._register(key, document)) is not None:
                 values[row] = (document and document.values) or [()] * len(self.columns)
@@ -102,7 +135,13 @@ class Index:
 
         Return None when asked to remove an unknown key.
         """
-        if (row := self.by_key.row_of(key)) is None:
+        row = self.row_of(key)
+        if row is not None and any(row in pinned for pinned in self._pins.values()):
+            self.retired.add(row)
+            self.rows.discard(row)
+            self.hidden.discard(row)
+            row = None
+        if row is None:
             if document is None:
                 return None
             row = self._take_row()
@@ -113,10 +152,7 @@ class Index:
         self.rows.discard(row)
         self._failed.discard(row)
         if document is None:
-            self.by_key.remove(key, row)
-            self.keys[row] = None
-            self._free.add(row)
-            self.hidden.discard(row)
+            self._free_row(row)
         elif document.failure:
             self._last_failure = key, document.failure
             self._failed.add(row)
@@ -125,6 +161,12 @@ class Index:
                 self.rows.add(row)
             self.scores[row] = document.score
         return row
+
+    def _free_row(self, row: int) -> None:
+        self.by_key.remove(self.keys[row], row)
+        self.keys[row] = None
+        self._free.add(row)
+        self.hidden.discard(row)
 
     def _take_row(self) -> int:
         if self._free:
@@ -149,7 +191,9 @@ class Index:
             pause()
         for row in with_new_text:
             self.texts.remove(row, pause)
-            self.texts.put(row, {name: self.columns[name].values(row) for name in self._text_names}, pause)
+            named = zip(self.columns, values[row], strict=True)
+            if texts := {name: each for name, each in named if each and name in self._text_names}:
+                self.texts.put(row, texts, pause)
 
     def keys_in(self, slots: SlotSet, pause: Callable[[], None]) -> Iterator[bytes]:
         """Yield the keys in `slots`, even if they failed to index.  The index may change meanwhile."""
@@ -168,7 +212,7 @@ class Index:
         is_wanted = np.zeros(SLOTS, bool)
         is_wanted[np.fromiter(slots, np.intp)] = True
         rows = np.flatnonzero(is_wanted[np.asarray(self._slots)]).astype(np.uint32)
-        return BitMap(array("I", rows.tobytes())) - self._free
+        return BitMap(array("I", rows.tobytes())) - self._free - self.retired
 
     def hide(self, unserved: SlotSet) -> None:
         """Hide the present and future rows of these slots, and show all others."""
@@ -205,7 +249,7 @@ class Index:
         return other
 
     def _bitmaps(self) -> list[BitMap]:
-        return [self.rows, self.hidden, self._failed, self._free, *self.missing.values()]
+        return [self.rows, self.hidden, self.retired, self._failed, self._free, *self.missing.values()]
 
     def dump(self) -> Chunks:
         """Yield the contents of the index, which must not change meanwhile."""
@@ -222,9 +266,8 @@ class Index:
         for each in self._bitmaps():
             each.update(BitMap.deserialize(next(chunks)))
         load_list(self.keys, chunks)
-        for part in self.by_key, *self.columns.values():
+        for part in self.by_key, *self.columns.values(), self.texts:
             part.load(chunks)
-        self.texts.load(chunks, {name: self.columns[name].cells for name in self._text_names})
 
     def clear(self, pause: Callable[[], None]) -> None:
         """Free the index incrementally.  It can't be used afterwards."""

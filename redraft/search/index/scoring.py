@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
-from redraft.search.index.texts import Texts, terms_of
+from redraft.search.index.texts import TextReader, terms_of
 from redraft.search.model.query import And, Clause, Maybe, Or, Query, Tags, Term, Word
 from redraft.search.model.selection import TextStatistics
 
@@ -68,19 +68,17 @@ def _name(term: str | Word | Tags) -> str:
 
 
 def statistics(
-    texts: Texts, query: Query, match: Callable[[Clause], BitMap], pause: Callable[[], None], hidden: BitMap
+    texts: TextReader, query: Query, match: Callable[[Clause], BitMap], pause: Callable[[], None]
 ) -> TextStatistics:
-    """Return this index's share of the totals that scores depend on.  `match` searches all visible rows."""
-    counts, clauses = {}, [query.filter]
+    """Return this index's share of the totals that scores depend on.  `match` searches all rows."""
+    counts, clauses, rows = {}, [query.filter], match(And(()))
     while clauses:
         clauses += _parts(clause := clauses.pop())
         for term in _terms(clause, query.language):
-            counts[_name(term)] = len(
-                match(term) if isinstance(term, Tags) else texts.rows_of(term, None, pause) - hidden
-            )
+            found = match(term) if isinstance(term, Tags) else texts.rows_of(term, None)
+            counts[_name(term)] = found.intersection_cardinality(rows)
             pause()
-    words = texts.total_length - (texts.length_of(hidden) if hidden else 0)
-    return TextStatistics(len(match(And(()))), words, counts)
+    return TextStatistics(len(rows), texts.stored.length_of(rows), counts)
 
 
 def _at(values: array[float], rows: NDArray[Any]) -> NDArray[Any]:
@@ -91,7 +89,7 @@ def _at(values: array[float], rows: NDArray[Any]) -> NDArray[Any]:
 
 
 def scores(
-    texts: Texts,
+    texts: TextReader,
     query: Query,
     scorer: str,
     totals: TextStatistics,
@@ -112,10 +110,10 @@ def scores(
         for start in range(0, len(found), SCORED_ROWS):
             block = found[start : start + SCORED_ROWS]
             numbers, frequency = np.asarray(block.to_array()), np.ones(len(block))
-            for bit, postings in texts.frequency_bits.items():
-                if not isinstance(term, Tags) and (repeated := texts.rows_in(postings, term, pause) & block):
+            for bit, postings in list(texts.stored.frequency_bits.items()):
+                if not isinstance(term, Tags) and (repeated := texts.rows_in(postings, term) & block):
                     frequency[numbers.searchsorted(repeated.to_array())] += 1 << bit
-            length, top = _at(texts.lengths, numbers), _at(texts.top_frequencies, numbers)
+            length, top = _at(texts.stored.lengths, numbers), _at(texts.stored.top_frequencies, numbers)
             counts = _Counts(frequency, length, top, mean_length, idf, coarse_idf)
             result[rows.searchsorted(numbers)] += weight * SCORERS[scorer](counts)
             pause()
@@ -129,7 +127,7 @@ def scores(
         weight = min(weight * clause.weight, 1e100)
         fields = clause.fields if isinstance(clause, Term) else None
         for term in _terms(clause, query.language):
-            found = match(term) if isinstance(term, Tags) else texts.rows_of(term, fields, pause)
+            found = match(term) if isinstance(term, Tags) else texts.rows_of(term, fields)
             add_term(term, found & within, weight)
         pending += [(part, within, weight) for part in _parts(clause)][::-1]
         pause()

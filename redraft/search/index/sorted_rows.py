@@ -2,6 +2,8 @@
 
 The map is divided into pages, so no insertion has to move or rehash much at once.  A value that occurs in
 only one row costs 20 bytes besides its own object.
+
+The map may change during an iteration, which then still meets every unchanged pair exactly once.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 import ctypes
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
 from operator import not_
 from sys import getsizeof
@@ -34,13 +36,16 @@ def untracked(items: list[Any]) -> list[Any]:
     return items
 
 
-def _bytes_to_add(bitmap: BitMap, row: int) -> int:
-    """Estimate the bytes needed to add a row to a Roaring bitmap, which may require a new container."""
-    first = row - row % CONTAINER_ROWS
-    return 3 if bitmap.range_cardinality(first, first + CONTAINER_ROWS) else 80
+def bytes_to_add(bitmaps: Sequence[BitMap], row: int) -> int:
+    """Estimate the bytes needed to add a row to Roaring bitmaps, each of which may need a new container."""
+    first, size = row - row % CONTAINER_ROWS, 0
+    end = first + CONTAINER_ROWS
+    for bitmap in bitmaps:
+        size += 3 if first <= bitmap.max() < end or bitmap.range_cardinality(first, end) else 80
+    return size
 
 
-def _bytes_of(bitmap: BitMap) -> int:
+def bitmap_bytes(bitmap: BitMap) -> int:
     """Return the sum of the estimates that `SortedRows.add` makes for a bitmap."""
     containers = 1 if bitmap.max() < CONTAINER_ROWS else bitmap.get_statistics()["n_containers"]
     return BITMAP_BYTES + 3 * (len(bitmap) - containers) + 80 * (containers - 1)
@@ -84,7 +89,7 @@ class SortedRows:
             if (bitmap := shared[at]) is None:
                 bitmap = shared[at] = BitMap((rows[at],))
                 self.memory_bytes += BITMAP_BYTES
-            self.memory_bytes += _bytes_to_add(bitmap, row)
+            self.memory_bytes += bytes_to_add((bitmap,), row)
             bitmap.add(row)
             return values[at]
         values.insert(at, value)
@@ -107,7 +112,7 @@ class SortedRows:
         if (bitmap := shared[at]) is not None:
             bitmap.remove(row)
             rows[at] = bitmap.min()
-            self.memory_bytes -= _bytes_to_add(bitmap, row)
+            self.memory_bytes -= bytes_to_add((bitmap,), row)
             if len(bitmap) == 1:
                 shared[at] = None
                 self.memory_bytes -= BITMAP_BYTES
@@ -125,24 +130,47 @@ class SortedRows:
     def between(self, low: Any, high: Any, pause: Callable[[], None]) -> BitMap:
         """Return the rows that have a value in a closed range."""
         found = BitMap()
-        for number in self.pages_between(low, high):
-            values, rows, shared = self.pages[number]
-            part = slice(bisect_left(values, low), bisect_right(values, high))
+        for (values, rows, shared), first in self._pages_from(low):
+            if values and values[0] > high:
+                break
+            part = slice(first, bisect_right(values, high))
             found |= BitMap.union(BitMap(rows[part]), *filter(None, shared[part]))
             pause()
         return found
 
     def irange(self, minimum: Any) -> Iterator[Any]:
         """Yield the values that are at least `minimum` in order, like `SortedList.irange`."""
-        for page in self.pages[bisect_right(self._starts, minimum) :]:
-            yield from page.values[bisect_left(page.values, minimum) :]
+        for page, first in self._pages_from(minimum):
+            yield from page.values[first:]
 
     def walk(self, pause: Callable[[], None], *, reverse: bool) -> Iterator[tuple[int, BitMap | None]]:
         """Yield (row, bitmap) for each value in order.  The bitmap is None if the value has only one row."""
-        ordered: Callable[[Any], Iterator[Any]] = reversed if reverse else iter
-        for page in ordered(self.pages):
-            yield from zip(ordered(page.rows), ordered(page.shared), strict=True)
+        for page, at in self._pages_backward() if reverse else self._pages_from(None):
+            part = slice(at, None, -1 if reverse else 1)
+            yield from zip(page.rows[part], page.shared[part], strict=True)
             pause()
+
+    def _pages_from(self, low: Any) -> Iterator[tuple[_Page, int]]:
+        """Yield each page with the index of its first unvisited value.  None starts at the beginning."""
+        while True:
+            number = 0 if low is None else bisect_right(self._starts, low)
+            page, following = self.pages[number], self._starts[number : number + 1]
+            yield page, 0 if low is None else bisect_left(page.values, low)
+            if not following:
+                return
+            (low,) = following
+
+    def _pages_backward(self) -> Iterator[tuple[_Page, int]]:
+        """Yield each page with the index of its last unvisited value."""
+        number, end = len(self._starts), len(self.pages[-1].values)
+        while True:
+            start = self._starts[number - 1] if number else None
+            if end:
+                yield self.pages[number], end - 1
+            if start is None:
+                return
+            number = bisect_left(self._starts, start)
+            end = bisect_left(self.pages[number].values, start)
 
     def move_to(self, other: SortedRows, rows: BitMap, pause: Callable[[], None]) -> None:
         """Move some rows to an empty map."""
@@ -169,7 +197,7 @@ class SortedRows:
             self._starts.append(page.values[0])
             self.pages.append(page)
         self.memory_bytes += sum(map(getsizeof, page.values)) + VALUE_BYTES * len(page.values)
-        self.memory_bytes += sum(map(_bytes_of, filter(None, page.shared)))
+        self.memory_bytes += sum(map(bitmap_bytes, filter(None, page.shared)))
 
     def dump(self) -> Chunks:
         for values, rows, shared in self.pages:

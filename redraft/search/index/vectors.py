@@ -80,6 +80,16 @@ def _elements(field: VectorField, data: bytes | bytearray) -> Array:
     return elements if elements.itemsize > 2 else elements.astype(np.float32)
 
 
+class _Scan:
+    """The progress of a scan through all blocks, which updates keep informed."""
+
+    def __init__(self, rows: BitMap, *, wants_all: bool) -> None:
+        self.rows, self.wants_all = rows, wants_all
+        self.position = 0
+        self.missed: list[tuple[bytes, list[int], list[float]]] = []
+        """The wanted vectors that have moved from ahead of `position` to behind it."""
+
+
 class Vectors:
     """A column of vectors, packed densely in blocks.  Removing a vector moves the last one into the gap."""
 
@@ -96,6 +106,7 @@ class Vectors:
         """The positions in `blocks` of each row's vectors."""
         self.rows = BitMap()
         self._most_per_row = 1
+        self._scans: list[_Scan] = []
 
     @property
     def memory_bytes(self) -> int:
@@ -117,6 +128,8 @@ class Vectors:
     def _append(self, row: int, data: bytes, length: float) -> int:
         if not (position := len(self._owners)) % self._per_block:
             self.blocks.append(bytearray())
+        for scan in self._scans:
+            scan.wants_all = False
         self.blocks[-1] += data
         self._owners.append(row)
         self._lengths.append(length)
@@ -125,6 +138,9 @@ class Vectors:
     def _remove(self, position: int) -> None:
         owner, length = self._owners.pop(), self._lengths.pop()
         if position != (last := len(self._owners)):
+            for scan in self._scans:
+                if position < scan.position <= last and owner in scan.rows:
+                    scan.missed.append((bytes(self._view(last)), [owner], [length]))
             self._view(position)[:] = self._view(last)
             self._owners[position], self._lengths[position] = owner, length
             self.cells[owner][self.cells[owner].index(last)] = position
@@ -202,10 +218,12 @@ class Vectors:
             data = b"".join(map(self._view, some))
             yield data, [self._owners[at] for at in some], [self._lengths[at] for at in some]
 
-    def _all_blocks(self) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
-        for number, data in enumerate(self.blocks):
-            part = slice(number * self._per_block, (number + 1) * self._per_block)
+    def _all_blocks(self, scan: _Scan) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
+        for data in islice(self.blocks, len(self.blocks)):
+            part = slice(scan.position, scan.position + self._per_block)
+            scan.position = part.stop
             yield data, self._owners[part], self._lengths[part]
+        yield from scan.missed
 
     def _scan(self, vector: bytes, rows: BitMap, pause: Callable[[], None]) -> Iterator[Sequence[Array]]:
         """Yield (row numbers, lower bounds, upper bounds) of the distances to `vector`, block by block.
@@ -217,16 +235,22 @@ class Vectors:
         except ValueError as invalid:
             raise CommandError(f"ERR Error parsing vector similarity query: {invalid}") from None
         are_few, wanted = GATHER_COST * len(rows) < len(self.rows), None
-        if not are_few and len(rows) < len(self.rows):
-            wanted = np.zeros(len(self.cells), bool)
-            wanted[np.asarray(rows.to_array())] = True
-            pause()
-        for data, owners, lengths in self._gather(rows) if are_few else self._all_blocks():
-            with np.errstate(all="ignore"):
-                distances, error = self._estimate(data, np.asarray(lengths), *query)
-                found = np.asarray(owners), distances - error, distances + error
-            yield found if wanted is None else [each[wanted[found[0]]] for each in found]
-            pause()
+        self._scans.append(scan := _Scan(rows, wants_all=len(rows) == len(self.rows)))
+        try:
+            for data, owners, lengths in self._gather(rows) if are_few else self._all_blocks(scan):
+                with np.errstate(all="ignore"):
+                    distances, error = self._estimate(data, np.asarray(lengths), *query)
+                    found = [np.asarray(owners), distances - error, distances + error]
+                if not (are_few or scan.wants_all):
+                    if wanted is None:
+                        wanted = np.zeros(len(self.cells) + 1, bool)  # The last item stands for newer rows.
+                        wanted[np.asarray(rows.to_array())] = True
+                    is_wanted = wanted.take(found[0], mode="clip")
+                    found = [each[is_wanted] for each in found]
+                yield found
+                pause()
+        finally:
+            self._scans.remove(scan)
 
     def _estimate(self, data: bytes, lengths: Array, vector: bytes, length: float) -> tuple[Array, Any]:
         """Return approximate distances and their error bounds.
@@ -274,7 +298,7 @@ class Vectors:
     def dump(self) -> Chunks:
         yield self.rows.serialize(), self._owners.tobytes(), self._most_per_row
         yield from dump_list(self.cells)
-        for data, _, lengths in self._all_blocks():
+        for data, _, lengths in self._all_blocks(_Scan(self.rows, wants_all=True)):
             yield data, array("d", lengths).tobytes()
         yield None
 

@@ -29,6 +29,8 @@ WORD: Final = rf"(?:{LETTER}++|\\.){{1,{WORD_PIECES_MAX}}}+"
 STEP_CHARACTERS: Final = 4096
 STEMMED_CHARACTERS_MAX: Final = 64
 _WORD: Final = re.compile(WORD, re.DOTALL)
+_ASCII_WORDS: Final = bytes(ord(chr(code).lower() if _WORD.match(chr(code)) else " ") for code in range(256))
+"""A translation that folds ASCII letters and turns separators into spaces, which is faster than `_WORD`."""
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
@@ -61,7 +63,11 @@ def stop_word_set(words: tuple[bytes, ...] | None) -> frozenset[str]:
 def split(text: str, stop_words: frozenset[str], pause: Callable[[], None]) -> Iterator[list[str]]:
     """Yield the folded words of a text in short lists, without stop words."""
     if len(text) <= STEP_CHARACTERS and "\\" not in text:
-        yield [word for word in _WORD.findall(fold(text)) if word not in stop_words]
+        if text.isascii():
+            words = text.encode().translate(_ASCII_WORDS).decode().split()
+        else:
+            words = _WORD.findall(fold(text))
+        yield [word for word in words if word not in stop_words]
         pause()
         return
     for _, matches in groupby(_WORD.finditer(text), lambda each: each.start() // STEP_CHARACTERS):
