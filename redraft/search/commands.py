@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -15,9 +15,11 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
 from redraft.commands.reply import bulk, set_head
-from redraft.node.runtime.scheduler import Event
-from redraft.search.aggregate.cursors import Cursors, Page
-from redraft.search.aggregate.execution import aggregate, encode_page
+from redraft.commands.semantics import RELEASE_0_5
+from redraft.node.runtime.scheduler import Event, wait
+from redraft.search.aggregate.cursors import LOADING, Cursors, Page
+from redraft.search.aggregate.execution import Select, aggregate, encode_page
+from redraft.search.aggregate.key_cursors import KeyCursor, can_replace
 from redraft.search.aggregate.plan import Plan
 from redraft.search.aggregate.values import Budget
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
@@ -30,7 +32,7 @@ from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIM
 from redraft.search.model.query import And, Query
 from redraft.search.model.schema import Definition, TagField
 from redraft.search.model.schema_parser import parse_alter, parse_create
-from redraft.search.model.selection import Selection, blocks
+from redraft.search.model.selection import Found, Selection, blocks
 from redraft.search.queries.search_command import SearchCommand
 from redraft.topology.users import READ, WRITE
 from redraft.transactions.coordinator import Coordinator
@@ -41,6 +43,7 @@ LISTED_KEYS: Final = 5000  # Even keys of 1 KB each fit into the lowest request_
 DELETED_KEYS: Final = 500
 """The number of documents that FT.DROPINDEX DD deletes with one UNLINK."""
 
+_Result = TypeVar("_Result")
 Authorize = Callable[[Definition, int], None]
 """A callback that raises CommandError unless the client has the given access to all of an index's keys."""
 
@@ -77,7 +80,22 @@ class Search:
 
     def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.AGGREGATE."""
-        plan, now_ms = Plan(definition, words, self.groups.pause), self._coordinator.node.now_ms
+        plan = Plan(definition, words, self.groups.pause)
+
+        def reply(select: Select, budget: Budget) -> Reply:
+            return encode_page(aggregate(plan, select, self.cursors, budget), proto, self.groups.pause)
+
+        try:
+            return self._run(plan, reply)
+        except CommandError as failure:
+            if self._coordinator.node.semantics < RELEASE_0_5 or not can_replace(plan, failure):
+                raise
+        cursor = KeyCursor(plan, partial(self._run, plan)).open()
+        return encode_page(self.cursors.add(cursor), proto, self.groups.pause)
+
+    def _run(self, plan: Plan, work: Callable[[Select, Budget], _Result]) -> _Result:
+        """Do an aggregation's work within its timeout and the node's memory limit."""
+        now_ms = self._coordinator.node.now_ms
         until_ms = now_ms() + (plan.options.timeout_ms or QUERY_TIMEOUT_MS)
 
         def pause() -> None:
@@ -85,18 +103,21 @@ class Search:
             if now_ms() > until_ms:
                 raise CommandError(TOO_SLOW)
 
-        def run(need: Callable[[int], None]) -> Reply:
-            page = aggregate(
-                plan,
-                lambda selection: self.groups.select(
-                    definition, selection, max(1, until_ms - now_ms()), need
-                ),
-                self.cursors,
-                Budget(pause, need),
-            )
-            return encode_page(page, proto, self.groups.pause)
+        def run(need: Callable[[int], None]) -> _Result:
+            def select(selection: Selection) -> Found:
+                return self.groups.select(plan.definition, selection, max(1, until_ms - now_ms()), need)
+
+            return work(select, Budget(pause, need))
 
         return self._memory.run(run, until_ms)
+
+    def cursor_page(self, read: Callable[[], bytes]) -> bytes:
+        """Call `Cursors.read` at the node that owns a cursor until the page is loaded, and return it."""
+        while (page := read()) == LOADING:
+            wait(self.cursors.loaded, 0)
+        if page.startswith(b"-"):
+            raise CommandError.of(page)
+        return page
 
     def cursor_reply(self, page: bytes, proto: int) -> Reply:
         """Return the reply to FT.CURSOR READ, given the encoded page from the node that owns the cursor."""

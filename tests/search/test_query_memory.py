@@ -46,8 +46,9 @@ def test_failed_allocation_ends_only_the_query(filled, monkeypatch):
 
 
 def test_cursors_are_limited_by_request_memory(shared_site, filled):
-    replies = [filled.call(*AGGREGATE.split(), "WITHCURSOR", "COUNT", 1, "MAXIDLE", 900) for _ in range(4)]
-    assert ["Too many cursors" in str(reply) for reply in replies] == [False, False, False, True]
+    """Three cursors keep their rows, and the rest of the room suffices for the keys of one more."""
+    replies = [filled.call(*AGGREGATE.split(), "WITHCURSOR", "COUNT", 1, "MAXIDLE", 900) for _ in range(5)]
+    assert ["Too many cursors" in str(reply) for reply in replies] == [False, False, False, False, True]
     shared_site.run(1000)
 
 

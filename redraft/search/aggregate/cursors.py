@@ -1,21 +1,46 @@
-"""Cursors, which keep the unread rows of finished aggregations at the node that computed them."""
+"""Cursors, which keep the unread part of an aggregation at the node that computed it.
+
+A cursor holds finished rows if they fit.  Otherwise it holds hits without values, and a read starts a task
+that loads the next page.  The reader asks again until that page is ready, so no question between nodes waits.
+"""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import Final, Protocol
 
 from msgspec import Struct
 
 from redraft.base.packing import pack
-from redraft.base.resp import CommandError
-from redraft.node.runtime.scheduler import Scheduler
+from redraft.base.resp import CommandError, error
+from redraft.commands.errors import INTERNAL_ERROR
+from redraft.node.runtime.scheduler import Event, Scheduler
 from redraft.search.model.limits import (
     CURSOR_BYTES_MAX,
     CURSOR_READ_BYTES_MAX,
     CURSOR_READ_ROWS_MAX,
     CURSORS_MAX,
 )
+
+LOADING: Final = b"?"
+"""The answer to a read whose page is not ready yet."""
+LOADING_IDLE_MS: Final = 5000
+"""The least time that a reader then has to ask again."""
+
+
+class NoRoomError(CommandError):
+    """A cursor does not fit beside the node's other cursors."""
+
+
+class Unloaded(Protocol):
+    """The hits of a cursor that have not become rows yet.  It is false once none are left."""
+
+    def __bool__(self) -> bool: ...
+
+    def load(self, count: int) -> list[bytes]:
+        """Turn the next hits into a page of rows.  After a CommandError, the same hits are still next."""
 
 
 class Page(Struct, array_like=True):
@@ -40,7 +65,10 @@ class Cursor(Struct):
     size_bytes: int
     count: int
     idle_ms: int
+    unloaded: Unloaded | None = None
     timer: int = 0
+    answer: bytes = b""
+    """LOADING or an error line, if the next read gets that instead of a page."""
 
 
 class Cursors:
@@ -49,6 +77,7 @@ class Cursors:
     def __init__(self, scheduler: Scheduler, ids: Iterator[int], room: Callable[[], int]) -> None:
         self._scheduler, self._ids, self._room = scheduler, ids, room
         self.open: dict[int, Cursor] = {}
+        self.loaded: Event[None] = Event()
 
     def add(self, cursor: Cursor) -> Page:
         """Return the first page of a result, and keep the cursor open if rows remain."""
@@ -56,7 +85,7 @@ class Cursors:
         page = self._next_page(cursor_id, cursor)
         if len(self.open) > CURSORS_MAX or sum(each.size_bytes for each in self.open.values()) > bytes_max:
             self._close(cursor_id)
-            raise CommandError(
+            raise NoRoomError(
                 f"ERR Too many cursors: a node keeps {CURSORS_MAX}, with {bytes_max} bytes in all"
             )
         return page
@@ -64,13 +93,35 @@ class Cursors:
     def read(self, index_id: int, cursor_id: int, count: int | None) -> bytes:
         """Return a cursor's next page as MessagePack, or b"" if this node has no such cursor for the index.
 
-        A `count` of 0 reuses the cursor's previous page size, and None deletes the cursor.
+        A `count` of 0 reuses the cursor's previous page size, and None deletes the cursor.  The answer may
+        also be LOADING, or an error line, which leaves the cursor where it was.
         """
         if cursor_id not in self.open or self.open[cursor_id].index_id != index_id:
             return b""
         cursor = self._close(cursor_id)
         cursor.count = count or cursor.count
-        return pack(Page(0, []) if count is None else self._next_page(cursor_id, cursor))
+        if count is None:
+            return pack(Page(0, []))
+        if not cursor.answer and (cursor.rows or not cursor.unloaded):
+            return pack(self._next_page(cursor_id, cursor))
+        if (answer := cursor.answer).startswith(b"-"):
+            cursor.answer = b""
+        elif not answer:
+            answer = cursor.answer = LOADING
+            self._scheduler.spawn(self._load, cursor)
+        self._keep(cursor_id, cursor)
+        return answer
+
+    def _load(self, cursor: Cursor) -> None:
+        assert cursor.unloaded
+        try:
+            cursor.rows, cursor.answer = cursor.unloaded.load(cursor.count)[::-1], b""
+        except CommandError as failure:
+            cursor.answer = failure.reply
+        except Exception:
+            logging.getLogger("redraft.search").exception("internal error in a cursor:")
+            cursor.answer = error(INTERNAL_ERROR)
+        self.loaded.notify()
 
     def _next_page(self, cursor_id: int, cursor: Cursor) -> Page:
         page, size_bytes = Page(cursor.total, [], 0), 0
@@ -78,11 +129,15 @@ class Cursors:
         while len(page.rows) < count and size_bytes < CURSOR_READ_BYTES_MAX:
             page.rows.append(cursor.rows.pop())
             size_bytes += len(page.rows[-1])
-        if cursor.rows:
+        if cursor.rows or cursor.unloaded:
             page.cursor_id = cursor_id
-            self.open[cursor_id] = cursor
-            cursor.timer = self._scheduler.call_later(partial(self._close, cursor_id), cursor.idle_ms)
+            self._keep(cursor_id, cursor)
         return page
+
+    def _keep(self, cursor_id: int, cursor: Cursor) -> None:
+        self.open[cursor_id] = cursor
+        idle_ms = max(cursor.idle_ms, LOADING_IDLE_MS) if cursor.answer else cursor.idle_ms
+        cursor.timer = self._scheduler.call_later(partial(self._close, cursor_id), idle_ms)
 
     def _close(self, cursor_id: int) -> Cursor:
         self._scheduler.cancel_timer(self.open[cursor_id].timer)

@@ -26,8 +26,10 @@ from redraft.search.queries.search_command import RESP3_HEAD, RESP3_TAIL
 
 PROBE_ROWS: Final = 1000
 
+Select = Callable[[Selection], Found]
 
-def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors, budget: Budget) -> Page:
+
+def aggregate(plan: Plan, select: Select, cursors: Cursors, budget: Budget) -> Page:
     """Run an aggregation and return all its rows, or only the first page if it requests a cursor."""
     match plan.steps:
         case [Group([], reducers), *steps] if set(reducers.values()) == {count_rows}:
@@ -35,23 +37,28 @@ def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors
             rows: list[Row] = [dict.fromkeys(reducers, float(count))] if count else []
             total = len(rows)
         case steps:
-            found = _select_all(_narrowed(plan), select)
-            rows, total = [_row(plan, hit, budget) for hit in budget.drain(found.hits)], found.total
+            found = _select_all(selection := narrowed(plan), select)
+            if selection.offset:  # The skipped hits may have no values.
+                del found.hits[: selection.offset]
+                first = next(step for step in steps if isinstance(step, Arrange))
+                steps = [replace(first, offset=0) if step is first else step for step in steps]
+            rows, total = [row_of(plan, hit, budget) for hit in budget.drain(found.hits)], found.total
     for step in steps:
         rows = step.run(rows, budget)
         total = total if isinstance(step, Apply | Arrange) else len(rows)
     budget.used_bytes = 0  # Start counting again, because each row is freed as it is encoded.
     packed = [budget.charge(pack(row)) for row in budget.drain(rows)]
-    if plan.cursor is None:
-        return Page(total, packed)
+    return Page(total, packed) if plan.cursor is None else cursors.add(cursor_of(plan, total, packed))
+
+
+def cursor_of(plan: Plan, total: int, packed: list[bytes]) -> Cursor:
+    assert plan.cursor is not None
     size_bytes = sum(map(len, packed)) + len(packed) * VALUE_OVERHEAD_BYTES
     idle_ms = min(plan.cursor[b"MAXIDLE"], CURSOR_IDLE_MS_MAX)
-    return cursors.add(
-        Cursor(plan.definition.id, total, packed[::-1], size_bytes, plan.cursor[b"COUNT"], idle_ms)
-    )
+    return Cursor(plan.definition.id, total, packed[::-1], size_bytes, plan.cursor[b"COUNT"], idle_ms)
 
 
-def _narrowed(plan: Plan) -> Selection:
+def narrowed(plan: Plan) -> Selection:
     """Return the plan's selection, with the first SORTBY or LIMIT pushed down to the index if possible."""
     applied, orders = set(), plan.index_orders()
     for step in plan.steps:
@@ -59,18 +66,22 @@ def _narrowed(plan: Plan) -> Selection:
             case Apply(_, name):
                 applied.add(name)
             case Arrange(order, offset, count) if not (order and count):
-                return replace(plan.selection, limit=offset + count)
+                return replace(plan.selection, limit=offset + count, offset=offset)
             case Arrange([by], offset, count) if by in orders and by[0] not in applied:
                 is_descending = by[1] and orders[by] is not None
                 return replace(
-                    plan.selection, limit=offset + count, sort_by=orders[by], is_descending=is_descending
+                    plan.selection,
+                    limit=offset + count,
+                    offset=offset,
+                    sort_by=orders[by],
+                    is_descending=is_descending,
                 )
             case _:
                 break
     return plan.selection
 
 
-def _select_all(selection: Selection, select: Callable[[Selection], Found]) -> Found:
+def _select_all(selection: Selection, select: Select) -> Found:
     """Return all hits of a selection.
 
     Probe with a small limit first, to reject an oversized result before loading it.
@@ -85,7 +96,7 @@ def _select_all(selection: Selection, select: Callable[[Selection], Found]) -> F
     return found
 
 
-def _row(plan: Plan, hit: Hit, budget: Budget) -> Row:
+def row_of(plan: Plan, hit: Hit, budget: Budget) -> Row:
     given: Row = {**hit.distances, SCORE: hit.score} if plan.selection.scorer else {**hit.distances}
     row = dict(given)
     if plan.selection.loads_all:

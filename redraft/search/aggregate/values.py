@@ -68,10 +68,16 @@ def sort_key(name: bytes, is_descending: bool, row: Row) -> tuple[int, Value]:
     return isinstance(value, bytes), value
 
 
+class TooManyRowsError(CommandError):
+    """An aggregation needs more rows at once than it may hold."""
+
+
 def check_rows(count: int) -> None:
     """Raise CommandError if `count` exceeds the row limit of an aggregation."""
     if count > AGGREGATE_ROWS_MAX:
-        raise CommandError(f"ERR The aggregation needs more than {AGGREGATE_ROWS_MAX} rows; narrow the query")
+        raise TooManyRowsError(
+            f"ERR The aggregation needs more than {AGGREGATE_ROWS_MAX} rows; narrow the query"
+        )
 
 
 class Budget:

@@ -27,6 +27,7 @@ from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
 from redraft.search.cluster.live_index import APPLY_DELAY_MS_MAX, BATCH_KEYS, REPLACED
 from redraft.search.cluster.messages import GroupReply, GroupRequest, decode_selection
+from redraft.search.cluster.pages import ranks_in
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
 from redraft.search.index.documents import load_values
 from redraft.search.index.evaluation import Evaluation
@@ -195,16 +196,18 @@ class GroupQuery:
 
         Return None if a document changed between being selected and being loaded.
         """
-        encoded, is_late = [], False
+        encoded, is_late, windows = [], False, self._selection.windows
+        ranks = range(len(hits)) if windows is None else ranks_in(windows, self._read.group.group_id)
         while batch := hits[-BATCH_KEYS:]:
             del hits[-BATCH_KEYS:]
             self._hits_bytes += sum(map(_strings_size, batch))
             self._need(self._hits_bytes + self._loaded_bytes)
             if self._selection.loads or self._selection.loads_all:
-                missing = [hit.key for hit in batch if hit.key not in self._loaded]
+                shown = [hit for rank, hit in enumerate(batch, len(hits)) if rank in ranks]
+                missing = [hit.key for hit in shown if hit.key not in self._loaded]
                 self._load(missing)
                 is_late = is_late or self._has_changed(missing, changes)
-                for hit in batch:
+                for hit in shown:
                     hit.values = self._loaded[hit.key]
             encoded.append(Raw(pack(batch)))
             self._pause()

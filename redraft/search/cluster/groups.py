@@ -21,11 +21,14 @@ from msgspec.structs import replace
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import ABANDONED, KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
 from redraft.commands.reply import bulk
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.runtime.questions import Answer, Question, Round, Status
 from redraft.node.runtime.scheduler import current_task, sleep, wait
 from redraft.replica.request import SEARCH_HEAD
+from redraft.search.cluster import pages
 from redraft.search.cluster.group_query import TOO_SLOW, WAIT_MS, answer
 from redraft.search.cluster.messages import GroupReply, GroupRequest, encode_selection
+from redraft.search.cluster.query_memory import is_too_large
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
 from redraft.search.model.arguments import check_paths
 from redraft.search.model.limits import QUERY_TIMEOUT_MS
@@ -96,18 +99,51 @@ class Groups:
         if definition.on_json:
             check_paths(selection.loads)
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
+        ask = partial(self._founds, definition, until_ms, need)
+        may_page = (selection.loads or selection.loads_all) and self._node.semantics >= RELEASE_0_5
+        if not may_page or selection.offset <= pages.SKIPPED_HITS_MAX:
+            try:
+                return merge(selection, list(ask(selection).values()), self.pause)
+            except CommandError as failure:
+                is_only_page = not (selection.offset or selection.query.nearest or self._serving()[1:])
+                if is_only_page or not (may_page and is_too_large(failure)):
+                    raise
+        return self._select_page(selection, ask)
+
+    def _serving(self) -> list[int]:
+        return [group.group_id for group in self._node.groups if group.slots]
+
+    def _select_page(self, selection: Selection, ask: Callable[[Selection], dict[int, Found]]) -> Found:
+        windows, margin = pages.first_windows(selection, self._serving()), 0
+        while True:
+            founds = ask(replace(selection, windows=windows))
+            found = merge(selection, list(founds.values()), self.pause)
+            wanted = pages.corrected(windows, founds, found.hits[selection.offset :], margin, self.pause)
+            if wanted is None:
+                return found
+            del founds, found
+            windows, margin = wanted, min(pages.RANK_MAX, pages.MARGIN_FACTOR * max(1, margin))
+
+    def _founds(
+        self, definition: Definition, until_ms: float, need: Callable[[int], None], selection: Selection
+    ) -> dict[int, Found]:
+        """Return each group's answer, with scores that are comparable."""
+        if selection.offset:
+            selection = replace(selection, offset=0)
         replies = self._ask(definition, encode_selection(selection), until_ms, need)
-        statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]
+        statistics = [
+            each.found.statistics for each in replies.values() if each.found and each.found.statistics
+        ]
         if len(statistics) > 1 and any(each.documents_with for each in statistics):
             selection = replace(selection, statistics=add_statistics(statistics))
             replies = self._ask(definition, encode_selection(selection), until_ms, need)
-        need(sum(reply.loaded_bytes for reply in replies))
-        return merge(selection, list(map(self._unpack, replies)), self.pause)
+        need(sum(reply.loaded_bytes for reply in replies.values()))
+        return {group: self._unpack(reply) for group, reply in replies.items()}
 
     def figures(self, definition: Definition) -> Figures:
         """Return an index's FT.INFO statistics, summed over all groups."""
         replies = self._ask(definition, b"", self._node.now_ms() + QUERY_TIMEOUT_MS, lambda _size: None)
-        return sum((reply.figures for reply in replies if reply.figures), Figures())
+        return sum((reply.figures for reply in replies.values() if reply.figures), Figures())
 
     def _unpack(self, reply: GroupReply) -> Found:
         assert reply.found is not None
@@ -118,7 +154,7 @@ class Groups:
 
     def _ask(
         self, definition: Definition, selection: bytes, until_ms: float, need: Callable[[int], None]
-    ) -> list[GroupReply]:
+    ) -> dict[int, GroupReply]:
         conflicts, reason = 0, error(TOO_SLOW)
         while self._node.now_ms() < until_ms:
             if conflicts < OPTIMISTIC_TRIES:
@@ -138,7 +174,7 @@ class Groups:
             replies = {group: _decode_reply(answer.reply) for group, answer in answers.value.items()}
             self._known |= {group: reply.applied_index for group, reply in replies.items()}
             if all(reply.found or reply.figures for reply in replies.values()):
-                return list(replies.values())
+                return replies
             conflicts, reason = conflicts + 1, error(KEYS_KEPT_CHANGING)
         raise CommandError.of(reason)
 

@@ -27,6 +27,11 @@ _TOO_LARGE: Final = b"OOM The results exceed %d bytes (see request_memory): use 
 _Result = TypeVar("_Result")
 
 
+def is_too_large(failure: CommandError) -> bool:
+    """Return whether a query has failed for the size of its results, at this node or another."""
+    return failure.reply.startswith((b"-" + _TOO_LARGE.partition(b"%")[0], b"-" + _NO_ROOM))
+
+
 class QueryMemory:
     """A memory limit shared by a queue of queries.
 

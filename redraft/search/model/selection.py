@@ -20,6 +20,9 @@ from redraft.search.model.query import Query
 BLOCK_ROWS: Final = 1024
 _INVERTED: Final = bytes(reversed(range(256)))
 
+Windows = dict[int, list[tuple[int, int]]]
+"""Maps groups to half-open ranges of ranks among their own hits."""
+
 
 class TextStatistics(Struct):
     """The corpus statistics that text scores depend on.  They are summed over all groups."""
@@ -54,6 +57,10 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     """Whether to load all fields of a hash, or the whole JSON document under the name `$`."""
     tags_of: bytes | None = None
     """The field whose tags FT.TAGVALS lists.  If set, each hit's key is a tag rather than a document."""
+    offset: int = 0
+    """The number of merged hits that the caller skips, which may lack their values.  Groups never see it."""
+    windows: Windows | None = None
+    """The hits whose values the groups load, or None for all.  Nodes send it from release 0.5 on."""
 
 
 class Hit(Struct, array_like=True, gc=False):

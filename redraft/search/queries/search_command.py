@@ -107,6 +107,7 @@ class SearchCommand:
             self._is_descending,
             self.options.scorer if self._count and (shows_scores or sort_by is None) else None,
             keys=self._keys,
+            offset=self._offset,
             loads=loads if has_content else (),
             loads_all=has_content and self._returns_all,
         )

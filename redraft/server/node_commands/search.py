@@ -128,7 +128,8 @@ def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) ->
     if (definition := find(front.index_catalog.current(), args[2])) is None:
         raise CommandError(b"No such index " + args[2][:NAME_BYTES_MAX])
     _authorize(connection, args, definition, READ)
-    page = _read_cursor(connection, definition.id, cursor_id, None if deletes else options.get(b"COUNT", 0))
+    count = None if deletes else options.get(b"COUNT", 0)
+    page = front.search.cursor_page(partial(_read_cursor, connection, definition.id, cursor_id, count))
     if not page:
         raise CommandError("Cursor does not exist" if deletes else f"Cursor not found, id: {cursor_id}")
     return OK if deletes else _value_of(front.search.cursor_reply(page, connection.proto))
