@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of
+from redraft.base.denial import Denial, denies
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.costs import UNKNOWN, Cost
@@ -276,6 +277,12 @@ class Command:
             return list(self.key_specs[0].positions(words) or ())
         command = self.resolve(words) if self.subcommands else self
         return [position for spec in command.key_specs for position in spec.positions(words) or ()]
+
+    def is_denied(self, denial: Denial, words: Sequence[bytes]) -> bool:
+        """Return whether a call of the command must get -OOM."""
+        return self.denied_on_oom and (
+            denial is True or denies(denial, [words[at] for at in self.key_positions(words)])
+        )
 
     @property
     def is_blocking(self) -> bool:

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.denial import Denial
 from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, REQUEST_STEPS_MAX
 from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError
@@ -96,7 +97,7 @@ class Context:
         now_ms: int,
         write: bool,
         seed: int = 0,
-        deny_oom: bool = False,
+        deny_oom: Denial = False,
         version: int = semantics.NEWEST,
         clock_offset_ms: int = 0,
         reply_bytes_max: int = REPLY_BYTES_UNLIMITED,

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from redraft.base.configuration.config import Config
+from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from redraft.node.parts import NodeParts
 from redraft.node.requests.turns import Turn
@@ -78,6 +79,9 @@ class NodeApi:
         self.read_executor = node.read_executor
         self.gateways = node.gateways
         self.memory = node.memory
+        self.divisions = node.divisions
+        self.index_files = node.index_files
+        self.index_health = node.index_health
         self.pacer = node.context.pacer
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
@@ -164,6 +168,11 @@ class NodeApi:
     def is_over_memory(self) -> bool:
         """Whether any node is over `maxmemory`."""
         return self.heartbeat.is_any_over_memory(member.node_id for member in self.members)
+
+    @property
+    def denial(self) -> Denial:
+        """The writes that some node has no memory for."""
+        return self.is_over_memory or next(iter(self._node.health.full_prefixes.values()), False)
 
     def is_group_over_memory(self, group: int) -> bool:
         """Return whether this node is a voter of the group and any of its voters is over `maxmemory`."""

@@ -31,6 +31,7 @@ from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.operations import Operations
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.index_health import IndexHealth
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_progress import PeerProgress
 from redraft.node.peers.peer_questions import PeerQuestions
@@ -52,6 +53,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.stalls import Stalls
+from redraft.node.snapshots.index_files import IndexFiles
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
@@ -241,6 +243,15 @@ class NodeParts:
 
         # Background work and services for clients
         self.progress = PeerProgress(context, replicas, links, self.topology.adopted_index)
+        self.index_files = IndexFiles(store)
+        self.index_health = IndexHealth(
+            context,
+            replicas,
+            topology=self.topology,
+            health=health,
+            heartbeat=heartbeat,
+            progress=self.progress,
+        )
         self.crash_loops = CrashLoops(
             context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
         )
@@ -255,6 +266,7 @@ class NodeParts:
             client=client,
             prefetcher=self.prefetcher,
             adopted_index=self.topology.adopted_index,
+            index_health=self.index_health,
         )
         self.splits = SplitDriver(
             context,
@@ -280,6 +292,7 @@ class NodeParts:
             fills=fills,
             work=work,
             crash_loops=self.crash_loops,
+            index_health=self.index_health,
         )
         self.controller = Controller(
             context,

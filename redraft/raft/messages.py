@@ -185,5 +185,7 @@ LAGGING = 8
 """The heartbeat flag of a node that is behind in applying entries, and should not be offered leadership."""
 SICK = 16
 """The heartbeat flag of a node that stalls while others don't (`redraft.node.peers.sickness`)."""
+INDEXES_FULL = 32
+"""The heartbeat flag of a node whose search indexes are over their memory limit."""
 STALL_LEVEL_SHIFT = 24
 """The highest byte of the heartbeat flags says how long the node has recently stalled."""

@@ -1,8 +1,8 @@
 """Tracks which keys a derived structure, such as a search index, must reread from a replica.
 
-After each entry, every key of database 0 that matches a watched prefix and may have changed is in `keys`, or
-its slot is in `slots`.  The consumer removes keys and slots as it rereads them.  None of this state is
-replicated.
+After each entry, every key of database 0 that matches a watched prefix and may have changed is in `keys` or
+`imported`, or its slot is in `slots`.  The consumer removes keys and slots as it rereads them.  None of this
+state is replicated.
 """
 
 from __future__ import annotations
@@ -37,6 +37,13 @@ class KeyWatch:
         self._on_stale = on_stale
         self.keys: dict[bytes, None] = {}
         self.slots = SlotSet()
+        self.imported: dict[bytes, None] = {}
+        """The keys that a migration has written, and that no client could see at that time."""
+        self.collections: dict[tuple[int, int], bytes] = {}
+        """Maps (slot, id) to the key of each imported collection that the consumer has read.
+
+        The consumer fills this in, because an import of members does not name their key.
+        """
         self._mark = applier.applied_index
         self._recorder = recorder_of(self.keyspace)
         self._recorder.watch(self, prefixes)
@@ -62,11 +69,22 @@ class KeyWatch:
             self._on_stale()
 
     def on_slots(self, slots: Collection[int]) -> None:
-        """Note that slots were emptied, or that the group has started or stopped serving them."""
+        """Note that any key of these slots may have changed."""
         if slots:
             self.slots.update(slots)
-            # The slots may contain writes of transactions that their previous group executed.
-            self._mark = max(self._mark, self.keyspace.index)
+            self.on_served()
+
+    def on_served(self) -> None:
+        """Note that the group has started or stopped serving some slots."""
+        # The slots may contain writes of transactions that their previous group executed.
+        self._mark = max(self._mark, self.keyspace.index)
+        self._on_stale()
+
+    def on_import(self, keys: list[bytes], collections: set[tuple[int, int]]) -> None:
+        """Note which keys, and the members of which (slot, id), a migration has written."""
+        owners = [self.collections[each] for each in sorted(self.collections.keys() & collections)]
+        if stale := self.matching(keys + owners):
+            self.imported |= stale
             self._on_stale()
 
     def on_transaction(self, vote: Vote) -> None:

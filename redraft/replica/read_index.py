@@ -36,7 +36,7 @@ class ReadBatch(msgspec.Struct):
     clock_ms: int = 0
     since_ms: float = 0.0
     sibling: int = 0
-    """The node on the same machine to which the reads were forwarded instead of the leader, or 0."""
+    """The voter to which the reads were forwarded instead of the leader, or 0."""
 
 
 class ReadIndexQueue:

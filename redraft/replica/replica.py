@@ -18,6 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
+from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK, MIB, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.raft.core import LEADER, Raft
@@ -441,7 +442,7 @@ class Replica:
         return batches
 
     def propose(
-        self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings, request_memory: int
+        self, clock_ms: int, deny_oom: Denial, bytes_max: int, settings: EntrySettings, request_memory: int
     ) -> None:
         """Propose one entry with the queued batches that fit into `bytes_max`, and at least one batch."""
         batches = self.batches

@@ -1,8 +1,9 @@
 """The binary formats of request batches and of the log entries that carry them.
 
-    payload  = version u8, flags u8, batches | ON_DISK u16, clock_ms u64, seed u64, { length u32, batch }
+    payload  = version u8, flags u8, batches | bits u16, clock_ms u64, seed u64, { length u32, batch }
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
+               with DENY_PREFIXES then: msgpack of [prefix, ...], its length u32
     expire   = version u8, flags u8, 0 u16, clock_ms u64, keys u64: the most to remove, or 0 for 1000
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     split    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of `SplitStep`
@@ -38,6 +39,7 @@ from redraft.accel.batches import (
     read_batches,
 )
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
+from redraft.base.denial import Denial
 from redraft.base.errors import OutdatedError
 from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
@@ -65,7 +67,9 @@ limit.
 
 ON_DISK: Final = 1 << 15
 """Since release 0.5, the bit beside a payload's count of batches that marks a leader with a disk engine."""
-PAYLOAD_BATCHES_MAX: Final = ON_DISK - 1
+DENY_PREFIXES: Final = 1 << 14
+"""Since release 0.5, the bit that has the effect of FLAG_DENY_OOM on the keys of full search indexes."""
+PAYLOAD_BATCHES_MAX: Final = DENY_PREFIXES - 1
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")
@@ -89,7 +93,7 @@ class RequestBatch(msgspec.Struct, frozen=True, gc=False):
 
 class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     version: int
-    deny_oom: bool
+    deny_oom: Denial
     batch_count: int
     clock_ms: int
     seed: int
@@ -148,7 +152,7 @@ def uses_reserve(batch: bytes) -> bool:
 def encode_payload(
     clock_ms: int,
     seed: int,
-    deny_oom: bool,
+    deny_oom: Denial,
     batches: Sequence[bytes],
     version: int = semantics.OLDEST,
     settings: EntrySettings = DEFAULT_SETTINGS,
@@ -160,10 +164,12 @@ def encode_payload(
     has_settings = (
         settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= semantics.RELEASE_0_2
     )
-    flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
+    flags = FLAG_DENY_OOM * (deny_oom is True) | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
     if version >= semantics.RELEASE_0_4:
         flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
     count = len(batches) | ON_DISK * (on_disk and version >= semantics.RELEASE_0_5)
+    if has_prefixes := type(deny_oom) is tuple and version >= semantics.RELEASE_0_5:
+        count |= DENY_PREFIXES
     pieces = [PAYLOAD_HEADER.pack(version, flags, count, clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
@@ -175,6 +181,9 @@ def encode_payload(
     if has_settings:
         known = settings if version >= semantics.RELEASE_0_3 else settings[:FIELDS_OF_RELEASE_0_2]
         encoded = msgspec.msgpack.encode(known)
+        pieces += (encoded, LENGTH.pack(len(encoded)))
+    if has_prefixes:
+        encoded = msgspec.msgpack.encode(deny_oom)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     return b"".join(pieces)
 
@@ -195,26 +204,30 @@ def decode_header(payload: bytes) -> PayloadHeader:
         )
     memory = MEMORY_LEVELS[level - 1] if (level := flags >> _MEMORY_SHIFT) else UNLIMITED
     settings, end = DEFAULT_SETTINGS, len(payload)
+    deny_oom: Denial = flags & FLAG_DENY_OOM != 0
+    if batch_count & DENY_PREFIXES and version >= semantics.RELEASE_0_5:
+        end, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
+        deny_oom = tuple(msgspec.msgpack.decode(payload[end : -LENGTH.size]))
     if flags & FLAG_SETTINGS:
-        end = _trailer_at(payload, end)
-        settings = _decode_settings(payload[end : -LENGTH.size])
+        start = _trailer_at(payload, end)
+        settings, end = _decode_settings(payload[start : end - LENGTH.size]), start
     reserved: Sequence[WaitCondition] = ()
     if flags & FLAG_RESERVED:
         reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
     on_disk = batch_count >= ON_DISK and version >= semantics.RELEASE_0_5
     batch_count -= ON_DISK * on_disk
-    return PayloadHeader(
-        version, flags & FLAG_DENY_OOM != 0, batch_count, clock_ms, seed, memory, settings, reserved, on_disk
-    )
+    return PayloadHeader(version, deny_oom, batch_count, clock_ms, seed, memory, settings, reserved, on_disk)
 
 
 def _trailer_at(payload: bytes, end: int) -> int:
-    """Return the start offset of the trailer (settings or reserved keys) that ends at offset `end`."""
+    """Return the start offset of the trailer (such as the settings) that ends at offset `end`."""
     return end - LENGTH.size - int.from_bytes(payload[end - LENGTH.size : end], "little")
 
 
 def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
     end = len(payload)
+    if payload[3] << 8 & DENY_PREFIXES and payload[0] >= semantics.RELEASE_0_5:
+        end = _trailer_at(payload, end)
     if payload[1] & FLAG_SETTINGS:
         end = _trailer_at(payload, end)
     if payload[1] & FLAG_RESERVED:

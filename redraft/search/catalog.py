@@ -28,12 +28,33 @@ class IndexCatalog(VersionedHash[Definition]):
     def __init__(self, node: NodeApi) -> None:
         super().__init__(node, INDEXES, Definition, DEFINITIONS_BYTES_MAX, _change_command)
         self._refresh: Task | None = None
+        self._prefixes: tuple[int, tuple[bytes, ...]] = 0, ()
 
     def stored(self) -> Collection[Definition]:
         """Return the cached definitions without waiting, and begin to fetch newer ones if there are any."""
         if self.is_behind() and (self._refresh is None or self._refresh.has_ended):
             self._refresh = self._node.scheduler.spawn(self._try_refresh)
         return self.cached.values()
+
+    def prefixes(self) -> tuple[bytes, ...] | None:
+        """Return the prefixes of the cached indexes, or None if there are none but the cache is behind."""
+        if self._prefixes[0] != self.version:
+            distinct = {prefix for each in self.cached.values() for prefix in each.prefixes}
+            self._prefixes = self.version, tuple(sorted(distinct))
+        return self._prefixes[1] or (None if self.is_behind() else ())
+
+    def remove_unused_files(self) -> None:
+        """Remove the saved indexes whose definition or replica is gone."""
+        node, ids = self._node, {each.id for each in self.cached.values()}
+
+        def is_wanted(group: int, index_id: int) -> bool:
+            gateway = node.gateways.get(group)
+            is_hosted = group in node.replicas or (
+                gateway is not None and node.node_id in gateway.group.voters
+            )
+            return is_hosted and (index_id in ids or index_id > self.version)
+
+        node.index_files.keep_only(is_wanted)
 
     def _try_refresh(self) -> None:
         with suppress(CommandError):

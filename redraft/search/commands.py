@@ -144,7 +144,7 @@ class Search:
         self._catalog.change(edit)
 
     def alter(self, words: list[bytes], authorize: Authorize) -> None:
-        """Execute FT.ALTER, which rebuilds the index from scratch."""
+        """Execute FT.ALTER, whose fields the replicas add in the background."""
 
         def edit(definitions: dict[bytes, Definition]) -> None:
             definition = _existing(definitions, words[1], UNKNOWN_INDEX)
@@ -215,7 +215,14 @@ class Search:
     def _delete_documents(self, definition: Definition) -> None:
         everything = Selection(Query(And(())), LISTED_KEYS)
         select = partial(self.groups.select, definition, everything, QUERY_TIMEOUT_MS_MAX)
-        found = select()
+        try:
+            found = select()
+        except CommandError as failure:
+            if not failure.reply.startswith(b"-OOM The index does not fit"):
+                raise
+            # The index could not be built, so a temporary one without fields lists the keys.
+            select = partial(select.func, replace(definition, id=-definition.id, fields=()), *select.args[1:])
+            found = select()
         for _ in range(2 * found.total // LISTED_KEYS + 1):
             for at in range(0, len(found.hits), DELETED_KEYS):
                 _check_unchanged(self._catalog.current(), definition)

@@ -28,6 +28,7 @@ from redraft.base.wiring import unwired
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.read_executor import Read
+from redraft.node.runtime.health import IndexState
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.transport.client_messages import (
     CatchUp,
@@ -100,6 +101,10 @@ class FrontEnd(Services):
         node.questions.answer = self._answer
         node.clients = self
         node.read_executor.search = self._answer_search
+        node.index_health.prefixes, node.index_health.state_of = (
+            self.index_catalog.prefixes,
+            self._index_state,
+        )
 
     def _answer_search(self, read: Read) -> bytes:
         try:
@@ -112,6 +117,21 @@ class FrontEnd(Services):
         is_loaded = "_search" in vars(self) or (self.index_catalog.stored() and self.load_search())
         if is_loaded and self._search:
             self.search.groups.indexes.review()
+        self.node.index_health.review()
+        self.index_catalog.remove_unused_files()
+
+    def _index_state(self, group: int) -> IndexState:
+        if "_search" not in vars(self) or not self.index_catalog.cached:
+            return IndexState.BUILDING
+        return self._search.groups.indexes.state_of(group) if self._search else IndexState.UNUSABLE
+
+    def save_indexes(self) -> Callable[[], bool]:
+        """Begin to save the changed search indexes.  Return a function that says whether this is over."""
+        if not vars(self).get("_search"):
+            return lambda: True
+        saver = self.search.groups.indexes.saver
+        saver.start(0)
+        return lambda: not saver.is_running
 
     # ---- connections ----
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from redraft.base.denial import Denial
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, OVER_MEMORY
@@ -28,9 +29,9 @@ UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
 class Host:
     """Runs a batch's transactions on a workspace, one at a time.  A subclass adds support for scripts."""
 
-    def __init__(self, workspace: Workspace, is_over_memory: bool) -> None:
+    def __init__(self, workspace: Workspace, denial: Denial) -> None:
         self._workspace = workspace
-        self._is_over_memory = is_over_memory
+        self._denial = denial
         self.reply_bytes = 0
 
     def run(self, job: Any, _now_ms: float) -> Outcome:
@@ -45,7 +46,7 @@ class Host:
         return self._run_commands(job.commands, job.watched)
 
     def _run_commands(self, commands: Sequence[Any], watched: Sequence[WatchedKey]) -> Outcome:
-        if self._is_over_memory and any(map(_may_grow, commands)):
+        if self._denial and any(_is_denied(self._denial, each) for each in commands):
             return Failed(error(OVER_MEMORY))
         if watched and self._workspace.has_changed(watched):
             return WatchedKeyChanged()
@@ -74,5 +75,7 @@ def is_unwanted(job: Transaction) -> bool:
     return job.is_wanted is not None and not job.is_wanted()
 
 
-def _may_grow(command: object) -> bool:
-    return isinstance(command, ClientCommand) and command.row.resolve(command.words).denied_on_oom
+def _is_denied(denial: Denial, command: object) -> bool:
+    return isinstance(command, ClientCommand) and command.row.resolve(command.words).is_denied(
+        denial, command.words
+    )

@@ -31,6 +31,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from redraft.accel.words import slots_of_keys
+from redraft.base.denial import Denial
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import (
     DELEGATED_BYTES_MAX,
@@ -87,7 +88,8 @@ class Batch:
     """The overhead that each written collection member counts toward the transaction size limit."""
     optimistic_tries = WORKSPACE_WRITE_TRIES
     has_priority = False
-    _delays_commit = _needs_round = _is_over_memory = False
+    _delays_commit = _needs_round = False
+    _denial: Denial = False
     expects_writes = False
     """Whether the batch is likely to write, so its first attempt may skip the initial linearizable read.
 
@@ -135,7 +137,7 @@ class Batch:
         raise AssertionError(f"only scripts have effects such as {effect}")
 
     def _new_host(self, workspace: Workspace) -> Host:
-        return Host(workspace, self._is_over_memory)
+        return Host(workspace, self._denial)
 
     def _deliver(self, jobs: list[Any], outcomes: Sequence[Outcome]) -> None:
         for job, outcome in zip(jobs, outcomes, strict=True):
@@ -263,7 +265,7 @@ class Batch:
 
     def _begin_attempt(self, *, has_turn: bool) -> Attempt:
         node, self._is_open = self._node, False
-        self._is_over_memory = node.is_over_memory
+        self._denial = node.denial
         delegations = self._delegations()
         for each in delegations:
             each.effects.clear()

@@ -49,6 +49,17 @@ def test_reserved_keys_have_their_golden_bytes() -> None:
     assert len(list(decode_batches(payload, 1))) == 1
 
 
+def test_denied_prefixes_come_last_and_only_since_release_0_5() -> None:
+    rest = EntrySettings(hash_max_listpack_entries=1), [WaitCondition(b"q", LIST)]
+    payload = encode_payload(1, 2, (b"d",), [GOLDEN_HEADER], semantics.RELEASE_0_5, *rest, on_disk=True)
+    assert (payload[1:4].hex(), payload[-8:].hex()) == ("0601c0", "91c4016404000000")
+    header = decode_header(payload)
+    assert (header.deny_oom, header.on_disk, header.settings, header.reserved) == ((b"d",), True, *rest)
+    assert len(decode_batches(payload, header.batch_count)) == 1
+    denied, allowed = (encode_payload(1, 2, each, [], semantics.RELEASE_0_4) for each in ((b"d",), False))
+    assert denied == allowed
+
+
 @given(
     st.lists(
         st.tuples(

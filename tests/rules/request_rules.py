@@ -293,6 +293,10 @@ QUERY_WAITS_FOR_FRESH_INDEX = Rule(
         "flushed-slots-stay-indexed",
         "surplus-stale-keys-forgotten",
         "index-outlives-snapshot",
+        "imported-keys-not-indexed",
+        "child-forgets-stale-keys",
+        "unread-field-answers",
+        "saved-index-trusted",
     ),
 )
 SELECTION_IS_ATOMIC = Rule(
@@ -303,7 +307,7 @@ SELECTION_IS_ATOMIC = Rule(
 QUERY_COVERS_SERVED_SLOTS = Rule(
     "A group answers only for exactly the slots that it serves.",
     without_it="After a migration or split, documents are missing or appear twice.",
-    mutations=("query-ignores-slots",),
+    mutations=("query-ignores-slots", "imported-rows-shown"),
 )
 QUERY_SEES_WHOLE_TRANSACTIONS = Rule(
     "A query waits for prepared transactions on its prefixes, and is sent again if a group has executed one "

@@ -10,7 +10,6 @@ from itertools import count
 import pytest
 
 from redraft.base.resp import CommandError, encode_request
-from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.prefetcher import Prefetch
 from redraft.node.runtime.questions import ask, send
@@ -232,7 +231,7 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
         )
         sleep(60)
 
-    before(monkeypatch, Evaluation, "run", change)
+    before(monkeypatch, Evaluation, "_first", change)
     assert numbers(client.call("FT.SEARCH", "i", "@n:[0 1]")) == {B: 1}
     assert len(passes) == 2
 
@@ -395,23 +394,6 @@ def test_rebuild_fetches_many_slots_and_documents_at_once(monkeypatch):
         assert client.call("FT.SEARCH", "i", "@n:[0 99]", "LIMIT", 0, 0) == [64]
         assert SlowStore.waits == 0
         assert 0 < len(fetches) < 32
-
-
-def test_index_that_does_not_fit_is_dropped_until_there_is_room(monkeypatch, indexed):
-    with ServedCluster(size=1, groups=1) as site:
-        client = site.client()
-        client.call(*CREATE)
-        expected = fill(client, 100)
-        search(client)
-        size = int(client.info("memory_budget_indexes"))
-        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", size - 1)
-        site.run(1000)
-        assert client.call("HSET", A, "n", 1) == 1
-        assert str(client.call(*SEARCH)).startswith("OOM The index does not fit")
-        assert (client.info("memory_budget_indexes"), len(indexed)) == ("0", 100)
-        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 2 * size)
-        site.run(500)
-        assert search(client) == expected | {A: 1}
 
 
 def test_bugs_fail_queries_but_not_the_node(site, monkeypatch):

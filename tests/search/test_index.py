@@ -201,7 +201,7 @@ def test_failure_is_counted_until_its_key_is_removed() -> None:
     index.update({b"k": Document([], failure="bad")}, go_on)
     figures = index.figures() + index.figures()
     assert (figures.documents, figures.failures, figures.last_failure) == (0, 2, (b"k", "bad"))
-    for key in index.keys_in({key_slot(b"k")}, go_on):
+    for key in [index.keys[row] for row in index.rows_in({key_slot(b"k")})]:
         index.update({key: None}, go_on)
     assert not index.figures().failures
 

@@ -27,6 +27,7 @@ from redraft.base.address import Address
 from redraft.base.configuration.config import Config
 from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
+from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError
@@ -457,8 +458,21 @@ async def _run(
                 await node.archiver.ask_last(reactor.wake, node.gateways.keys())
             if node.health.sickness:
                 _end_soon(node.health.sickness)
+            else:
+                await _save_indexes(front, reactor)
     finally:
         front.close()
+
+
+async def _save_indexes(front: FrontEnd, reactor: Reactor) -> None:
+    """Give a stopping node a limited time to save its search indexes."""
+    if (is_over := front.save_indexes())():
+        return
+    front.close()  # Clients should go to another node now.
+    with trio.move_on_after(INDEXES_SAVE_S), reactor.prioritize_tasks():
+        while not is_over():
+            reactor.wake()
+            await trio.sleep(TICK_MS / 1000)
 
 
 def _sync_command(config: Config) -> list[str]:

@@ -110,6 +110,8 @@ class Divisions:
         """The pending local splits, keyed by the child's group id."""
         self._lenders: list[int] = []
         """The parent group of each split-off replica that has not yet written its own snapshot."""
+        self.on_divided: Callable[[Replica, Replica], None] = lambda _parent, _child: None
+        """Receives a parent and its child, before the child has applied any entry."""
         hosted.lends, hosted.may_end_split = self.lends, self.may_end
 
     @property
@@ -312,6 +314,7 @@ class Divisions:
         is_new = child not in self._loader.stateless
         replica = self._loader.open_divided(self._hosted.group(child), applier, point)
         self._hosted.add(replica)
+        self.on_divided(parent, replica)
         if applier is not None:
             self._context.scheduler.spawn(self._borrow, replica, division.birth.parent)
         log.info("group %d was split off group %d at entry %d", child, division.birth.parent, point.index)

@@ -4,7 +4,7 @@
     IMPORT   register the attempt number at the target, which fences all earlier attempts
     RESUME   used instead if the target already has keys; it keeps them and returns the copy's progress
     BEGIN    register the attempt at the source, which lifts the freeze of an earlier attempt
-    IMPORT   send all keys, and resend those that change, until little is left
+    IMPORT   send all keys, and resend those that change, until little is left and the target has indexed them
     FREEZE   make the source reject reads and writes of the slots
     IMPORT   send the remaining changes
     ACCEPT   let the target's log decide the outcome
@@ -37,6 +37,7 @@ from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.control.topology_client import TopologyClient
+from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
@@ -130,7 +131,9 @@ class SlotMigration:
         client: TopologyClient,
         budget: Budget,
         prefetcher: Prefetcher,
+        index_health: IndexHealth,
     ) -> None:
+        self._index_health = index_health
         self._context = context
         self._replicas = replicas
         self._submit = submit
@@ -230,7 +233,10 @@ class SlotMigration:
             if copy.changed > max(self._sent_items, FREEZE_OPERATIONS_MAX):
                 outrun_ms = min(outrun_ms, now_ms())
             self._send_or_wait(copy, outrun_ms)
-        self._phase, copied_ms = Phase.CATCH_UP, now_ms()
+        self._phase = Phase.CATCH_UP
+        if self._index_health.applies:
+            self._await_indexes(copy, outrun_ms)
+        copied_ms = now_ms()
         while not self.record.cancelled:
             if not self._is_little_left(copy, copied_ms):
                 self._send_or_wait(copy, min(outrun_ms, copied_ms))
@@ -243,6 +249,17 @@ class SlotMigration:
                 if reply != LOCKED:
                     return int(reply[1:-2])
         return None
+
+    def _await_indexes(self, copy: SlotCopy, outrun_ms: float) -> None:
+        """Keep sending changes until the target's replicas have indexed the copied documents."""
+        if self._unanswered:
+            self._unanswered[-1][0].result()
+        sleep(
+            self._context.config.heartbeat_ms
+        )  # The followers must apply the last import before they report.
+        is_indexed = self._index_health.begin_wait(self.record.target)
+        while not (self.record.cancelled or is_indexed()):
+            self._send_or_wait(copy, outrun_ms)
 
     def _is_little_left(self, copy: SlotCopy, copied_ms: float) -> bool:
         left, mean_bytes = copy.changed, self._sent_bytes / max(1, self._sent_items)

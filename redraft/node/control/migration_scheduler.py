@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from redraft.node.control.migration_driver import SlotMigration, move_command
 from redraft.node.control.topology_client import TopologyClient
+from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
@@ -42,7 +43,9 @@ class MigrationScheduler:
         client: TopologyClient,
         prefetcher: Prefetcher,
         adopted_index: Callable[[], int],
+        index_health: IndexHealth,
     ) -> None:
+        self._index_health = index_health
         self._prefetcher = prefetcher
         self._adopted_index = adopted_index
         self._context = context
@@ -94,6 +97,7 @@ class MigrationScheduler:
                     client=self._client,
                     budget=self._budget,
                     prefetcher=self._prefetcher,
+                    index_health=self._index_health,
                 )
         # A deposed leader may still be copying when it hears of the acceptance.
         copying = [each.record for each in running.values() if each.copy is not None]

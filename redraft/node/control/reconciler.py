@@ -12,7 +12,7 @@ hundreds of placements at once (`fills`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -24,11 +24,13 @@ from redraft.node.control.topology_client import TopologyClient
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
 from redraft.node.startup.startup_state import StartupState
 from redraft.raft.core import Raft
+from redraft.raft.messages import DISK_FULL, SICK, STOPPING
 from redraft.raft.progress import ProgressState
 from redraft.replica.replica import Replica
 from redraft.topology.changes import edit_of
@@ -78,7 +80,11 @@ class Reconciler:
         fills: Fills,
         work: PendingWork,
         crash_loops: CrashLoops,
+        index_health: IndexHealth,
     ) -> None:
+        self._index_health = index_health
+        self._index_waits: dict[tuple[int, int], Callable[[], bool]] = {}
+        """Maps (group, learner) to a function that says whether the wait for its search indexes is over."""
         self._context = context
         self._address = startup.address
         self._ports = startup.ports
@@ -136,6 +142,9 @@ class Reconciler:
             each.group.group_id: self._led_since_ms.get(each.group.group_id, now_ms)
             for each in moving
             if each.leads
+        }
+        self._index_waits = {
+            place: wait for place, wait in self._index_waits.items() if place[0] in self._led_since_ms
         }
         looked_at = {*changed, *self._topology.reconfiguring, *self._leaving}
         self._leaving.clear()
@@ -246,7 +255,7 @@ class Reconciler:
         raft = replica.raft
         if not raft.may_change:
             return
-        caught_up, answers = partial(self._caught_up, replica), partial(self._answers, raft)
+        caught_up, answers = partial(self._may_promote, replica), partial(self._answers, raft)
         step = next_step(raft.configuration, voters, learners, caught_up, answers)
         if step is not None:
             log.info(
@@ -257,6 +266,21 @@ class Reconciler:
             )
             raft.change(step.voters, step.learners)
             self._work.stepped(replica)
+
+    def _may_promote(self, replica: Replica, node_id: int) -> bool:
+        """Return whether a node has the log and, unless the group is short of a voter, its search indexes."""
+        group, raft = replica.group.group_id, replica.raft
+        if not self._caught_up(replica, node_id):
+            return False
+        is_sound = self._all_voters_answer(raft) and not any(
+            self._heartbeat.flags_of(each) & (DISK_FULL | SICK | STOPPING)
+            for each in raft.configuration.voters
+        )
+        if group not in self._led_since_ms or raft.configuration.is_voter(node_id) or not is_sound:
+            return True
+        if (group, node_id) not in self._index_waits:
+            self._index_waits[group, node_id] = self._index_health.begin_wait(group, [node_id])
+        return self._index_waits[group, node_id]()
 
     def _caught_up(self, replica: Replica, node_id: int) -> bool:
         raft = replica.raft

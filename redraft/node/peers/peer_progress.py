@@ -38,6 +38,7 @@ class PeerProgress:
         self._links = links
         self._asked: set[int] = set()
         self.replies: dict[int, ProgressReply] = {}
+        self.index_states: Callable[[], dict[int, int]] = dict
 
     def ask(self, peers: Collection[int] | None = None) -> None:
         """Request fresh log positions from `peers`.  None means all peers, and also updates this node's."""
@@ -63,7 +64,10 @@ class PeerProgress:
         config = self._context.config
         port = config.sentinel_replica_port if config.sentinel_port else 0
         return ProgressReply(
-            indexes, config.sentinel_port, port and port + config.announced.client_port - config.port
+            indexes,
+            config.sentinel_port,
+            port and port + config.announced.client_port - config.port,
+            self.index_states(),
         )
 
     def on_request(self, peer: int, _group: int, _message: ProgressRequest) -> None:

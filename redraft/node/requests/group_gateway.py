@@ -129,6 +129,8 @@ class GroupGateway(GroupQueues):
         if route is None:
             return
         replica, reads = self.replica, self.read_queue
+        if reads.pending and self._services.health.search_peers:
+            self.reads.divert_searches(route[0])
         if replica is not None and route[0] == self._services.context.node_id:
             turns = self.writes.turns
             has_writes = self.proposals.pending or replica.batches or turns.waiting or turns.is_taken

@@ -9,6 +9,7 @@
   voting *sibling* (another process of the same machine), or else to the leader.  The receiver treats them
   like local reads, so the choice can't make a read stale.  If a sibling rejects a read or takes half an
   election timeout, the node uses the leader for BYPASS_MS.
+- Search queries go to another voter while the local indexes are not ready (`node.peers.index_health`).
 
 A read is executed only at an index that a current leader confirmed after the read was submitted.  When the
 route to the leader changes, all unanswered requests are resent.
@@ -34,6 +35,7 @@ from redraft.commands.reply import REFUSED
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
 from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
@@ -257,6 +259,28 @@ class ReadPath:
             queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms, sibling=sibling)
             message = ForwardRead(number, ((count, proto),), b"".join(pieces))
             self._node.links.send(sibling or leader, self._gateway.group_id, message)
+
+    def divert_searches(self, leader: int) -> None:
+        """Forward the pending queries to the voter that stands in for the local indexes, if there is one.
+
+        Only the leader passes on a query that a peer has forwarded, so followers can't form a loop.
+        """
+        node, queue, group = self._node, self.queue, self._gateway.group_id
+        peer = node.health.search_peers.get(group, 0)
+        if not node.links.link_id(peer) or node.context.clients.over_memory:
+            return
+        pending, queue.pending, now_ms = queue.pending, [], node.context.request_clock.now_ms()
+        for request in pending:
+            if not request.is_search or (
+                isinstance(request, ForwardedRead) and leader != node.context.node_id
+            ):
+                queue.pending.append(request)
+                continue
+            if isinstance(request, ForwardedRead):
+                request.works_until_ms = inf  # The query carries its own timeout.
+            self._request_id = number = self._request_id + 1
+            queue.forwarded[number] = ReadBatch(number, [request], since_ms=now_ms, sibling=peer)
+            node.links.send(peer, group, ForwardRead(number, ((request.count, request.proto),), request.data))
 
     def _voting_sibling(self, leader: int) -> int:
         """Return a connected voter on this machine other than the leader, or 0 if there is none."""

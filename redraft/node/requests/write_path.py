@@ -92,7 +92,7 @@ class WritePath:
             deny_oom = heartbeat.is_any_over_memory(replica.group.voters)
             replica.propose(
                 heartbeat.group_clock_ms(replica),
-                deny_oom,
+                deny_oom or self._node.health.full_prefixes.get(replica.group.group_id, False),
                 config.entry_bytes_max,
                 config.entry_settings,
                 self._node.health.request_memory,

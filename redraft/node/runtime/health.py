@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from enum import IntFlag
 from operator import attrgetter
 from typing import Final
 
@@ -14,7 +15,15 @@ from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.stalls import Stalls
-from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, SICK, STALL_LEVEL_SHIFT, STOPPING
+from redraft.raft.messages import (
+    DISK_FULL,
+    INDEXES_FULL,
+    LAGGING,
+    OVER_MEMORY,
+    SICK,
+    STALL_LEVEL_SHIFT,
+    STOPPING,
+)
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.replica.request_batch import uses_reserve
@@ -34,6 +43,18 @@ A measurement counts only if the node exceeds `maxmemory` by more than the fract
 """
 
 
+class IndexState(IntFlag):
+    """What keeps a replica's search indexes from being ready.  The values are sent to peers."""
+
+    READY = 0
+    BUILDING = 1
+    """Queries would have to wait, and so should a change that relies on this replica."""
+    IMPORTING = 2
+    """Queries are answered, but the keys of a migration have not been indexed yet."""
+    UNUSABLE = 4
+    """Queries should go elsewhere, for a reason that no change needs to wait for."""
+
+
 def has_backlog(replica: Replica) -> bool:
     """Return whether a replica's unapplied entries would noticeably delay clients, as after a snapshot."""
     return replica.raft.commit_index - replica.applier.applied_index > BACKLOG_ENTRIES_MAX
@@ -42,8 +63,8 @@ def has_backlog(replica: Replica) -> bool:
 class Health:
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
-        "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "is_lagging", "over_memory",
-        "request_memory", "sickness", "stall_level", "stalls",
+        "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes", "indexes_full",
+        "is_lagging", "over_memory", "request_memory", "search_peers", "sickness", "stall_level", "stalls",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
@@ -55,6 +76,12 @@ class Health:
         self.sickness = ""
         """Why this node is sick, or "".  `redraft.node.peers.sickness` sets this and the level."""
         self.stall_level = 0
+        self.indexes_full = False
+        """Whether the search indexes are full.  `node.peers.index_health` sets this and the next two."""
+        self.full_prefixes: dict[int, tuple[bytes, ...]] = {}
+        """Maps each group of which a voter has full indexes to the prefixes of keys that must not grow."""
+        self.search_peers: dict[int, int] = {}
+        """Maps groups whose local indexes are not ready to a voter whose indexes are."""
         self._context = context
         self._replicas = replicas
         self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
@@ -165,6 +192,7 @@ class Health:
             | (DISK_FULL if self.is_full else 0)
             | (STOPPING if self._context.stopping else 0)
             | (LAGGING if self.is_lagging or self._has_backlog else 0)
+            | (INDEXES_FULL if self.indexes_full else 0)
             | (SICK if self.sickness else 0)
             | self.stall_level << STALL_LEVEL_SHIFT
         )

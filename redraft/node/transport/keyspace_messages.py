@@ -93,6 +93,8 @@ class ProgressReply(msgspec.Struct, array_like=True):
     sentinel_port: int
     sentinel_replica_port: int = 0
     """The Sentinel replica port as announced to clients.  Release 0.2 omits and ignores this field."""
+    index_states: dict[int, int] = {}
+    """The `IndexState` of each group whose indexes aren't ready.  Releases before 0.5 omit and ignore it."""
 
 
 class SplitQuestion(msgspec.Struct, array_like=True):

@@ -15,6 +15,7 @@ from typing import Final
 
 from redraft.base.changes import Author, KeyChange, KeyEvent
 from redraft.base.limits import CHANGES_BYTES_MAX
+from redraft.base.prefix_map import PrefixMap
 from redraft.commands.generic.data_types import CLASS_OF
 from redraft.commands.strings.uploads import is_upload
 from redraft.replica.state.keyspace_events import Written, events_of
@@ -49,8 +50,7 @@ class ChangeRecorder:
         self.has_listeners = has_listeners
         """Whether the change feed is consuming `recorded`.  If not, only watchers are notified."""
         self.watchers: list[KeyWatcher] = []
-        self._by_prefix: dict[int, dict[bytes, list[KeyWatcher]]] = {}
-        """Maps prefix length, then prefix, to watchers, so that a write needn't check every watcher."""
+        self._by_prefix: PrefixMap[KeyWatcher] = PrefixMap()
         self._events: list[KeyEvent] = []
         self._is_flushed = False
         self._removed: list[bytes] = []
@@ -68,30 +68,24 @@ class ChangeRecorder:
         self.recorded: list[KeyChange] = []
 
     def watch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
-        """Register a watcher to receive the keys of every change that touches one of `prefixes`."""
+        """Register a watcher to receive the changed keys that have one of `prefixes`."""
         self.watchers.append(watcher)
-        for prefix in prefixes:
-            self._by_prefix.setdefault(len(prefix), {}).setdefault(prefix, []).append(watcher)
+        self._by_prefix.add(watcher, prefixes)
 
     def unwatch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
         self.watchers.remove(watcher)
-        for prefix in prefixes:
-            watchers = self._by_prefix[len(prefix)]
-            watchers[prefix].remove(watcher)
-            if not watchers[prefix]:
-                del watchers[prefix]
-            if not watchers:
-                del self._by_prefix[len(prefix)]
+        self._by_prefix.remove(watcher, prefixes)
         self.stop_if_unused()
 
     def _tell_watchers(self, keys: list[bytes]) -> None:
-        for watcher in {
-            each: None
-            for length, watchers in self._by_prefix.items()
-            for start in dict.fromkeys([key[:length] for key in keys])
-            for each in watchers.get(start, ())
-        }:
-            watcher.on_keys(keys)
+        for watcher, own in self._by_prefix.route(keys).items():
+            watcher.on_keys(own)
+
+    def on_import(self, keys: list[bytes], collections: set[tuple[int, int]]) -> None:
+        """Tell the watchers which keys, and the members of which (slot, id), a migration has written."""
+        routed = self._by_prefix.route(keys)
+        for watcher in self.watchers:
+            watcher.on_import(routed.get(watcher, []), collections)
 
     def stop_if_unused(self) -> None:
         """Detach the recorder from its keyspace if no listener or watcher remains."""

@@ -20,6 +20,7 @@ from typing import Final
 
 from redraft.accel.scan import LOOSE, configure, scan_args
 from redraft.base.databases import split_database
+from redraft.base.denial import Denial, denies
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.long_reply import Reply
@@ -48,6 +49,7 @@ from redraft.commands.table.all_commands import (
 from redraft.replica.state import admission, group_reads, group_transactions, write_sets
 from redraft.replica.state.execute_native import execute_native, native_table
 from redraft.replica.state.internal_commands import INTERNAL
+from redraft.replica.state.request_slots import keys_of_requests
 from redraft.replica.state.slot_guard import ScannedRequest, execute_guarded, requests_of
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.store_reader import NotCachedError
@@ -171,7 +173,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         handler = command.handler
         assert handler is not None, f"{command.name!r} is executed by the node, not by a group"
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
-        if ctx.deny_oom and command.denied_on_oom:
+        if ctx.deny_oom and command.is_denied(ctx.deny_oom, words):
             return error(OVER_MEMORY)
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
@@ -254,7 +256,9 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
 
 
 def _transaction(ctx: Context, words: list[bytes]) -> Reply:
-    if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
+    if ctx.deny_oom and any(
+        _is_denied(ctx.deny_oom, requests) for _, _, requests in transaction.segments_of(words)
+    ):
         raise CommandError(exec_aborted(OVER_MEMORY))
     requests = [segment[2] for segment in transaction.segments_of(words)]
     return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
@@ -311,7 +315,7 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
-    return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
+    return group_transactions.execute_step(ctx, words, _execute_segment, _is_denied, _admit)
 
 
 def _write_set(ctx: Context, words: list[bytes]) -> Reply:
@@ -347,9 +351,10 @@ def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> 
     return error(WRITE_REPLY_DROPPED) if is_over_budget and len(reply) > SMALL_REPLY_BYTES else reply
 
 
-def _may_grow(requests: bytes) -> bool:
+def _is_denied(denial: Denial, requests: bytes) -> bool:
     numbers = scan_args(requests)[0][::3]
-    return any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
+    may_grow = any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
+    return may_grow and (denial is True or denies(denial, keys_of_requests(requests)))
 
 
 _TRANSACTION: Final = replace(

@@ -69,6 +69,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_STEPS_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
@@ -108,8 +109,8 @@ KEPT_FREE_MS: Final = 50
 
 Runs = list[tuple[int, list[bytes]]]
 """Consecutive requests, grouped as (RESP version of the replies, requests)."""
-MayGrow = Callable[[bytes], bool]
-"""A function that returns whether encoded requests may add data, and so must respect `maxmemory`."""
+IsDenied = Callable[[Denial, bytes], bool]
+"""A function that returns whether encoded requests may add data that a denial covers."""
 Admit = Callable[[Context, Sequence[bytes]], None]
 """A function that raises CommandError if a transaction's requests would together exceed the budget."""
 
@@ -166,7 +167,7 @@ def _yes(vote: Vote) -> bytes:
 
 
 def execute_step(
-    ctx: Context, words: list[bytes], execute: Execute, may_grow: MayGrow, admit: Admit
+    ctx: Context, words: list[bytes], execute: Execute, is_denied: IsDenied, admit: Admit
 ) -> bytes:
     """Execute a REDRAFT TRANSACTION command from the log, and return its reply."""
     assert ctx.write, "only entries may change a transaction"
@@ -189,7 +190,7 @@ def execute_step(
         return OK
     transaction_id = TransactionId.decode(words[3])
     if step == b"PREPARE":
-        return _vote(ctx, transaction_id, words, may_grow, admit)
+        return _vote(ctx, transaction_id, words, is_denied, admit)
     if step == b"COMMIT":
         return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
     if step == b"LOCK":
@@ -216,14 +217,16 @@ def execute_step(
 
 
 def _vote(
-    ctx: Context, transaction_id: TransactionId, words: list[bytes], may_grow: MayGrow, admit: Admit
+    ctx: Context, transaction_id: TransactionId, words: list[bytes], is_denied: IsDenied, admit: Admit
 ) -> bytes:
     """Execute PREPARE, beginning with the checks that don't depend on locks."""
     transactions = ctx.keyspace.transactions
     if len(words) > 7 and ctx.now_ms > int(words[6]):
         return CHANGED
     branches = _decode_branches(words[-1])
-    if ctx.deny_oom and any(map(may_grow, chain.from_iterable(map(_REQUESTS, branches)))):
+    if ctx.deny_oom and any(
+        is_denied(ctx.deny_oom, each) for each in chain.from_iterable(map(_REQUESTS, branches))
+    ):
         return error(OVER_MEMORY)
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:

@@ -11,6 +11,9 @@ from collections.abc import Callable
 from typing import Final
 from zlib import crc32
 
+from redraft.accel.by_slot import SlotSet
+from redraft.accel.scan import key_slot
+from redraft.search.index.chunks import Chunks, until_end
 from redraft.storage.engine.value_record import NEVER
 
 SHARDS: Final = 1024
@@ -24,8 +27,9 @@ class Deadlines:
     def __init__(self) -> None:
         self.shards: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         self._bounds: dict[int, int] = {}
-        """A lower bound on the expiry times in each shard."""
+        """A lower bound on the expiry times in each shard, apart from those of hidden documents."""
         self._earliest_ms = NEVER
+        self._unserved = SlotSet()
         self.memory_bytes = 0
 
     def put(self, key: bytes, deadline_ms: int) -> None:
@@ -51,8 +55,38 @@ class Deadlines:
         keys: list[bytes] = []
         for shard in [shard for shard, bound in self._bounds.items() if bound <= clock_ms]:
             if len(keys) < limit:
-                keys += [key for key, at_ms in self.shards[shard].items() if at_ms <= clock_ms]
-                self._bounds[shard] = min(self.shards[shard].values(), default=NEVER)
+                times = self.shards[shard]
+                if self._unserved:
+                    times = {
+                        key: at_ms for key, at_ms in times.items() if key_slot(key) not in self._unserved
+                    }
+                keys += [key for key, at_ms in times.items() if at_ms <= clock_ms]
+                self._bounds[shard] = min(times.values(), default=NEVER)
                 pause()
         self._earliest_ms = min(self._bounds.values())
         return keys[:limit]
+
+    def hide(self, unserved: SlotSet) -> None:
+        """Ignore the keys of exactly these slots, which the group can't expire."""
+        self._unserved = unserved
+        if self._bounds:
+            self._bounds, self._earliest_ms = dict.fromkeys(self._bounds, 0), 0
+
+    def split_off(self, slots: SlotSet, pause: Callable[[], None]) -> Deadlines:
+        """Move the keys of some slots to a new map."""
+        other = Deadlines()
+        for times in list(self.shards.values()):
+            for key in [key for key in times if key_slot(key) in slots]:
+                other.put(key, times[key])
+                self.put(key, NEVER)
+            pause()
+        return other
+
+    def dump(self) -> Chunks:
+        yield from (list(times.items()) for times in list(self.shards.values()))
+        yield None
+
+    def load(self, chunks: Chunks) -> None:
+        for times in until_end(chunks):
+            for key, deadline_ms in times:
+                self.put(key, deadline_ms)

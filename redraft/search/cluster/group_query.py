@@ -25,7 +25,9 @@ from redraft.commands.reply import REFUSED
 from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
-from redraft.search.cluster.live_index import APPLY_DELAY_MS_MAX, BATCH_KEYS, REPLACED
+from redraft.search.cluster.added_fields import needs_any
+from redraft.search.cluster.backlog import BATCH_KEYS
+from redraft.search.cluster.live_index import APPLY_DELAY_MS_MAX, REPLACED
 from redraft.search.cluster.messages import GroupReply, GroupRequest, decode_selection
 from redraft.search.cluster.pages import ranks_in
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
@@ -33,7 +35,7 @@ from redraft.search.index.documents import load_values
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.model.limits import SELECTIONS_MAX
 from redraft.search.model.schema import Definition
-from redraft.search.model.selection import Found, Hit
+from redraft.search.model.selection import Figures, Found, Hit
 
 WAIT_MS: Final = 250.0
 """How long a query waits for the index to become readable.  Must be below a forwarded read's timeout."""
@@ -90,13 +92,19 @@ class GroupQuery:
     def figures(self) -> GroupReply:
         """Return the group's statistics for FT.INFO: exact counts, or the progress of a long rebuild."""
         live = self._live
-        self._wait_for_instant()
+        try:
+            self._wait_for_instant()
+        except CommandError:
+            if not live.failure.startswith("OOM"):
+                raise
+            figures = Figures(pending=max(1, live.replica.key_count), last_failure=(b"", live.failure))
+            return GroupReply(self._applier.applied_index, figures=figures)
         if not (
             live.is_fresh() or live.unscanned_keys
         ):  # Clients expect the count to include their own writes.
             raise CommandError(TOO_SLOW)
         figures = live.index.figures()
-        figures.pending = 0 if live.is_fresh() else max(1, live.unscanned_keys + len(live.watch.keys))
+        figures.pending = max(int(not live.is_fresh()), live.unscanned_keys + len(live.watch.keys))
         return GroupReply(self._applier.applied_index, figures=figures)
 
     def select(self) -> GroupReply:
@@ -160,7 +168,7 @@ class GroupQuery:
     def _obstacle(self) -> bytes | None:
         self._check_index()
         live, request = self._live, self._request
-        if not live.is_fresh():
+        if not live.is_fresh() or (live.added_fields and self._needs_added_fields()):
             return _STALE % min(99, 100 * live.progress)
         if not live.covers(request.slots):
             raise CommandError(SLOT_MIGRATING)
@@ -172,6 +180,10 @@ class GroupQuery:
             return _EXPIRING
         return _BUSY if live.readers >= SELECTIONS_MAX else None
 
+    def _needs_added_fields(self) -> bool:
+        selection = self._request.selection
+        return bool(selection) and needs_any(decode_selection(selection), self._live.added_fields)
+
     def _remove_expired(self) -> None:
         read, clock_ms = self._read, self._applier.begin_reads(self._read.clock_ms)
         keys = self._live.deadlines.due(clock_ms, read.replica.expired_keys_per_entry, self._pause)
@@ -182,9 +194,16 @@ class GroupQuery:
 
     def _run_selection(self) -> Found:
         live = self._live
+        epoch = live.epoch
+
+        def pause() -> None:
+            self._pause()
+            if live.epoch != epoch:
+                raise CommandError(REPLACED)
+
         live.readers += 1
         try:
-            found = Evaluation(live.index, self._selection, self._pause).run(self._expect_hits)
+            found = Evaluation(live.index, self._selection, pause).run(self._expect_hits)
         finally:
             live.readers -= 1
         live.wanted.notify()

@@ -1,18 +1,26 @@
-"""Decides which indexes a node keeps: one for each definition and voting replica, as far as memory allows."""
+"""Decides which indexes a node keeps and saves: one for each definition and replica, if memory allows."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import partial, reduce
 from itertools import islice
+from operator import or_
 from typing import Final
 
+from redraft.commands.semantics import RELEASE_0_5
+from redraft.node.hosting.jobs import SingleTask
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.health import IndexState
+from redraft.node.runtime.scheduler import Event, defer
 from redraft.replica.replica import Replica
-from redraft.search.cluster.live_index import LiveIndex
+from redraft.search.cluster import saved_index
+from redraft.search.cluster.added_fields import extends
+from redraft.search.cluster.live_index import BUILD_ROOM, LiveIndex
 from redraft.search.cluster.pause import TimeSlices
 from redraft.search.cluster.query_memory import QueryMemory
+from redraft.search.cluster.replica_keys import ReplicaKeys
 from redraft.search.model.limits import ANSWER_BYTES_MAX
 from redraft.search.model.schema import Definition
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -21,8 +29,13 @@ RETRY_MS: Final = 300_000.0
 """The time after which an index that was dropped for its size or for an error is rebuilt regardless."""
 ROOM_FACTOR: Final = 1.25
 """A dropped index is rebuilt early once the free memory exceeds its estimated size by this factor."""
-OPENED_MAX: Final = 16
+OPENED_MAX: Final = 128
 """The most index builds that one periodic review starts.  A query starts the build that it needs at once."""
+SAVE_MS: Final = 120_000.0
+"""The least time between two rounds of saving.  It differs among nodes, so that they rarely save together."""
+UNSAVED_KEYS_MIN: Final = 100
+UNSAVED_PART_MIN: Final = 0.1
+"""A running node saves an index once it has reindexed this part of the documents."""
 NO_ROOM: Final = "OOM The index does not fit into the memory_budget of node %d"
 
 log = logging.getLogger("redraft.search")
@@ -35,46 +48,146 @@ class ReplicaIndexes:
         self.node, self._stored = node, stored
         self.slices = TimeSlices(node)
         self.live: dict[tuple[int, int], LiveIndex] = {}
-        """Maps (group, definition id) to the index."""
+        """Maps (group, definition id) to the index.  After FT.ALTER, the earlier id maps to it too."""
         self.query_memory = QueryMemory(node, ANSWER_BYTES_MAX)
+        self._keys: dict[int, ReplicaKeys] = {}
+        self._latest: dict[tuple[int, bytes], LiveIndex] = {}
+        """Maps (group, name) to the index with the highest id."""
+        self._saved_ms = node.now_ms()
+        self.saver = SingleTask(node.scheduler, self._save_changed)
+        node.divisions.on_divided = self._divide
 
     def open(self, replica: Replica, index_id: int, define: Callable[[], Definition]) -> LiveIndex:
         """Return a replica's index, starting a build if it is new or the replica's state was replaced."""
-        place = replica.group.group_id, index_id
+        group, _ = place = replica.group.group_id, index_id
         if place in self.live and not self.live[place].is_current():
-            self.live.pop(place).close()
-        if place not in self.live:
-            self.live[place] = LiveIndex(self.node, self.slices, replica, define(), self._keep_to_budget)
-        return self.live[place]
+            self._close(self.live[place])
+        if place in self.live:
+            return self.live[place]
+        definition = define()
+        if (latest := self._latest.get((group, definition.name))) and latest.is_open():
+            if extends(definition, latest.definition):
+                latest.extend(definition)
+            if index_id in latest.ids:
+                self.live[place] = latest
+                return latest
+        return self._start(replica, definition)
+
+    def _start(self, replica: Replica, definition: Definition, parent: LiveIndex | None = None) -> LiveIndex:
+        group = replica.group.group_id
+        if group not in self._keys or not self._keys[group].is_current():
+            self._keys[group] = ReplicaKeys(self.node, self.slices, replica)
+        live = LiveIndex(self.node, self.slices, self._keys[group], definition, self._keep_to_budget, parent)
+        self.live[group, definition.id] = live
+        if self._latest.setdefault((group, definition.name), live).definition.id < definition.id:
+            self._latest[group, definition.name] = live
+        return live
+
+    def _close(self, live: LiveIndex) -> None:
+        group = live.replica.group.group_id
+        live.close()
+        for index_id in live.ids:
+            if self.live.get((group, index_id)) is live:
+                del self.live[group, index_id]
+        if self._latest.get((group, live.definition.name)) is live:
+            del self._latest[group, live.definition.name]
+
+    def _all(self) -> list[LiveIndex]:
+        return list(dict.fromkeys(self.live.values()))
+
+    def _divide(self, parent: Replica, child: Replica) -> None:
+        """Let a replica that has just been split off take its rows from the parent's indexes."""
+        for live in self._all():
+            if not live.is_current():
+                self._close(live)
+        for live in self._all():
+            if live.replica is parent and not (live.failure or live.is_loading):
+                self._start(child, live.definition, live)
+
+    def _indexed_replicas(self) -> dict[int, Replica]:
+        """Return the replicas that vote or are about to."""
+        return {
+            group: replica
+            for group, replica in self.node.replicas.items()
+            if group != TOPOLOGY_GROUP
+            and (replica.is_voter or self.node.node_id in replica.group.voters)
+            and not replica.raft.is_uninitialized
+        }
 
     def review(self) -> None:
-        """Open and close indexes to match the definitions, replicas and memory budget.  Call periodically."""
-        definitions = {definition.id: definition for definition in self._stored()}
-        self._keep_to_budget()
-        for place, live in list(self.live.items()):
-            is_wanted = live.definition.id in definitions and live.replica.is_voter
+        """Open, close and save indexes as definitions, replicas and memory require.  Call periodically."""
+        definitions, replicas = {each.id: each for each in self._stored()}, self._indexed_replicas()
+        named = {each.name: each for each in definitions.values()}
+        for live in self._all():
+            is_wanted = live.replica.group.group_id in replicas and self._serves(
+                live, named.get(live.definition.name)
+            )
             if not (live.is_current() and (is_wanted or live.is_in_use())) or (
                 live.failure and self._may_retry(live)
             ):
-                self.live.pop(place).close()
+                self._close(live)
+            live.resume()
+        self._keys = {group: keys for group, keys in self._keys.items() if keys.is_current()}
+        self._keep_to_budget()
         missing = (
-            (replica, index_id)
-            for index_id in definitions
-            for group, replica in self.node.replicas.items()
-            if (group, index_id) not in self.live and group != TOPOLOGY_GROUP and replica.is_voter
+            (group, each) for group in replicas for each in definitions if (group, each) not in self.live
         )
-        for replica, index_id in islice(missing, OPENED_MAX):
-            self.open(replica, index_id, partial(definitions.__getitem__, index_id))
+        for group, index_id in islice(missing, OPENED_MAX):
+            self.open(replicas[group], index_id, partial(definitions.__getitem__, index_id))
+        if self.node.now_ms() > self._saved_ms + SAVE_MS * (1 + self.node.node_id % 7 / 7):
+            self.saver.start(UNSAVED_PART_MIN)
+
+    def _serves(self, live: LiveIndex, stored: Definition | None) -> bool:
+        """Return whether an index is the one for a stored definition, or can be extended to become it."""
+        if stored is None or self.live.get((live.replica.group.group_id, stored.id), live) is not live:
+            return False
+        return stored.id in live.ids or extends(stored, live.definition)
+
+    def state_of(self, group: int) -> IndexState:
+        """Return the combined state of a replica's indexes."""
+        lives = (self.live.get((group, definition.id)) for definition in self._stored())
+        states = {live.state if live and live.is_current() else IndexState.BUILDING for live in lives}
+        return reduce(or_, states, IndexState.READY)
+
+    def _save_changed(self, part: float) -> None:
+        """Save the indexes of which at least this part has changed, one after the other."""
+
+        def save(live: LiveIndex, ended: Event[None]) -> None:
+            defer(partial(ended.set, None))
+            saved_index.save(self.node, live, self.slices.pause)
+
+        for live in sorted(self._all(), key=lambda each: -each.unsaved_keys):
+            is_worth_it = live.unsaved_keys >= max(UNSAVED_KEYS_MIN, part * len(live.index))
+            if is_worth_it and live.is_complete and live.is_open():
+                ended: Event[None] = Event()
+                self.node.scheduler.spawn(save, live, ended, only_while=live.is_open)
+                ended.result()
+        self._saved_ms = self.node.now_ms()
 
     def _keep_to_budget(self) -> None:
-        """Drop indexes until the rest fit the memory budget: unfinished builds first, then the largest."""
-        memory = self.node.memory
-        while memory.indexes_bytes > memory.indexes_bytes_max:
-            kept = [live for live in self.live.values() if live.memory_bytes and not live.failure]
-            live = max(kept, key=lambda each: (each.unscanned_keys > 0, each.memory_bytes))
+        """Have writes refused while complete indexes are over their limit, and drop builds that can't fit.
+
+        A standby, or a cluster that still works as release 0.4, can't refuse writes.  It drops any index.
+        """
+        node, memory = self.node, self.node.memory
+        limit, can_refuse = (
+            memory.indexes_bytes_max,
+            node.semantics >= RELEASE_0_5 and not node.role.is_standby,
+        )
+        while memory.indexes_bytes > limit * (BUILD_ROOM if can_refuse else 1):
+            kept = [live for live in self._all() if live.memory_bytes and not live.failure]
+            live = max(kept, key=lambda each: (not each.is_complete, each.memory_bytes))
+            if live.is_complete and can_refuse:
+                break
             log.warning("dropping the index %r at this node: raise memory_budget", live.definition.name)
             live.size_ratio = live.memory_bytes / max(1, live.progress * live.replica.stored_bytes)
-            live.close(NO_ROOM % self.node.node_id)
+            live.close(NO_ROOM % node.node_id)
+        complete = (
+            (live.memory_bytes for live in self._all() if live.is_complete)
+            if memory.indexes_bytes > limit
+            else ()
+        )
+        node.index_health.set_full(sum(complete) > limit)
 
     def _may_retry(self, live: LiveIndex) -> bool:
         room = self.node.memory.indexes_bytes_max - self.node.memory.indexes_bytes

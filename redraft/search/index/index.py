@@ -195,11 +195,6 @@ class Index:
             if texts := {name: each for name, each in named if each and name in self._text_names}:
                 self.texts.put(row, texts, pause)
 
-    def keys_in(self, slots: SlotSet, pause: Callable[[], None]) -> Iterator[bytes]:
-        """Yield the keys in `slots`, even if they failed to index.  The index may change meanwhile."""
-        for keys in blocks(self.keys, pause):
-            yield from (key for key in keys if key is not None and key_slot(key) in slots)
-
     @property
     def used_rows(self) -> BitMap:
         """The rows that have a key, even if it is hidden or failed to index."""

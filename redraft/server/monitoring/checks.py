@@ -26,6 +26,7 @@ from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
+from redraft.node.runtime.health import IndexState
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import DISK_FULL, SICK, STOPPING
@@ -295,7 +296,12 @@ class Checks:
             return "stopping" if flags & STOPPING else "disk full"
         if flags & SICK:
             return "sick"
-        return "" if survey.has_caught_up(voter, group) else "not caught up"
+        # A voter that is behind in the topology group may not know yet that it has indexes to build.
+        needed = (group, TOPOLOGY_GROUP) if node.index_health.applies else (group,)
+        if not all(survey.has_caught_up(voter, each) for each in needed):
+            return "not caught up"
+        is_building = node.progress.replies[voter].index_states.get(group, 0) & IndexState.BUILDING
+        return "building search indexes" if is_building else ""
 
     def _is_indispensable(self, group: int) -> bool:
         """Return whether a group has no majority without this machine, even if all others are up."""

@@ -12,6 +12,7 @@ from math import inf
 from typing import Final
 
 from redraft.base.databases import MARK
+from redraft.base.denial import Denial, denies
 from redraft.base.limits import AUDIT_ENTRY_BYTES, SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
@@ -83,7 +84,7 @@ class ScriptHost(Host):
     _caller: Caller
     _is_delegated: bool
     _database: int
-    _deny_oom: bool
+    _deny_oom: Denial
     _may_write: bool
     _time: bytes
     _unchecked: dict[bytes, Command]
@@ -96,9 +97,9 @@ class ScriptHost(Host):
         interpreters: Interpreters,
         long_scripts: LongScripts,
         workspace: Workspace,
-        is_over_memory: bool,
+        denial: Denial,
     ) -> None:
-        super().__init__(workspace, is_over_memory)
+        super().__init__(workspace, denial)
         self._node = long_scripts.node
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
@@ -172,15 +173,17 @@ class ScriptHost(Host):
         """Determine what a call may do.  Raises CommandError if its script's flags forbid the call."""
         self._caller = caller = call.caller
         self._database, self._time = call.database, b""
-        self._deny_oom, self._may_write = self._is_over_memory, call.name not in READ_ONLY_CALLS
+        self._deny_oom, self._may_write = self._denial, call.name not in READ_ONLY_CALLS
+        if self._denial and not call.database and denies(self._denial, call.keys):
+            self._deny_oom = True  # The script must be refused before it writes any of its other keys.
         if flags is not None:
             if NO_CLUSTER in flags and caller.is_on_cluster_port:
                 raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
             if NO_WRITES not in flags and call.is_read_only:
                 raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-            self._deny_oom &= ALLOW_OOM not in flags
+            self._deny_oom = ALLOW_OOM not in flags and self._deny_oom
             self._may_write &= NO_WRITES not in flags
-            if self._may_write and self._deny_oom:
+            if self._may_write and self._deny_oom is True:
                 raise CommandError(OVER_MEMORY)
         is_checked = caller.is_checked or self._deny_oom
         plain, self._in_c = _CHECKED if is_checked else _plain(self._node.semantics, self._may_write)
@@ -214,7 +217,7 @@ class ScriptHost(Host):
         return reply
 
     def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:
-        if command.kind is CommandKind.WRITE:
+        if command.kind is CommandKind.WRITE and self._deny_oom is True:
             self._deny_oom = False  # As in Redis, a script that has begun to write may finish.
         try:
             if command.name == b"select":
@@ -267,7 +270,10 @@ class ScriptHost(Host):
             return "ERR Write commands are not allowed from read-only scripts."
         if command.kind is CommandKind.WRITE and self._caller.is_read_only:
             return READ_ONLY
-        if self._deny_oom and command.denied_on_oom:
+        denied = (
+            self._deny_oom is True if self._database else self._deny_oom
+        )  # Indexes cover only database 0.
+        if denied and command.is_denied(denied, words):
             return OVER_MEMORY
         if name in _STREAM_READS and block_timeout_ms(words) is not None:
             return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]

@@ -138,7 +138,7 @@ class _ScriptBatch(Batch):
             # Discard the audit entries of an earlier attempt, which had no effect.
             self._runner.audit.pending.pop(job.caller, None)
         runner = self._runner
-        host = ScriptHost(runner.interpreters, runner.long_scripts, workspace, self._is_over_memory)
+        host = ScriptHost(runner.interpreters, runner.long_scripts, workspace, self._denial)
         host.script.must_be_short = bool(self._delegations())
         if not (workspace.reads.views and self._leads(workspace.reads.views)):
             host.costs = runner.costs

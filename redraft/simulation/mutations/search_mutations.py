@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 from redraft.replica import key_watch
 from redraft.replica.key_watch import KeyWatch
 from redraft.search.cluster import groups
+from redraft.search.cluster.backlog import Backlog
 from redraft.search.cluster.deadlines import Deadlines
 from redraft.search.cluster.group_query import GroupQuery
 from redraft.search.cluster.live_index import LiveIndex
+from redraft.search.index.index import Index
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -22,9 +25,9 @@ def stale_index_answers() -> Iterator[None]:
         yield
 
 
-@mutation("an index does not change during a selection")
+@mutation("the rows of an index do not change during a selection")
 def index_changes_under_selection() -> Iterator[None]:
-    with replaced(LiveIndex, _wait_for_readers=lambda _self: None):
+    with replaced(Index, pinned=lambda self: nullcontext(self.rows.copy())):
         yield
 
 
@@ -40,9 +43,9 @@ def hits_not_reloaded() -> Iterator[None]:
         yield
 
 
-@mutation("a slot that is emptied or changes its owner becomes stale")
+@mutation("a slot that is emptied becomes stale")
 def flushed_slots_stay_indexed() -> Iterator[None]:
-    with replaced(Keyspace, _notify_slots=lambda *_: None):
+    with replaced(Keyspace, notify_emptied=lambda *_: None):
         yield
 
 
@@ -95,4 +98,34 @@ def outdated_definition_used() -> Iterator[None]:
         VersionedHash,
         current=lambda self, asked=None: self.cached if asked and self.cached else current(self),
     ):
+        yield
+
+
+@mutation("an index shows only the rows of served slots")
+def imported_rows_shown() -> Iterator[None]:
+    with replaced(Index, hide=lambda *_: None):
+        yield
+
+
+@mutation("an imported key becomes stale")
+def imported_keys_not_indexed() -> Iterator[None]:
+    with replaced(KeyWatch, on_import=lambda *_: None):
+        yield
+
+
+@mutation("a split's child inherits the stale keys with the rows")
+def child_forgets_stale_keys() -> Iterator[None]:
+    with replaced(LiveIndex, _pass_on_backlog=lambda *_: None):
+        yield
+
+
+@mutation("a query waits for the added fields that it needs")
+def unread_field_answers() -> Iterator[None]:
+    with replaced(GroupQuery, _needs_added_fields=lambda _self: False):
+        yield
+
+
+@mutation("a loaded index rereads the keys that have changed since it was saved")
+def saved_index_trusted() -> Iterator[None]:
+    with replaced(Backlog, _without_saved=lambda self, keys: list(keys) if self.saved_at is None else []):
         yield

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from redraft.node.runtime.scheduler import sleep
+from redraft.node.peers.index_health import IndexHealth
+from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.replica import key_watch
-from redraft.search.cluster import pause
+from redraft.search.cluster import live_index, pause, replica_indexes
 from redraft.search.cluster.group_query import GroupQuery
+from redraft.search.cluster.live_index import LiveIndex
 from redraft.simulation.checkers.search_history import Shelf
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
-from redraft.simulation.scenarios.splits import SHORT_LOGS
+from redraft.simulation.scenarios.splits import SHORT_LOGS, begin_split
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import lists_of, step
 from redraft.simulation.workloads import searches
@@ -200,3 +202,56 @@ def index_changes_behind_node(stage: Stage) -> None:
     stage.searches.query(stage.process(3), wanted=(b"@body:text", lambda _document: True))
     stage.wait(30)
     stage.release()
+
+
+@scenario(TWO_GROUPS)
+def queries_during_import(stage: Stage) -> None:
+    """Queries run while both groups of a migration have indexed the documents."""
+    _indexed_shelf(stage)
+    ended: list[bool] = []
+    with replaced(IndexHealth, begin_wait=lambda *_: lambda: bool(ended)):
+        begin_migration(stage)
+        stage.wait(600)
+        _query(stage, 1, 2, 3)
+        ended.append(True)
+    await_migrations(stage)
+    _query(stage, 1, 2, 3)
+
+
+@scenario(ONE_GROUP)
+def split_of_stale_index(stage: Stage) -> None:
+    """A group is split before its index has read the last writes."""
+    shelf, ended = _indexed_shelf(stage), list[bool]()
+    with replaced(LiveIndex, _wait_for_save=lambda live: wait_until(lambda: ended and not live.is_saving)):
+        _rewrite(stage, shelf)
+        begin_split(stage)
+        await_migrations(stage)
+        ended.append(True)
+    _query(stage, 1, 2, 3)
+
+
+@scenario(ONE_GROUP)
+def queries_during_alter(stage: Stage) -> None:
+    """Queries use the old fields and the new one before any replica has read the new one."""
+    _indexed_shelf(stage)
+    with replaced(live_index, FEW_KEYS=0), replaced(LiveIndex, _may_build=lambda _self: False):
+        stage.searches.change_index(stage.process(1))
+        _query(stage, 1, 2, 3)
+        stage.searches.query(stage.process(3), wanted=(b"@body:text", lambda _document: True))
+        stage.wait(100)
+    _query(stage, 3)
+
+
+@scenario(ONE_GROUP)
+def restart_with_saved_index(stage: Stage) -> None:
+    """A node loads an index that it saved before the last writes."""
+    shelf = _indexed_shelf(stage)
+    stage.wait(1000)
+    with replaced(replica_indexes, SAVE_MS=10**9):
+        _rewrite(stage, shelf)
+        stage.wait(200)
+        stage.snapshot(3)
+        stage.wait(200)
+        stage.restart(3)
+        stage.wait(1000)
+        _query(stage, 3)

@@ -16,7 +16,15 @@ from functools import partial
 
 from redraft.accel.scan import key_slot
 from redraft.replica import key_watch
-from redraft.search.cluster import group_query, groups, live_index, pause
+from redraft.search.cluster import (
+    backlog,
+    group_query,
+    groups,
+    live_index,
+    pause,
+    replica_indexes,
+    replica_keys,
+)
 from redraft.simulation.checkers.search_history import (
     PREFIX,
     RANKS,
@@ -63,7 +71,10 @@ def small_slices(rng: random.Random) -> Iterator[None]:
     with (
         replaced(pause, PAUSES_PER_SLICE=rng.choice((3, 10, 30))),
         replaced(key_watch, STALE_KEYS_MAX=rng.choice((3, ALL, ALL))),
-        replaced(live_index, BATCH_KEYS=rng.choice((2, 64)), BACKLOG_KEYS_MAX=rng.choice((2, ALL))),
+        replaced(backlog, BATCH_KEYS=(batch := rng.choice((2, 64))), DEFERRED_KEYS=batch),
+        replaced(replica_keys, BATCH_KEYS=batch, LISTED_KEYS_MAX=batch),
+        replaced(live_index, BATCH_KEYS=batch, FEW_KEYS=batch, BACKLOG_KEYS_MAX=rng.choice((2, ALL))),
+        replaced(replica_indexes, SAVE_MS=300, UNSAVED_KEYS_MIN=1),
         replaced(group_query, BATCH_KEYS=rng.choice((2, 64))),
         replaced(groups, SLOTS=0),  # Simulated groups own only a few slots.
     ):

@@ -272,7 +272,8 @@ class Keyspace:
         self.slots = ownership.owned
         self.foreign = ownership.unserved
         if self.changes is not None and self.changes.watchers and before != self.foreign:
-            self._notify_slots(set(before).symmetric_difference(self.foreign))
+            for watcher in self.changes.watchers:
+                watcher.on_served()
         self.importing = ownership.importing
         self.guarded = ownership.unserved
         self.guarded.update((*self.transactions.locked, *self._reserved_slots, *NO_SINGLE_SLOT))
@@ -358,7 +359,7 @@ class Keyspace:
         if self.tracker is not None:
             for slot in nonempty:
                 self.tracker.on_slot_emptied(slot)
-        self._notify_slots(nonempty)
+        self.notify_emptied(nonempty)
         self.expiry_queue.drop_slots(slots)
         self.engine.delete_slots(nonempty)
         self.emptied += bool(nonempty)
@@ -507,7 +508,7 @@ class Keyspace:
         if self.changes is not None:
             self.changes.on_flush()
 
-    def _notify_slots(self, slots: Collection[int]) -> None:
+    def notify_emptied(self, slots: Collection[int]) -> None:
         for watcher in self.changes.watchers if self.changes is not None else ():
             watcher.on_slots(slots)
 

@@ -60,7 +60,13 @@ class KeyWatcher(Protocol):
         """Invalidate keys that were written or removed."""
 
     def on_slots(self, slots: Collection[int]) -> None:
-        """Invalidate slots that were emptied, or that the group has started or stopped serving."""
+        """Invalidate slots that were emptied."""
+
+    def on_served(self) -> None:
+        """Note that the group has started or stopped serving some slots."""
+
+    def on_import(self, keys: list[bytes], collections: set[tuple[int, int]]) -> None:
+        """Note which keys, and the members of which (slot, id), a migration has written."""
 
     def on_transaction(self, vote: Vote) -> None:
         """Note that the group has executed its part of a cross-group transaction."""
@@ -73,6 +79,9 @@ class ChangeObserver(Protocol):
     missed: list[bytes] | None
     watchers: list[KeyWatcher]
     has_listeners: bool
+
+    def on_import(self, keys: list[bytes], collections: set[tuple[int, int]]) -> None:
+        """Note which keys, and the members of which (slot, id), a migration has written."""
 
     def expect_writes(self, classes: str) -> None:
         """Select the classes of keyspace events to record for the commands that follow."""

@@ -56,7 +56,9 @@ class SnapshotStore:
         self.newest: dict[int, Snapshot] = {}
         self.damaged: dict[int, str] = {}
         """Maps each group whose newest snapshot is unreadable to an error message that names the file."""
-        self._files = files
+        self.other_names: list[str] = []
+        """The other files that the directory had at the start, such as saved search indexes."""
+        self.files = files
         self.worker = worker
         """The worker that writes snapshot files, and does other disk I/O that must not block the node."""
         files.make_directory(directory)
@@ -65,10 +67,12 @@ class SnapshotStore:
                 files.remove(directory / name)
             elif name.endswith(SUFFIX):
                 self._find(name)
+            else:
+                self.other_names.append(name)
 
     def create(self, group: int, index: int) -> FileWriter:
         """Begin to write a snapshot of a group; once it is finished, `add` makes it known to the store."""
-        writer = FileWriter(self._files, self.worker.submit, SYNC_BYTES)
+        writer = FileWriter(self.files, self.worker.submit, SYNC_BYTES)
         writer.begin(self.directory / f"{group:05d}-{index:020d}{SUFFIX}")
         return writer
 
@@ -88,11 +92,11 @@ class SnapshotStore:
         """Rename a group's damaged snapshots, before the replica is rebuilt."""
         self.newest.pop(group, None)
         self.damaged.pop(group, None)
-        for name in self._files.names(self.directory):
+        for name in self.files.names(self.directory):
             if name.endswith(SUFFIX) and int(name.partition("-")[0]) == group:
                 kept = name.removesuffix(SUFFIX) + SUFFIX_DAMAGED
-                self._files.rename(self.directory / name, self.directory / kept)
-                self._files.sync_directory(self.directory)
+                self.files.rename(self.directory / name, self.directory / kept)
+                self.files.sync_directory(self.directory)
 
     def discard(self, group: int, path: Path) -> None:
         """Remove a finished file that is not needed, unless it is the group's newest."""
@@ -113,10 +117,10 @@ class SnapshotStore:
         """
         decoder, progress = Decoder(), ProgressLog(f"loading {snapshot.path.name}", snapshot.size, BYTES)
         try:
-            with opened(self._files, snapshot.path) as fd:
+            with opened(self.files, snapshot.path) as fd:
                 for offset in range(0, snapshot.size, READ_BYTES):
                     progress.update(offset)
-                    yield from decoder.feed(self._files.read(fd, READ_BYTES, offset))
+                    yield from decoder.feed(self.files.read(fd, READ_BYTES, offset))
             if not decoder.ended:
                 raise SnapshotCorruptionError(f"it ends at offset {snapshot.size}")
         except (SnapshotCorruptionError, OSError) as error:
@@ -132,9 +136,9 @@ class SnapshotStore:
         path = self.directory / name
         group = int(name.partition("-")[0])
         try:
-            with opened(self._files, path) as fd:
-                size = self._files.size(fd)
-                first = next(Decoder().feed(self._files.read(fd, READ_BYTES, 0)), None)
+            with opened(self.files, path) as fd:
+                size = self.files.size(fd)
+                first = next(Decoder().feed(self.files.read(fd, READ_BYTES, 0)), None)
         except SnapshotCorruptionError as error:
             self.damaged[group] = f"{path} is damaged: {error}"
             return
@@ -146,7 +150,7 @@ class SnapshotStore:
             self.newest[group] = Snapshot(first, path, size)
             self.damaged.pop(group, None)
         if before is not None:
-            self._files.remove(path if self.newest[group] is before else before.path)
+            self.files.remove(path if self.newest[group] is before else before.path)
 
     def _remove(self, path: Path) -> None:
-        self.worker.submit(lambda: self._files.remove(path), ignore)
+        self.worker.submit(lambda: self.files.remove(path), ignore)

@@ -101,6 +101,11 @@ def item_count(operation: Operation) -> int:
 def apply_operations(
     keyspace: Keyspace, incoming: IncomingMigration, operations: Iterable[Operation]
 ) -> None:
+    if keyspace.changes is not None and keyspace.changes.watchers:
+        operations = list(operations)
+        keys = [each[2] for each in key_by_key(operations) if each[0] in {"k", "d"}]
+        collections = {(each[1], each[2]) for each in operations if each[0] in {"m", "r", "x"}}
+        keyspace.changes.on_import(keys, collections)
     for kind, run in groupby(operations, itemgetter(0)):
         if kind == "e":
             _empty(keyspace, incoming, sorted({each[1] for each in run}))
@@ -201,6 +206,7 @@ def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: 
 def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]) -> None:
     """Delete everything that a migration has imported into the given slots."""
     keyspace.data_bytes -= sum([incoming.counts.pop(slot, (0, 0))[1] for slot in slots])
+    keyspace.notify_emptied(slots)
     keyspace.expiry_queue.drop_slots(slots)
     keyspace.databases.drop_slots(slots)
     keyspace.weights.drop_slots(slots)

@@ -194,7 +194,8 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     operations, progress = decode_operations(args[3], slots, ctx.semantics), b"".join(args[4:])
     if len(args) > 4 and ctx.semantics < RELEASE_0_3:
         raise CommandError(MALFORMED)
-    if ctx.deny_oom and operations:  # An empty import is allowed, because starting over frees memory.
+    # An empty import is allowed, because starting over frees memory.  Full indexes stop no migration.
+    if ctx.deny_oom is True and operations:
         raise CommandError(OVER_MEMORY)
     keyspace = ctx.keyspace
     ownership = _ownership(keyspace)

@@ -1,0 +1,35 @@
+"""A read-only view of a replica's keys, for structures that are derived from them.
+
+The view has a work budget of its own and a clock that stays at 0, so no key or field appears expired.  It
+sets nothing in the keyspace, and it lacks the methods with which commands write.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+from redraft.base.configuration.entry_settings import EntrySettings
+from redraft.commands.context import Context
+from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.keyspace import Keyspace
+
+
+class KeyspaceView:
+    __slots__ = ("_keyspace", "budget", "engine")
+    now_ms = 0
+    journal = ()
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace, self.engine, self.budget = keyspace, keyspace.engine, Budget()
+
+    @property
+    def settings(self) -> EntrySettings:
+        return self._keyspace.settings
+
+    def find(self, slot: int, key: bytes) -> bytes | None:
+        return self.engine.get(slot, key)
+
+
+def reading_context(keyspace: Keyspace) -> Context:
+    """Return a context in which the code of the data types reads through a view."""
+    return Context(cast("Keyspace", KeyspaceView(keyspace)))
