@@ -221,9 +221,10 @@ def queries_during_import(stage: Stage) -> None:
 @scenario(ONE_GROUP)
 def split_of_stale_index(stage: Stage) -> None:
     """A group is split before its index has read the last writes."""
-    shelf, ended = _indexed_shelf(stage), list[bool]()
+    _indexed_shelf(stage)
+    ended: list[bool] = []
     with replaced(LiveIndex, _wait_for_save=lambda live: wait_until(lambda: ended and not live.is_saving)):
-        _rewrite(stage, shelf)
+        _rewrite(stage, stage.searches.writers.new_shelf())
         begin_split(stage)
         await_migrations(stage)
         ended.append(True)
@@ -245,10 +246,10 @@ def queries_during_alter(stage: Stage) -> None:
 @scenario(ONE_GROUP)
 def restart_with_saved_index(stage: Stage) -> None:
     """A node loads an index that it saved before the last writes."""
-    shelf = _indexed_shelf(stage)
-    stage.wait(1000)
+    _indexed_shelf(stage)
+    stage.until(lambda: stage.process(3).node.index_files.places, "the saved index")
     with replaced(replica_indexes, SAVE_MS=10**9):
-        _rewrite(stage, shelf)
+        _rewrite(stage, stage.searches.writers.new_shelf())
         stage.wait(200)
         stage.snapshot(3)
         stage.wait(200)
