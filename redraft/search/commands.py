@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
+from redraft.commands.errors import not_upgraded
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
 from redraft.commands.reply import bulk, set_head
@@ -19,20 +20,23 @@ from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.search.aggregate.cursors import LOADING, Cursors, Page
 from redraft.search.aggregate.execution import Select, aggregate, encode_page
+from redraft.search.aggregate.hybrid import HybridPlan, hybrid_reply
 from redraft.search.aggregate.key_cursors import KeyCursor, can_replace
 from redraft.search.aggregate.plan import Plan
-from redraft.search.aggregate.values import Budget
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
 from redraft.search.cluster.group_query import TOO_SLOW
 from redraft.search.cluster.groups import Groups
 from redraft.search.cluster.query_memory import QueryMemory
+from redraft.search.expressions.values import Budget
+from redraft.search.index.filters import filter_inputs
 from redraft.search.info import info_reply
 from redraft.search.model.arguments import Arguments
-from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
+from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
 from redraft.search.model.query import And, Query
-from redraft.search.model.schema import Definition, TagField
+from redraft.search.model.schema import Definition, GeoField, TagField
 from redraft.search.model.schema_parser import parse_alter, parse_create
 from redraft.search.model.selection import Found, Selection, blocks
+from redraft.search.queries.query_options import QueryOptions
 from redraft.search.queries.search_command import SearchCommand
 from redraft.topology.users import READ, WRITE
 from redraft.transactions.coordinator import Coordinator
@@ -57,7 +61,26 @@ class Search:
         self._memory = QueryMemory(coordinator.node, RESULTS_BYTES_MAX)
         self.cursors = Cursors(coordinator.node.scheduler, cursor_ids, lambda: self._memory.bytes_max)
 
+    def _require_upgrade(self, feature: bytes) -> None:
+        if self._coordinator.node.semantics < RELEASE_0_5:
+            raise CommandError(not_upgraded(feature))
+
     # ---- queries ----
+
+    def _options(self) -> QueryOptions:
+        config = self._coordinator.node.config
+        return QueryOptions(config.search_default_dialect, config.search_timeout)
+
+    def _begin(self, definition: Definition, options: QueryOptions) -> float:
+        """Check that all nodes understand a query, and return the time by which it must end."""
+        if options.returns_arrays(definition):
+            self._require_upgrade(b"dialect 3 on JSON")
+        return self._coordinator.node.now_ms() + options.timeout_ms
+
+    def _pause_until(self, until_ms: float) -> None:
+        self.groups.pause()
+        if self._coordinator.node.now_ms() > until_ms:
+            raise CommandError(TOO_SLOW)
 
     def tag_values(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.TAGVALS."""
@@ -69,18 +92,19 @@ class Search:
 
     def search(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.SEARCH."""
-        command, now_ms = SearchCommand(definition, words, self.groups.pause), self._coordinator.node.now_ms
-        until_ms = now_ms() + (command.options.timeout_ms or QUERY_TIMEOUT_MS)
+        command = SearchCommand(definition, words, self.groups.pause, self._options())
+        now_ms, until_ms = self._coordinator.node.now_ms, self._begin(definition, command.options)
 
         def run(need: Callable[[int], None]) -> Reply:
             found = self.groups.select(definition, command.selection(), max(1, until_ms - now_ms()), need)
+            command.make_excerpts(found, partial(self._pause_until, until_ms), need)
             return command.reply(found, proto, self.groups.pause, need)
 
         return self._memory.run(run, until_ms)
 
     def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.AGGREGATE."""
-        plan = Plan(definition, words, self.groups.pause)
+        plan = Plan(definition, words, self.groups.pause, self._options())
 
         def reply(select: Select, budget: Budget) -> Reply:
             return encode_page(aggregate(plan, select, self.cursors, budget), proto, self.groups.pause)
@@ -93,21 +117,26 @@ class Search:
         cursor = KeyCursor(plan, partial(self._run, plan)).open()
         return encode_page(self.cursors.add(cursor), proto, self.groups.pause)
 
+    def hybrid(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
+        """Return the reply to FT.HYBRID."""
+        now_ms = self._coordinator.node.now_ms
+        began_ms, plan = now_ms(), HybridPlan(definition, words, self.groups.pause, self._options())
+
+        def reply(select: Select, budget: Budget) -> Reply:
+            return hybrid_reply(*plan.run(select, budget), proto, budget, lambda: now_ms() - began_ms)
+
+        return self._run(plan, reply)
+
     def _run(self, plan: Plan, work: Callable[[Select, Budget], _Result]) -> _Result:
         """Do an aggregation's work within its timeout and the node's memory limit."""
         now_ms = self._coordinator.node.now_ms
-        until_ms = now_ms() + (plan.options.timeout_ms or QUERY_TIMEOUT_MS)
-
-        def pause() -> None:
-            self.groups.pause()
-            if now_ms() > until_ms:
-                raise CommandError(TOO_SLOW)
+        until_ms = self._begin(plan.definition, plan.options)
 
         def run(need: Callable[[int], None]) -> _Result:
             def select(selection: Selection) -> Found:
                 return self.groups.select(plan.definition, selection, max(1, until_ms - now_ms()), need)
 
-            return work(select, Budget(pause, need))
+            return work(select, Budget(partial(self._pause_until, until_ms), need))
 
         return self._memory.run(run, until_ms)
 
@@ -155,6 +184,7 @@ class Search:
 
     def _put(self, definitions: dict[bytes, Definition], definition: Definition) -> None:
         """Store a new schema.  Its id is the version that this change will give the catalog."""
+        self._check_features(definition, definitions.get(definition.name))
         definitions[definition.name] = replace(definition, id=self._catalog.version + 1)
         for field in definition.fields if definition.on_json else ():
             try:
@@ -164,6 +194,16 @@ class Search:
                     b"Invalid JSONPath '%b' in attribute '%b'" % (field.source, field.name)
                 ) from None
             self.groups.pause()
+
+    def _check_features(self, definition: Definition, old: Definition | None) -> None:
+        if any(isinstance(field, GeoField) for field in definition.fields):
+            self._require_upgrade(b"a GEO field")
+        if definition.filter is not None:
+            self._require_upgrade(b"FT.CREATE with FILTER")
+            if filter_inputs(definition) != filter_inputs(old or definition):
+                raise CommandError(
+                    "ERR A new field may not change the meaning of a name in the index's FILTER"
+                )
 
     def change_alias(self, words: list[bytes], authorize: Authorize, *, may_exist: bool) -> None:
         """Give an alias to the index that the command names, or delete the alias if it names none."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from redraft.base.limits import MIB
 from redraft.commands.reply import array, bulk, double, integer, mapping
-from redraft.search.model.schema import Definition, Field, TagField, TextField, VectorField
+from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
 from redraft.search.model.schema_parser import flags_of, type_of
 from redraft.search.model.selection import Figures
 
@@ -41,6 +41,7 @@ def info_reply(definition: Definition, figures: Figures, proto: int) -> bytes:
         "index_definition": {
             "key_type": "JSON" if definition.on_json else "HASH",
             "prefixes": definition.prefixes,
+            "filter": definition.filter,
             "default_language": None if definition.language == "english" else definition.language,
             "default_score": definition.score,
             "score_field": definition.score_field,
@@ -101,7 +102,7 @@ def _attribute(field: Field, proto: int) -> object:
             value = dict(field.tuning).get(name.upper(), default)
             shown[name] = int(value) if value.isdigit() and name != b"compression" else value
     # Numeric fields are never normalized, so report UNF.
-    elif field.is_sortable and not field.is_unnormalized:
+    elif isinstance(field, NumericField) and field.is_sortable and not field.is_unnormalized:
         flags.insert(1, b"UNF")
     return {**shown, "flags": flags} if proto == 3 else [*chain(*shown.items()), *flags]
 

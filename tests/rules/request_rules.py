@@ -304,6 +304,11 @@ SELECTION_IS_ATOMIC = Rule(
     without_it="A hit has values that don't match the query.",
     mutations=("index-changes-under-selection", "hits-loaded-late", "hits-not-reloaded"),
 )
+HYBRID_RANKINGS_SHARE_INSTANT = Rule(
+    "A group computes both rankings of `FT.HYBRID` on the same documents.",
+    without_it="A fused score combines two versions of a document.",
+    mutations=("hybrid-rankings-apart",),
+)
 QUERY_COVERS_SERVED_SLOTS = Rule(
     "A group answers only for exactly the slots that it serves.",
     without_it="After a migration or split, documents are missing or appear twice.",

@@ -7,8 +7,9 @@ import struct
 
 import pytest
 
-from redraft.search.aggregate import cursors, execution, values
+from redraft.search.aggregate import cursors, execution
 from redraft.search.cluster.groups import Groups
+from redraft.search.expressions import values
 from tests.support.server.served_cluster import ServedCluster
 
 SCHEMA = "n NUMERIC color AS c TAG SORTABLE t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"

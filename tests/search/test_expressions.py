@@ -9,9 +9,9 @@ from itertools import product
 import pytest
 
 from redraft.base.resp import CommandError
-from redraft.search.aggregate.expressions import Compiler
-from redraft.search.aggregate.functions import FUNCTIONS, OPERATORS
-from redraft.search.aggregate.values import Budget, as_text
+from redraft.search.expressions.compiler import Compiler
+from redraft.search.expressions.functions import FUNCTIONS, OPERATORS
+from redraft.search.expressions.values import Budget, as_text
 
 ROW = {b"n": 3.0, b"s": b"Hello", b"t": 1709230599.0, b"long": b"a," * 400_000, "é".encode(): b"7"}
 VALUES = {
@@ -40,7 +40,7 @@ VALUES = {
 ERRORS = {
     "Syntax error at offset 3": "@n ? 1",
     "Syntax error": "",
-    "Unknown function name 'geodistance'": "geodistance(1, 2)",
+    "Unknown function name 'matched_terms'": "matched_terms(1, 2)",
     "consider using EXISTS": "@gone + 1",
     "convert value to a number": "@s * 2",
     "levels deep": "abs(" * 2000 + "1" + ")" * 2000,

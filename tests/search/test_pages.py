@@ -10,8 +10,9 @@ from redraft.base.resp import encode_request
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event
-from redraft.search.aggregate import key_cursors, values
+from redraft.search.aggregate import key_cursors
 from redraft.search.cluster import group_query, groups, query_memory
+from redraft.search.expressions import values
 from redraft.transactions.plan import ClientCommand
 from tests.support.server.served_cluster import ServedCluster
 

@@ -99,7 +99,7 @@ def test_json_is_returned_whole_or_by_path(client):
     call(client, 'JSON.SET k $ {"n":1,"s":"x"}')
     assert call(client, "FT.SEARCH j * SORTBY n") == [1, "k", ["n", "1", "$", '{"n":1,"s":"x"}']]
     assert call(client, "FT.SEARCH j * RETURN 2 n $.s") == [1, "k", ["n", "1", "$.s", "x"]]
-    assert "DIALECT 3 with an index ON JSON is not supported" in call(client, "FT.SEARCH j * DIALECT 3")
+    assert call(client, "FT.SEARCH j * DIALECT 3") == [1, "k", ["$", '[{"n":1,"s":"x"}]']]
 
 
 def test_each_tag_is_listed_once(filled):
@@ -132,19 +132,19 @@ def test_errors_name_what_is_wrong(filled):
         "FT.SEARCH x *": "No such index x",
         "FT.DROPINDEX i KEEPDOCS": "Unknown argument `KEEPDOCS`",
         "FT.ALTER i SCHEMA ADD t TAG": "Duplicate field in schema - t",
-        "FT.CREATE x SCHEMA g GEO": "GEO is not supported",
+        "FT.CREATE x SCHEMA g GEOSHAPE": "GEOSHAPE is not supported",
         "FT.CREATE x SCHEMA t TEXT PHONETIC dm:en": "PHONETIC is not supported",
-        "FT.CREATE x SKIPINITIALSCAN SCHEMA t TEXT": "SKIPINITIALSCAN is not supported",
+        "FT.CREATE x TEMPORARY 1 SCHEMA t TEXT": "TEMPORARY is not supported",
         "FT.CREATE x SCHEMA t TEXT WEIGHT nan": "Bad arguments for WEIGHT",
         "FT.CREATE x ON JSON SCHEMA $[ TEXT": "Invalid JSONPath",
         "FT.CREATE x SCHEMA v VECTOR FLAT 2 DIM 2": "without specifying TYPE",
-        "FT.SEARCH i * HIGHLIGHT": "HIGHLIGHT is not supported",
+        "FT.SEARCH i * EXPLAINSCORE": "EXPLAINSCORE is not supported",
         "FT.SEARCH i * SORTBY x": "Property `x` not loaded nor in schema",
         "FT.SEARCH i * LIMIT 0 1000001": "LIMIT exceeds maximum",
         "FT.SEARCH i * RETURN 99999999999 n": "Bad arguments for RETURN",
         "FT.AGGREGATE i * LIMIT 5 0": "The offset must be 0",
         "FT.SUGGET a b": "suggestions",
-        "FT.CONFIG SET TIMEOUT 1": "search has no settings",
+        "FT.CONFIG SET ON_TIMEOUT return": "ON_TIMEOUT return is not supported",
         "EVAL return(redis.call('FT.INFO','i')) 0": "not allowed from script",
     }.items():
         assert text in call(filled, line)
@@ -152,7 +152,7 @@ def test_errors_name_what_is_wrong(filled):
     assert call(filled, CREATE) == "Cannot create index on db != 0"
     assert "only in database 0" in call(filled, "FT.DROPINDEX i DD")
     call(filled, "MULTI")
-    assert "not allowed inside a transaction" in call(filled, "FT.SEARCH i *")
+    assert "not allowed inside a transaction" in call(filled, "FT.DROPINDEX i DD")
 
 
 def test_a_definition_survives_being_written_as_words():

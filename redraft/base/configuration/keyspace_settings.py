@@ -1,4 +1,4 @@
-"""The settings for eviction, notifications, encodings and diagnostics, which `Settings` inherits."""
+"""The settings for eviction, notifications, search, encodings and diagnostics, which `Settings` inherits."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from redraft.base.configuration.setting_types import (
     setting,
 )
 
-EVICTION, NOTIFICATIONS, ENCODINGS, DIAGNOSTICS = (
+EVICTION, NOTIFICATIONS, SEARCH, ENCODINGS, DIAGNOSTICS = (
     "Eviction",
     "Notifications and tracking",
+    "Search",
     "Encodings",
     "Diagnostics",
 )
@@ -101,6 +102,25 @@ class KeyspaceSettings:
         keys are invalidated. 0 disables the limit.""",
         low=0,
         live=True,
+    )
+
+    search_default_dialect: int = setting(
+        1,
+        COUNT,
+        SEARCH,
+        "The [dialect](search-queries.md) of a query without `DIALECT`.",
+        low=1,
+        high=4,
+        **_CLUSTER,
+    )
+    search_timeout: int = setting(
+        30_000,
+        COUNT,
+        SEARCH,
+        "The timeout in milliseconds of a query without `TIMEOUT`. 0 means ten minutes.",
+        low=0,
+        high=600_000,
+        **_CLUSTER,
     )
 
     hash_max_listpack_entries: int = setting(

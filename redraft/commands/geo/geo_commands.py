@@ -47,7 +47,7 @@ POLYGON_STEPS: Final = 64
 MATCH_STEPS: Final = 56
 """The additional steps for each match in a circle or box that is stored, or described in the reply."""
 
-_UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
+UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _BAD_UNIT: Final = b"ERR unsupported unit provided. please use M, KM, FT, MI"
 _MISSING_MEMBER: Final = b"ERR could not decode requested zset member"
 
@@ -118,7 +118,7 @@ class Matches(NamedTuple):
 
 
 def _unit(text: bytes) -> float:
-    unit = _UNITS.get(text.lower())
+    unit = UNITS.get(text.lower())
     if unit is None:
         raise CommandError(_BAD_UNIT)
     return unit

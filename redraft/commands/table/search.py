@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands.command import WITH_ARGUMENTS, Command, make_command
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_5
 
 _search = partial(
-    make_command, group="search", since="8.0.0", local=True, no_multi=True, semantics=RELEASE_0_4,
+    make_command, group="search", since="8.0.0", local=True, semantics=RELEASE_0_4,
     tips="dont_cache",
 )  # fmt: skip
 _read = partial(_search, flags="readonly noscript")
@@ -20,7 +20,7 @@ _drop = partial(
     complexity="O(N)",
     audit=WITH_ARGUMENTS._replace(in_steps=True),
 )
-_FIELDS = "field [AS name] <TAG|NUMERIC|TEXT|VECTOR> [arg [arg ...]]"
+_FIELDS = "field [AS name] <TAG|NUMERIC|GEO|TEXT|VECTOR> [arg [arg ...]]"
 _QUERY = "[VERBATIM] [SCORER scorer] [TIMEOUT timeout] [PARAMS count arg [arg ...]] [DIALECT dialect]"
 
 _CURSOR = (
@@ -30,8 +30,18 @@ _CURSOR = (
           usage="index-name cursor [COUNT count]"),
 )  # fmt: skip
 _CONFIG = (
-    _read("ft.config|get", 3, summary="Returns the fixed settings of search", usage="option"),
+    _read("ft.config|get", 3, summary="Returns the settings of search", usage="option"),
     _search("ft.config|help", 2, "loading stale", summary="Lists the FT.CONFIG subcommands"),
+    _search(
+        "ft.config|set",
+        4,
+        "admin noscript",
+        summary="Changes a setting of search in the whole cluster",
+        usage="option value",
+        no_multi=True,
+        semantics=RELEASE_0_5,
+        audit=WITH_ARGUMENTS,
+    ),
 )
 
 SEARCH: tuple[Command, ...] = (
@@ -46,15 +56,19 @@ SEARCH: tuple[Command, ...] = (
            audit=WITH_ARGUMENTS),
     _write("ft.alter", -5, summary="Adds fields to an index", usage=f"index-name SCHEMA ADD {_FIELDS}",
            audit=WITH_ARGUMENTS),
-    _search("ft.config", -2, summary="Shows the settings of search", subcommands=_CONFIG),
+    _search("ft.config", -2, summary="Manages the settings of search", subcommands=_CONFIG),
     _write("ft.create", -2, summary="Creates an index over hashes or JSON documents",
            usage="index-name [ON <HASH|JSON>] [PREFIX count prefix [prefix ...]] [LANGUAGE language] "
+                 "[FILTER filter] [SKIPINITIALSCAN] "
                  f"[SCORE score] [SCORE_FIELD field] [STOPWORDS count [word [word ...]]] SCHEMA {_FIELDS}",
            audit=WITH_ARGUMENTS),
     _search("ft.cursor", -2, summary="Manages the cursors of aggregations",
             complexity="Depends on the subcommand", subcommands=_CURSOR),
     _drop("ft.drop", -2, summary="Deletes an index and its documents", usage="index-name [KEEPDOCS]"),
     _drop("ft.dropindex", -2, summary="Deletes an index, and with DD its documents", usage="index-name [DD]"),
+    _read("ft.hybrid", -7, summary="Fuses the rankings of a text query and a vector query", complexity="O(N)",
+          usage="index-name SEARCH query VSIM field vector [arg [arg ...]]", since="8.4.0",
+          semantics=RELEASE_0_5),
     _read("ft.info", 2, summary="Returns the definition and the size of an index", usage="index-name"),
     _read("ft.search", -3, summary="Returns the documents that match a query", complexity="O(N)",
           usage="index-name query [NOCONTENT] [WITHSCORES] [WITHSORTKEYS] [RETURN count field [field ...]] "

@@ -18,9 +18,7 @@ UNSUPPORTED: Final = (
         "search has no spelling correction, suggestions or synonyms",
     ),
     ("ft.explain ft.explaincli ft.profile", "search does not show query plans"),
-    ("ft.hybrid", "rankings are not fused; `FT.SEARCH` can filter a vector query by text"),
     ("ft.add ft.del ft.get ft.mget", "documents are written and read as hashes or JSON"),
-    ("ft.config|set", "search has no settings; a query can give `DIALECT` and `TIMEOUT`"),
     (
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
         "vector sets are not part of redraft",

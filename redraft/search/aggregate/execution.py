@@ -16,10 +16,10 @@ from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.packing import pack
 from redraft.commands import reply
 from redraft.search.aggregate.cursors import Cursor, Cursors, Page
-from redraft.search.aggregate.plan import KEY, SCORE, Plan
+from redraft.search.aggregate.plan import SCORE, Plan
 from redraft.search.aggregate.reducers import count_rows
-from redraft.search.aggregate.steps import Apply, Arrange, Group
-from redraft.search.aggregate.values import VALUE_OVERHEAD_BYTES, Budget, Row, as_text, check_rows
+from redraft.search.aggregate.steps import Apply, Arrange, Group, Step
+from redraft.search.expressions.values import KEY, VALUE_OVERHEAD_BYTES, Budget, Row, as_text, check_rows
 from redraft.search.model.limits import AGGREGATE_ROWS_MAX, CURSOR_IDLE_MS_MAX
 from redraft.search.model.selection import Found, Hit, Selection
 from redraft.search.queries.search_command import RESP3_HEAD, RESP3_TAIL
@@ -43,12 +43,18 @@ def aggregate(plan: Plan, select: Select, cursors: Cursors, budget: Budget) -> P
                 first = next(step for step in steps if isinstance(step, Arrange))
                 steps = [replace(first, offset=0) if step is first else step for step in steps]
             rows, total = [row_of(plan, hit, budget) for hit in budget.drain(found.hits)], found.total
-    for step in steps:
-        rows = step.run(rows, budget)
-        total = total if isinstance(step, Apply | Arrange) else len(rows)
+    total, rows = run_steps(steps, total, rows, budget)
     budget.used_bytes = 0  # Start counting again, because each row is freed as it is encoded.
     packed = [budget.charge(pack(row)) for row in budget.drain(rows)]
     return Page(total, packed) if plan.cursor is None else cursors.add(cursor_of(plan, total, packed))
+
+
+def run_steps(steps: list[Step], total: int, rows: list[Row], budget: Budget) -> tuple[int, list[Row]]:
+    """Pass rows through steps, and return the total that the reply reports and the resulting rows."""
+    for step in steps:
+        rows = step.run(rows, budget)
+        total = total if isinstance(step, Apply | Arrange) else len(rows)
+    return total, rows
 
 
 def cursor_of(plan: Plan, total: int, packed: list[bytes]) -> Cursor:
@@ -96,11 +102,15 @@ def _select_all(selection: Selection, select: Select) -> Found:
     return found
 
 
-def row_of(plan: Plan, hit: Hit, budget: Budget) -> Row:
-    given: Row = {**hit.distances, SCORE: hit.score} if plan.selection.scorer else {**hit.distances}
+def row_of(plan: Plan, hit: Hit, budget: Budget, given: Row | None = None) -> Row:
+    """Return a hit's loaded values and the `given` ones, which by default are its distances and score."""
+    if given is None:
+        given = {**hit.distances, SCORE: hit.score} if plan.selection.scorer else {**hit.distances}
     row = dict(given)
     if plan.selection.loads_all:
         row |= {b"$": hit.values[b"$"]} if plan.definition.on_json else hit.values | given
+        if plan.options.returns_arrays(plan.definition):
+            row[b"$"] = b"[%b]" % hit.values[b"$"]
     for name, load in plan.loads.items():
         if (text := hit.key if load.source == KEY else hit.values.get(load.source)) is not None:
             row[name] = load.convert(text)
@@ -115,18 +125,22 @@ def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> Reply:
     return LongReply.of(first, rest) if rest else bytes(first)
 
 
-def _reply_parts(page: Page, proto: int, budget: Budget) -> Iterator[bytes]:
+def encode_row(row: Row, proto: int, budget: Budget) -> bytes:
     def encode(value: Any) -> bytes:
         budget.pause()
-        if isinstance(value, list):
+        if isinstance(value, list | tuple):
             return reply.array(list(map(encode, value)))
         return reply.NIL[proto] if value is None else reply.bulk(as_text(value))
 
+    return reply.mapping(proto, ((reply.bulk(name), encode(value)) for name, value in row.items()))
+
+
+def _reply_parts(page: Page, proto: int, budget: Budget) -> Iterator[bytes]:
     yield b"" if page.cursor_id is None else reply.array_head(2)
     count = len(page.rows)
     yield RESP3_HEAD % count if proto == 3 else reply.array_head(count + 1) + reply.integer(page.total)
     for row in map(msgpack.decode, budget.drain(page.rows)):
-        fields = reply.mapping(proto, ((reply.bulk(name), encode(value)) for name, value in row.items()))
+        fields = encode_row(row, proto, budget)
         yield b"%%2\r\n+extra_attributes\r\n%b+values\r\n*0\r\n" % fields if proto == 3 else fields
     yield RESP3_TAIL % page.total if proto == 3 else b""
     yield b"" if page.cursor_id is None else reply.integer(page.cursor_id)

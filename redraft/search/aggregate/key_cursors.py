@@ -19,8 +19,8 @@ from redraft.search.aggregate.cursors import Cursor, NoRoomError
 from redraft.search.aggregate.execution import Select, cursor_of, narrowed, row_of
 from redraft.search.aggregate.plan import Plan
 from redraft.search.aggregate.steps import Apply, Arrange, Filter
-from redraft.search.aggregate.values import Budget, TooManyRowsError
 from redraft.search.cluster.query_memory import is_too_large
+from redraft.search.expressions.values import Budget, TooManyRowsError
 from redraft.search.model.limits import CURSOR_READ_BYTES_MAX, CURSOR_READ_ROWS_MAX
 from redraft.search.model.selection import Hit
 

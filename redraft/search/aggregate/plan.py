@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from operator import methodcaller
 from typing import Final, NamedTuple
 
 from redraft.base.resp import CommandError
-from redraft.search.aggregate.expressions import Compiler
 from redraft.search.aggregate.reducers import make_reducer
-from redraft.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
-from redraft.search.aggregate.values import Value, as_number
+from redraft.search.aggregate.steps import Apply, Arrange, Filter, Group, Replace, Step
+from redraft.search.expressions.compiler import Compiler
+from redraft.search.expressions.values import KEY, Value, number_or_text
 from redraft.search.model.arguments import QUOTED_BYTES, Arguments, unsupported
 from redraft.search.model.limits import CURSOR_IDLE_MS_MAX, FIELDS_MAX, GROUP_PROPERTIES_MAX
 from redraft.search.model.query import distance_aliases
-from redraft.search.model.schema import Definition, Field, NumericField
-from redraft.search.model.selection import Selection
+from redraft.search.model.schema import Definition, Field, GeoField, NumericField
+from redraft.search.model.selection import ALL_MATCHES, Selection
 from redraft.search.model.words import decode, encode, fold
 from redraft.search.queries.query_options import QueryOptions
 
-KEY: Final = b"__key"
 SCORE: Final = b"__score"
 
 
@@ -30,10 +30,6 @@ class Load(NamedTuple):
     convert: Callable[[bytes], Value] = bytes
 
 
-def _number_or_text(text: bytes) -> Value:
-    return text if (number := as_number(text)) is None else number
-
-
 def _folded(text: bytes) -> Value:
     return encode(fold(decode(text)))
 
@@ -41,7 +37,7 @@ def _folded(text: bytes) -> Value:
 def _load_of(field: Field, *, is_implicit: bool) -> Load:
     """Return how to load a field.  As in Redis, a SORTABLE string is lowercased unless LOAD names it."""
     if isinstance(field, NumericField):
-        return Load(field.source, _number_or_text)
+        return Load(field.source, number_or_text)
     return Load(
         field.source, _folded if is_implicit and field.is_sortable and not field.is_unnormalized else bytes
     )
@@ -50,8 +46,14 @@ def _load_of(field: Field, *, is_implicit: bool) -> Load:
 class Plan:
     """A parsed FT.AGGREGATE command.  All fields are loaded before the first step runs."""
 
-    def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
-        self.definition, self.options = definition, QueryOptions()
+    def __init__(
+        self,
+        definition: Definition,
+        words: list[bytes],
+        pause: Callable[[], None],
+        options: QueryOptions | None = None,
+    ) -> None:
+        self.definition, self.options = definition, options or QueryOptions()
         self.steps: list[Step] = []
         self.loads: dict[bytes, Load] = {}
         self.cursor: dict[bytes, int] | None = None
@@ -62,10 +64,14 @@ class Plan:
         self._arrange: Arrange | None = None
         self._compile, self._pause = Compiler(self._require, pause).compile, pause
         arguments = Arguments(words[3:])
+        self._read_query(words[2], arguments)
         while arguments:
             self._read_option(arguments.keyword(), arguments)
             pause()
-        self.selection = self._select(words[2])
+        self.selection = self._select()
+
+    def _read_query(self, first: bytes, _arguments: Arguments) -> None:
+        self._text = first
 
     def _read_option(self, keyword: bytes, arguments: Arguments) -> None:
         match keyword:
@@ -147,9 +153,20 @@ class Plan:
             self._needed[name] = None
         return name
 
-    def _select(self, text: bytes) -> Selection:
-        query = self.options.parse(text, self.definition, self._pause)
+    def _select(self) -> Selection:
+        query = self.options.parse(self._text, self.definition, self._pause)
         given = {*distance_aliases(query), *([SCORE] if self._adds_scores else [])}
+        return Selection(
+            query,
+            limit=sys.maxsize,
+            sort_by=query.nearest.alias if query.nearest else None,
+            scorer=self.options.scorer if self._adds_scores else None,
+            loads=self._sources(given),
+            loads_all=self._loads_all,
+        )
+
+    def _sources(self, given: set[bytes]) -> tuple[bytes, ...]:
+        """Add what the steps need beyond the `given` properties to `loads`, and return all sources."""
         for name in self._needed:
             if name in given or name in self.loads:
                 continue
@@ -157,21 +174,24 @@ class Plan:
                 raise CommandError(b"Property `%b` not loaded nor in schema" % name[:QUOTED_BYTES])
             self._load(name, name, is_implicit=not self._loads_all)
         self.loads = {name: load for name, load in self.loads.items() if name not in given}
-        return Selection(
-            query,
-            limit=sys.maxsize,
-            sort_by=query.nearest.alias if query.nearest else None,
-            scorer=self.options.scorer if self._adds_scores else None,
-            loads=tuple(load.source for load in self.loads.values() if load.source != KEY),
-            loads_all=self._loads_all,
-        )
+        if self.options.returns_arrays(self.definition) and not self._is_grouped:
+            self._load_arrays()
+        return tuple(load.source for load in self.loads.values() if load.source != KEY)
+
+    def _load_arrays(self) -> None:
+        """Let the steps work on each path's first match, and replace it with all matches at the end."""
+        for name, load in list(self.loads.items()):
+            if load.source != KEY and name not in self._computed:
+                self.loads[ALL_MATCHES + name] = Load(ALL_MATCHES + load.source)
+                self.steps.append(Replace(methodcaller("pop", ALL_MATCHES + name, None), name))
 
     def index_orders(self) -> dict[tuple[bytes, bool], bytes | None]:
         """Map each (property, is_descending) order that the index can produce to its `Selection.sort_by`."""
         columns = {
             _load_of(field, is_implicit=True): field.name
             for field in self.definition.fields
-            if isinstance(field, NumericField) or (field.is_sortable and not self.definition.on_json)
+            if isinstance(field, NumericField)
+            or (field.is_sortable and not self.definition.on_json and not isinstance(field, GeoField))
         }
         names = {name: columns[load] for name, load in self.loads.items() if load in columns}
         names |= {alias: alias for alias in distance_aliases(self.selection.query)}

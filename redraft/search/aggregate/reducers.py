@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from redraft.base.resp import CommandError
 from redraft.commands.errors import PREVIEW_BYTES_MAX
 from redraft.commands.splitmix import SplitMix64
-from redraft.search.aggregate.values import Budget, Row, Value, as_number, elements, sort_key
+from redraft.search.expressions.values import Budget, Row, Value, as_number, elements, sort_key
 from redraft.search.model.limits import SAMPLE_VALUES_MAX
 
 Reducer: TypeAlias = Callable[[list[Row], Budget], Value]

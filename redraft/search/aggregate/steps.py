@@ -8,9 +8,9 @@ from itertools import compress, product
 from msgspec import Struct
 
 from redraft.base.resp import CommandError
-from redraft.search.aggregate.expressions import Expression
 from redraft.search.aggregate.reducers import Reducer
-from redraft.search.aggregate.values import Budget, Row, Value, check_rows, elements, sort_key
+from redraft.search.expressions.compiler import Expression
+from redraft.search.expressions.values import Budget, Row, Value, check_rows, elements, sort_key
 from redraft.search.index.sorted_rows import untracked
 
 
@@ -32,6 +32,16 @@ class Apply(Struct):
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
         for row in rows:
             row[self.name] = budget.charge(_evaluate(self.expression, row, rows, budget))
+        return rows
+
+
+class Replace(Apply):
+    """An APPLY that leaves a row as it is if the expression is null."""
+
+    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+        for row in budget.each(rows):
+            if (value := self.expression(row)) is not None:
+                row[self.name] = value
         return rows
 
 

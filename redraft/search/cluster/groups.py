@@ -106,7 +106,7 @@ class Groups:
                 return merge(selection, list(ask(selection).values()), self.pause)
             except CommandError as failure:
                 is_only_page = not (selection.offset or selection.query.nearest or self._serving()[1:])
-                if is_only_page or not (may_page and is_too_large(failure)):
+                if is_only_page or selection.neighbors or not (may_page and is_too_large(failure)):
                     raise
         return self._select_page(selection, ask)
 

@@ -13,7 +13,7 @@ from zstandard import ZstdCompressor, ZstdDecompressor
 from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, load_list
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.model.query import Range, Word
-from redraft.search.model.schema import NumericField, TagField, TextField
+from redraft.search.model.schema import GeoField, NumericField, TagField, TextField
 from redraft.search.model.selection import blocks
 from redraft.search.model.words import decode, encode, expand, fold
 
@@ -29,7 +29,7 @@ _decompress: Final = ZstdDecompressor().decompress
 class Column:
     """One field of an index.  Each row's values are kept for sorting, and for unindexing the row later."""
 
-    def __init__(self, field: TagField | NumericField | TextField) -> None:
+    def __init__(self, field: TagField | NumericField | GeoField | TextField) -> None:
         self.field = field
         self._separator = decode(field.separator) if isinstance(field, TagField) else ""
         self.cells = untracked([])

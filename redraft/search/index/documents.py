@@ -6,6 +6,7 @@ These functions never block or write, so a call that misses the cache of a disk 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,6 +20,7 @@ from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import ARRAYS, NUMBERS, Value, Work
 from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.sorted_sets.scores import parse_score
+from redraft.search.index.filters import passes_filter
 from redraft.search.index.vectors import vector_from_bytes, vector_from_json
 from redraft.search.model.limits import (
     DOCUMENT_STEPS_MAX,
@@ -26,10 +28,12 @@ from redraft.search.model.limits import (
     FIELD_VALUES_MAX,
     LOADED_FIELDS_MAX,
 )
-from redraft.search.model.schema import Definition, Field, NumericField, TagField, VectorField
-from redraft.search.model.selection import Selection
+from redraft.search.model.places import geohash_of
+from redraft.search.model.schema import Definition, Field, GeoField, NumericField, TagField, VectorField
+from redraft.search.model.selection import ALL_MATCHES, Selection
 from redraft.search.model.words import decode
 
+_POSITION_STEPS: Final = 20
 _TOO_LARGE: Final = f"A field is limited to {FIELD_VALUES_MAX} values and {FIELD_BYTES_MAX} bytes"
 
 
@@ -42,16 +46,24 @@ class Document(Struct, gc=False):
     failure: str = ""
 
 
+FILTERED_OUT: Final = Document([], failure="The index's FILTER excludes the document")
+"""Stands for a hash that may pass the filter once a field expires, so that the index tracks that time."""
+
+
 def read_document(ctx: Context, definition: Definition, key: bytes) -> Document | None:
-    """Return the document of a key, or None if the key is missing or has another type."""
+    """Return the document of a key, or None if the key is missing, has another type or is filtered out."""
     if (stored := _find(ctx, definition, key)) is None:
         return None
     try:
+        if isinstance(stored, Json):
+            stored.work.steps_left = DOCUMENT_STEPS_MAX
+        if definition.filter is not None and not passes_filter(definition, key, partial(_load, stored)):
+            may_enter = isinstance(stored, Fields) and stored.next_deadline_ms is not None
+            return FILTERED_OUT if may_enter else None
         if isinstance(stored, Fields):
             work = Work(DOCUMENT_STEPS_MAX)
             values = [_from_hash(field, stored.get(field.source), work) for field in definition.fields]
         else:
-            stored.work.steps_left = DOCUMENT_STEPS_MAX
             values = [_from_json(field, stored) for field in definition.fields]
         score = parse_score(_load(stored, definition.score_field) or b"") if definition.score_field else None
     except ValueError as failure:
@@ -85,6 +97,8 @@ def _from_hash(field: Field, text: bytes | None, work: Work) -> tuple[Any, ...] 
     if isinstance(field, VectorField):
         return (vector_from_bytes(field, text),)
     _check_size(field, text)
+    if isinstance(field, GeoField):
+        return (geohash_of(text),)
     if not isinstance(field, NumericField):
         return (decode(text),)
     if (number := parse_score(text)) is None:
@@ -108,10 +122,10 @@ def _from_json(field: Field, stored: Json) -> tuple[Any, ...] | None:
             values = list(only)
     if len(values) > FIELD_VALUES_MAX:
         raise ValueError(_TOO_LARGE)
-    return _typed(field, [value for value in values if value is not None])
+    return _typed(field, [value for value in values if value is not None], stored.work)
 
 
-def _typed(field: Field, values: list[Value]) -> tuple[Any, ...]:
+def _typed(field: Field, values: list[Value], work: Work) -> tuple[Any, ...]:
     if isinstance(field, VectorField):
         return tuple(vector_from_json(field, value) for value in values)
     if isinstance(field, NumericField):
@@ -119,8 +133,11 @@ def _typed(field: Field, values: list[Value]) -> tuple[Any, ...]:
             raise ValueError("Invalid JSON type: a NUMERIC field takes only numbers and nulls")
         return tuple(map(float, values))
     if any(type(value) is not str for value in values):
-        raise ValueError("Invalid JSON type: a TAG or TEXT field takes only strings and nulls")
+        raise ValueError("Invalid JSON type: a GEO, TAG or TEXT field takes only strings and nulls")
     _check_size(field, "".join(values).encode())
+    if isinstance(field, GeoField):
+        work.spend(_POSITION_STEPS * len(values))
+        return tuple(geohash_of(value.encode()) for value in values)
     return tuple(values)
 
 
@@ -144,10 +161,13 @@ def _load(stored: Fields | Json, source: bytes) -> bytes | None:
     if isinstance(stored, Fields):
         return stored.get(source)
     try:
-        path = parse_path(source, Work())
+        path = parse_path(source.removeprefix(ALL_MATCHES), Work())
     except CommandError:
         return None
-    match next(iter(path.values(stored.root, stored.work)), None):
+    matches = path.values(stored.root, stored.work)
+    if matches and source.startswith(ALL_MATCHES):
+        return stored.expand(stored.outline_all(matches))
+    match next(iter(matches), None):
         case None:
             return None
         case str(text):

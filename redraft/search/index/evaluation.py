@@ -22,6 +22,7 @@ from pyroaring import BitMap
 
 from redraft.base.resp import CommandError
 from redraft.search.index import scoring
+from redraft.search.index.circles import in_circle
 from redraft.search.index.columns import Column
 from redraft.search.index.index import Index
 from redraft.search.index.positions import Proximity
@@ -30,6 +31,7 @@ from redraft.search.index.texts import TextReader
 from redraft.search.model.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
 from redraft.search.model.query import (
     And,
+    Circle,
     Clause,
     Maybe,
     Missing,
@@ -47,7 +49,18 @@ from redraft.search.model.selection import Found, Hit, Selection, blocks, rank
 WALK_STEPS: Final = 8
 """The cost of sorting one row, measured in steps of a walk through presorted values."""
 _POSITIONS_COST: Final = 5.5
-_COSTS: Final = {Tags: 0, Missing: 0, Term: 1, Range: 2, And: 3, Or: 4, Not: 5, VectorRange: 6, Maybe: 7}
+_COSTS: Final = {
+    Tags: 0,
+    Missing: 0,
+    Term: 1,
+    Range: 2,
+    Circle: 3,
+    And: 3,
+    Or: 4,
+    Not: 5,
+    VectorRange: 6,
+    Maybe: 7,
+}
 
 
 def _has_positions(clause: Clause) -> bool:
@@ -76,10 +89,21 @@ class Evaluation:
         with self._index.pinned() as rows:
             if self._selection.tags_of is not None:
                 return self._tags(self._selection.tags_of, rows)
-            self._texts = TextReader(self._index.texts, self._pause)
-            return self._select(rows, expect_hits)
+            found = self._select(rows, expect_hits)
+            if neighbors := self._selection.neighbors:
+                found.hits += self._neighbors(
+                    neighbors, rows, lambda count: expect_hits(len(found.hits) + count)
+                )
+            return found
+
+    def _neighbors(
+        self, selection: Selection, pinned: BitMap, expect_hits: Callable[[int], None]
+    ) -> list[Hit]:
+        """Return the hits of a hybrid search's vector query, among the rows that its text query has seen."""
+        return Evaluation(self._index, selection, self._pause)._select(pinned, expect_hits).hits
 
     def _select(self, pinned: BitMap, expect_hits: Callable[[int], None]) -> Found:
+        self._texts = TextReader(self._index.texts, self._pause)
         index, selection, rows = self._index, self._selection, pinned
         if selection.keys is not None:
             rows = BitMap()
@@ -128,6 +152,8 @@ class Evaluation:
                 rows = index.columns[clause.field].in_range(clause, within, pause)
                 if isinstance(clause, VectorRange) and clause.alias is not None:
                     self._aliases[clause.alias] = clause
+            case Circle():
+                rows = in_circle(index.columns[clause.field], clause, within, pause)
             case Missing():
                 rows = within & index.missing[clause.field]
             case And():

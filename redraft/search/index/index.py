@@ -22,7 +22,7 @@ from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
 from redraft.search.index.chunks import Chunks, dump_list, load_list
 from redraft.search.index.columns import Column
-from redraft.search.index.documents import Document
+from redraft.search.index.documents import FILTERED_OUT, Document
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.index.texts import Texts
 from redraft.search.index.vectors import Vectors
@@ -51,6 +51,8 @@ class Index:
         self.retired = BitMap()
         self._pins: dict[int, BitMap] = {}
         self._failed = BitMap()
+        self._filtered = BitMap()
+        """Marks those of the failed rows that hold `FILTERED_OUT`, which is not reported as a failure."""
         self._free = BitMap()
         self._last_failure = b"", ""
         self.columns: dict[bytes, Any] = {}
@@ -80,7 +82,7 @@ class Index:
 
     def figures(self) -> Figures:
         """Return this index's statistics for FT.INFO."""
-        failures = len(self._failed - self.hidden)
+        failures = len(self._failed - self.hidden - self._filtered)
         return Figures(
             documents=len(self),
             memory_bytes=self.memory_bytes,
@@ -153,7 +155,11 @@ class Index:
         self._failed.discard(row)
         if document is None:
             self._free_row(row)
+        elif document is FILTERED_OUT:
+            self._failed.add(row)
+            self._filtered.add(row)
         elif document.failure:
+            self._filtered.discard(row)
             self._last_failure = key, document.failure
             self._failed.add(row)
         else:
@@ -232,6 +238,7 @@ class Index:
                 other.keys[row], self.keys[row] = self.keys[row], None
         other._slots, other.scores, other._last_failure = self._slots[:], self.scores[:], self._last_failure
         other.rows, other._failed, other._free = rows - self._failed, rows & self._failed, rows.flip(0, count)
+        other._filtered = rows & self._filtered
         other.missing = {name: each & rows for name, each in self.missing.items()}
         for each in self.rows, self.hidden, self._failed, *self.missing.values():
             each.difference_update(rows)
@@ -244,7 +251,15 @@ class Index:
         return other
 
     def _bitmaps(self) -> list[BitMap]:
-        return [self.rows, self.hidden, self.retired, self._failed, self._free, *self.missing.values()]
+        return [
+            self.rows,
+            self.hidden,
+            self.retired,
+            self._failed,
+            self._free,
+            self._filtered,
+            *self.missing.values(),
+        ]
 
     def dump(self) -> Chunks:
         """Yield the contents of the index, which must not change meanwhile."""

@@ -42,6 +42,15 @@ class Range(_Clause, frozen=True):
     high: float
 
 
+class Circle(_Clause, frozen=True):
+    """A clause that matches the positions within a distance of a point."""
+
+    field: bytes
+    longitude: float
+    latitude: float
+    radius_m: float
+
+
 class Term(_Clause, frozen=True):
     """A clause that matches documents with a word in any of the given text fields."""
 
@@ -94,7 +103,7 @@ class Maybe(_Clause, frozen=True):
     clause: Clause
 
 
-Clause = Tags | Range | Term | Missing | VectorRange | And | Or | Not | Maybe
+Clause = Tags | Range | Circle | Term | Missing | VectorRange | And | Or | Not | Maybe
 
 
 class Nearest(Struct, frozen=True):

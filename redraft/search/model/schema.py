@@ -35,6 +35,10 @@ class NumericField(_Field, frozen=True, tag="NUMERIC"):
     """A numeric field holds doubles, which are matched by range."""
 
 
+class GeoField(_Field, frozen=True, tag="GEO"):
+    """A geo field holds positions, which are matched by their distance from a point."""
+
+
 class TextField(_Field, frozen=True, tag="TEXT"):
     """A text field is split into words, which are matched by their stems and scored."""
 
@@ -52,7 +56,7 @@ class VectorField(_Field, frozen=True, tag="VECTOR"):
     tuning: tuple[tuple[bytes, bytes], ...] = ()
 
 
-Field = TagField | NumericField | TextField | VectorField
+Field = TagField | NumericField | GeoField | TextField | VectorField
 
 
 class Definition(Struct, frozen=True, omit_defaults=True):
@@ -72,6 +76,8 @@ class Definition(Struct, frozen=True, omit_defaults=True):
     options: tuple[bytes, ...] = ()
     """The flags given to FT.CREATE, such as NOFREQS, in upper case."""
     aliases: tuple[bytes, ...] = ()
+    filter: bytes | None = None
+    """The expression that must be true of a document for the index to cover it."""
 
     def field(self, name: bytes) -> Field | None:
         return next((field for field in self.fields if field.name == name), None)

@@ -11,13 +11,22 @@ from msgspec.structs import replace
 from redraft.base.resp import CommandError
 from redraft.search.model.arguments import Arguments, check_paths, unsupported
 from redraft.search.model.limits import DIMENSIONS_MAX, FIELD_WEIGHT_MAX, FIELDS_MAX, PREFIXES_MAX
-from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
+from redraft.search.model.schema import (
+    Definition,
+    Field,
+    GeoField,
+    NumericField,
+    TagField,
+    TextField,
+    VectorField,
+)
 from redraft.search.model.words import LANGUAGES
 
 _Options = dict[bytes, tuple[str, Callable[[Arguments], object]]]
 """Maps an option's keyword to the attribute that it sets and the function that parses its value."""
 
 _INDEX_OPTIONS: Final[_Options] = {
+    b"FILTER": ("filter", Arguments.name),
     b"LANGUAGE": ("language", lambda arguments: arguments.choice(LANGUAGES)),
     b"ON": ("on_json", lambda arguments: arguments.choice(["HASH", "JSON"]) == "JSON"),
     b"PREFIX": (
@@ -34,7 +43,9 @@ _INDEX_OPTIONS: Final[_Options] = {
     ),
 }
 _INDEX_FLAGS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS")
-_UNSUPPORTED: Final = (b"FILTER", b"LANGUAGE_FIELD", b"PAYLOAD_FIELD", b"SKIPINITIALSCAN", b"TEMPORARY")
+_UNSUPPORTED: Final = (b"LANGUAGE_FIELD", b"PAYLOAD_FIELD", b"TEMPORARY")
+_SKIP_SCAN: Final = b"SKIPINITIALSCAN"
+"""This option is ignored, because a replica that rebuilds an index can't tell which keys are older."""
 
 _FIELD_FLAGS: Final = {
     b"CASESENSITIVE": ("is_case_sensitive", True),
@@ -51,6 +62,7 @@ _LAST_FLAGS: Final = (b"SORTABLE", b"UNF", b"NOINDEX")
 """The flags that Redis accepts only after a field's other options."""
 _STRING_FLAGS: Final = (b"WITHSUFFIXTRIE", b"INDEXEMPTY", b"INDEXMISSING", *_LAST_FLAGS)
 _FIELD_TYPES: Final[dict[bytes, tuple[Callable[..., Field], tuple[bytes, ...]]]] = {
+    b"GEO": (GeoField, (b"INDEXMISSING", *_LAST_FLAGS)),
     b"NUMERIC": (NumericField, (b"INDEXMISSING", *_LAST_FLAGS)),
     b"TAG": (TagField, (b"SEPARATOR", b"CASESENSITIVE", *_STRING_FLAGS)),
     b"TEXT": (TextField, (b"WEIGHT", b"NOSTEM", b"PHONETIC", *_STRING_FLAGS)),
@@ -90,7 +102,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
             flags.add(keyword)
         elif keyword == b"INDEXALL":  # INDEXALL only trades memory for speed in Redis, so ignore it.
             arguments.choice(["ENABLE", "DISABLE"])
-        else:
+        elif keyword != _SKIP_SCAN:
             raise arguments.unknown(_UNSUPPORTED)
     return _with_fields(replace(definition, options=tuple(sorted(flags, key=_INDEX_FLAGS.index))), arguments)
 
@@ -98,6 +110,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
 def parse_alter(definition: Definition, words: Sequence[bytes]) -> Definition:
     """Return `definition` with the fields that an FT.ALTER command adds, or raise CommandError."""
     arguments = Arguments(words[2:])
+    arguments.accept(_SKIP_SCAN)
     if arguments.keyword() != b"SCHEMA" or arguments.keyword() != b"ADD":
         raise arguments.unknown(_UNSUPPORTED)
     return _with_fields(definition, arguments)
@@ -121,7 +134,7 @@ def _with_fields(definition: Definition, arguments: Arguments) -> Definition:
 def _read_field(arguments: Arguments, *, on_json: bool) -> Field:
     source = arguments.name()
     name = arguments.name() if arguments.accept(b"AS") else source
-    if kind := arguments.accept(b"GEO", b"GEOSHAPE"):
+    if kind := arguments.accept(b"GEOSHAPE"):
         raise unsupported(b"The field type " + kind)
     if not (kind := arguments.accept(*_FIELD_TYPES)):
         raise CommandError(b"Invalid field type for field `%b`" % name)
@@ -183,6 +196,8 @@ def create_words(definition: Definition) -> list[bytes]:
     words = [b"FT.CREATE", definition.name, b"ON", b"JSON" if definition.on_json else b"HASH"]
     words += (b"PREFIX", *_counted(definition.prefixes), b"LANGUAGE", definition.language.encode())
     words += (b"SCORE", b"%r" % definition.score, *definition.options)
+    if definition.filter is not None:
+        words += (b"FILTER", definition.filter)
     if definition.score_field is not None:
         words += (b"SCORE_FIELD", definition.score_field)
     if definition.stop_words is not None:

@@ -18,6 +18,8 @@ from msgspec.structs import astuple, replace
 from redraft.search.model.query import Query
 
 BLOCK_ROWS: Final = 1024
+ALL_MATCHES: Final = b"\0"
+"""A prefix for a JSON path in `Selection.loads`, which asks for an array of all its matches (release 0.5)."""
 _INVERTED: Final = bytes(reversed(range(256)))
 
 Windows = dict[int, list[tuple[int, int]]]
@@ -61,6 +63,8 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     """The number of merged hits that the caller skips, which may lack their values.  Groups never see it."""
     windows: Windows | None = None
     """The hits whose values the groups load, or None for all.  Nodes send it from release 0.5 on."""
+    neighbors: Selection | None = None
+    """The vector query of FT.HYBRID.  Its hits follow the others, and only they have distances."""
 
 
 class Hit(Struct, array_like=True, gc=False):
@@ -133,6 +137,18 @@ def merge(selection: Selection, founds: list[Found], pause: Callable[[], None] =
             hit.sort_value, selection.is_descending
         ), hit.key
 
+    def only(found: Found, *, neighbors: bool) -> Found:
+        hits = [
+            hit for block in blocks(found.hits, pause) for hit in block if bool(hit.distances) == neighbors
+        ]
+        return Found(len(hits), hits)
+
+    if selection.neighbors:
+        best = merge(
+            replace(selection, neighbors=None), [only(each, neighbors=False) for each in founds], pause
+        )
+        best.hits += merge(selection.neighbors, [only(each, neighbors=True) for each in founds], pause).hits
+        return Found(len(best.hits), best.hits)
     total, runs = sum(found.total for found in founds), [found.hits for found in founds if found.hits]
     if nearest := selection.query.nearest:
         total = min(total, nearest.count)

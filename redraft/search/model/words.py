@@ -75,6 +75,13 @@ def split(text: str, stop_words: frozenset[str], pause: Callable[[], None]) -> I
         pause()
 
 
+def spans(text: str, pause: Callable[[], None]) -> Iterator[tuple[str, int, int]]:
+    """Yield each folded word of a text with its start and end, including the stop words."""
+    for each in _WORD.finditer(text):
+        yield fold(unescape(each[0])), each.start(), each.end()
+        pause()
+
+
 @cache
 def _stemmer(language: str) -> Callable[[str], str]:
     from Stemmer import Stemmer  # noqa: PLC0415 - Tools that only read schemas don't load the library.

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from redraft.base.resp import CommandError
 from redraft.search.index.scoring import SCORERS
-from redraft.search.model.arguments import Arguments, unsupported
-from redraft.search.model.limits import QUERY_TIMEOUT_MS_MAX
+from redraft.search.model.arguments import Arguments
+from redraft.search.model.limits import QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX
 from redraft.search.model.query import Query
 from redraft.search.model.schema import Definition
 from redraft.search.model.words import LANGUAGES
@@ -48,10 +48,11 @@ _WITHOUT_EFFECT: Final = b"ALLSHARDS CONSISTENT INCONSISTENT SOMESHARDS WITHCOUN
 class QueryOptions:
     """The options that control a query's parsing, scoring and timeout."""
 
-    def __init__(self) -> None:
+    def __init__(self, dialect: int = 1, timeout_ms: int = QUERY_TIMEOUT_MS) -> None:
+        """The arguments are the defaults for a query without DIALECT or TIMEOUT."""
         self.scorer = "BM25STD"
-        self.timeout_ms = 0
-        self.parsing: dict[str, Any] = {}
+        self.timeout_ms = timeout_ms or QUERY_TIMEOUT_MS_MAX
+        self.parsing: dict[str, Any] = {} if dialect == 1 else {"dialect": dialect}
 
     def read(self, keyword: bytes, arguments: Arguments) -> None:
         """Parse the option whose keyword was just consumed.  Raise CommandError if it is unknown."""
@@ -67,12 +68,14 @@ class QueryOptions:
         elif keyword not in _WITHOUT_EFFECT:
             raise arguments.unknown(_UNSUPPORTED)
 
+    def returns_arrays(self, definition: Definition) -> bool:
+        """Return whether a JSON path yields an array of all its matches instead of the first one."""
+        return definition.on_json and self.parsing.get("dialect", 1) > 2
+
     def parse(self, text: bytes, definition: Definition, pause: Callable[[], None]) -> Query:
         """Parse a query.  Dialects after 2 differ only in how they return the values of JSON paths."""
         if "dialect" not in self.parsing:  # Redis defaults to dialect 1 and Valkey to 2, so try both.
             with suppress(CommandError):
                 return parse_query(text, definition, pause=pause, **self.parsing)
         dialect = self.parsing.get("dialect", 2)
-        if dialect > 2 and definition.on_json:
-            raise unsupported(b"DIALECT %d with an index ON JSON" % dialect)
         return parse_query(text, definition, pause=pause, **self.parsing | {"dialect": min(dialect, 2)})

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from redraft.base.resp import CommandError
 from redraft.search.index.vectors import vector_from_bytes
 from redraft.search.model import limits
-from redraft.search.model.arguments import unsupported
+from redraft.search.model.places import parse_circle
 from redraft.search.model.query import (
     And,
     Clause,
@@ -30,7 +30,15 @@ from redraft.search.model.query import (
     VectorRange,
     Word,
 )
-from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
+from redraft.search.model.schema import (
+    Definition,
+    Field,
+    GeoField,
+    NumericField,
+    TagField,
+    TextField,
+    VectorField,
+)
 from redraft.search.model.words import WORD, decode, encode, fold, split, stop_word_set, unescape
 from redraft.search.queries.query_syntax import NUMBER, TAG, TOO_MANY_PARTS, error_at, parse_tree
 
@@ -52,7 +60,7 @@ _COMPARISONS: Final = {
     ">": "({} inf",
     ">=": "{} inf",
 }
-_HINTS: Final = (
+VECTOR_HINTS: Final = (
     *("batch_size", "ef_runtime", "epsilon", "hybrid_policy", "search_buffer_capacity"),
     *("search_window_size", "shard_k_ratio", "use_search_history"),
 )
@@ -234,7 +242,8 @@ class QueryParser(Struct):
     def _range(self, token: re.Match[str], name: str, text: str) -> Clause:
         bounds = re.findall(r"(?:\(\s*)?[^\s,(]+|\(", text)
         if len(bounds) == 4:
-            raise unsupported(b"A GEO query")
+            geo = self._field(token, name, GeoField)
+            return parse_circle(geo.name, [encode(self._value(each)) for each in bounds]) if geo else _NOTHING
         if len(bounds) != 2 and (len(bounds) != 1 or "(" in text):
             raise error_at(token)
         low, high = self._bound(bounds[0], math.inf), self._bound(bounds[-1], -math.inf)
@@ -254,11 +263,7 @@ class QueryParser(Struct):
         """Resolve a vector field and a `$parameter`, and return the field's name and the validated blob."""
         if reference[0] != "$" or not (field := self._field(token, name, VectorField)):
             raise error_at(token)
-        try:
-            return field.name, vector_from_bytes(field, self._parameter(reference))[0]
-        except ValueError as invalid:
-            reason = str(invalid).replace("Could not add vector with", "query vector has")
-            raise CommandError(f"Error parsing vector similarity query: {reason}") from None
+        return field.name, query_vector(field, self._parameter(reference))
 
     def _vector_range(self, token: re.Match[str]) -> Clause:
         if len(words := token["bounds"].split()) != 3 or words[0].upper() != "VECTOR_RANGE":
@@ -292,7 +297,9 @@ class QueryParser(Struct):
                     changes["in_order"] = flag in {"true", "1"}
                 case "as" | "yield_distance_as", _ if has_distance:
                     changes["alias"] = self._new_alias(encode(value))
-                case other if other != ("phonetic", "false") and not (has_distance and other[0] in _HINTS):
+                case other if other != ("phonetic", "false") and not (
+                    has_distance and other[0] in VECTOR_HINTS
+                ):
                     raise CommandError(f"Invalid attribute {name[:64]} with the value {value[:64]}")
         return replace(clause, **{name: value for name, value in changes.items() if hasattr(clause, name)})
 
@@ -308,6 +315,15 @@ class QueryParser(Struct):
             )
         self._aliases.add(alias)
         return alias
+
+
+def query_vector(field: VectorField, blob: bytes) -> bytes:
+    """Return the vector of a query, or raise CommandError if it doesn't fit the field."""
+    try:
+        return vector_from_bytes(field, blob)[0]
+    except ValueError as invalid:
+        reason = str(invalid).replace("Could not add vector with", "query vector has")
+        raise CommandError(f"Error parsing vector similarity query: {reason}") from None
 
 
 def _attributes(token: re.Match[str]) -> list[tuple[str, str]]:

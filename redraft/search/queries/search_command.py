@@ -13,9 +13,11 @@ from redraft.base.resp import CommandError
 from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
 from redraft.search.model.arguments import Arguments, unsupported
 from redraft.search.model.limits import FIELDS_MAX, FILTERS_MAX, RESULTS_MAX
-from redraft.search.model.query import And, Range, distance_aliases
-from redraft.search.model.schema import Definition, NumericField, VectorField
-from redraft.search.model.selection import Found, Hit, Selection
+from redraft.search.model.places import parse_circle
+from redraft.search.model.query import And, Circle, Range, distance_aliases
+from redraft.search.model.schema import Definition, GeoField, NumericField, VectorField
+from redraft.search.model.selection import ALL_MATCHES, Found, Hit, Selection
+from redraft.search.queries.excerpts import ExcerptOptions, Excerpts
 from redraft.search.queries.query_options import QueryOptions
 
 _FLAGS: Final = (b"NOCONTENT", b"WITHPAYLOADS", b"WITHSCORES", b"WITHSORTKEYS")
@@ -24,23 +26,39 @@ RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
 
 
 class SearchCommand:
-    def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
-        self._definition, self.options = definition, QueryOptions()
+    def __init__(
+        self,
+        definition: Definition,
+        words: list[bytes],
+        pause: Callable[[], None],
+        options: QueryOptions | None = None,
+    ) -> None:
+        self._definition, self.options = definition, options or QueryOptions()
+        self._excerpts: ExcerptOptions | None = None
         self._flags: set[bytes] = set()
         self._offset, self._count = 0, 10
         self._sort_by: bytes | None = None
         self._is_descending = False
         self._keys: tuple[bytes, ...] | None = None
-        self._filters: list[Range] = []
+        self._filters: list[Range | Circle] = []
         self._returned: dict[bytes, bytes] = {}
         """Maps each field name in the reply to its source: a hash field, JSON path or distance alias."""
         arguments = Arguments(words[3:])
         while arguments:
             self._read_option(arguments.keyword(), arguments)
+            if len(self._filters) > FILTERS_MAX:
+                raise CommandError(f"ERR FILTER may be given at most {FILTERS_MAX} times")
         self._query = self.options.parse(words[2], definition, pause)
         self._returns_all = not self._returned
         if self._returns_all and self._sort_by is not None:
             self._returned[self._sort_by] = self._source_of(self._sort_by)
+        self._returns_arrays = self.options.returns_arrays(definition)
+        if self._excerpts and definition.on_json and (self._returns_all or self._returns_arrays):
+            raise CommandError("HIGHLIGHT and SUMMARIZE on JSON need RETURN, and dialect 1 or 2")
+        if self._returns_arrays:
+            distances = distance_aliases(self._query)
+            for name, source in self._returned.items():
+                self._returned[name] = source if source in distances else ALL_MATCHES + source
 
     def _read_option(self, keyword: bytes, arguments: Arguments) -> None:
         if keyword in _FLAGS:
@@ -58,8 +76,13 @@ class SearchCommand:
             self._read_returned(arguments.section())
         elif keyword == b"INKEYS":
             self._keys = tuple(arguments.counted())
-        elif keyword == b"FILTER":
-            self._read_filter(arguments)
+        elif keyword in {b"FILTER", b"GEOFILTER"}:
+            self._filters.append(
+                self._read_range(arguments) if keyword == b"FILTER" else self._read_circle(arguments)
+            )
+        elif keyword in {b"HIGHLIGHT", b"SUMMARIZE"}:
+            self._excerpts = self._excerpts or ExcerptOptions()
+            self._excerpts.read(keyword, arguments, self._definition)
         else:
             self.options.read(keyword, arguments)
 
@@ -78,14 +101,15 @@ class SearchCommand:
         field = self._definition.field(name)
         return field.source if field else name
 
-    def _read_filter(self, arguments: Arguments) -> None:
+    def _read_range(self, arguments: Arguments) -> Range:
         if not isinstance(self._definition.field(name := arguments.name()), NumericField):
             raise arguments.bad(b"`%b` is not a numeric field" % name)
-        if len(self._filters) >= FILTERS_MAX:
-            raise CommandError(f"ERR FILTER may be given at most {FILTERS_MAX} times")
-        self._filters.append(
-            Range(name, _bound(arguments.name(), math.inf), _bound(arguments.name(), -math.inf))
-        )
+        return Range(name, _bound(arguments.name(), math.inf), _bound(arguments.name(), -math.inf))
+
+    def _read_circle(self, arguments: Arguments) -> Circle:
+        if not isinstance(self._definition.field(name := arguments.name()), GeoField):
+            raise arguments.bad(b"`%b` is not a geo field" % name)
+        return parse_circle(name, [arguments.name() for _ in range(4)])
 
     def selection(self) -> Selection:
         """Return the selection to send to each group."""
@@ -111,6 +135,21 @@ class SearchCommand:
             loads=loads if has_content else (),
             loads_all=has_content and self._returns_all,
         )
+
+    def make_excerpts(self, found: Found, pause: Callable[[], None], need: Callable[[int], None]) -> None:
+        """Apply any HIGHLIGHT and SUMMARIZE to the values of the hits on the page."""
+        if (options := self._excerpts) is None:
+            return
+        excerpts, size = Excerpts(options, self._definition, self._query, pause), 0
+        sources = options.highlighted | options.summarized
+        for hit in found.hits[self._offset :]:
+            for source in hit.values.keys() & sources:
+                text = bytearray()
+                for part in excerpts.parts(source, hit.values[source]):
+                    need(size := size + len(part))
+                    text += part
+                hit.values[source] = bytes(text)
+            pause()
 
     def reply(
         self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
@@ -161,6 +200,8 @@ class SearchCommand:
         values = {name: known[source] for name, source in self._returned.items() if source in known}
         if not self._returns_all:
             return values
+        if self._returns_arrays:
+            known[b"$"] = b"[%b]" % known[b"$"]
         return distances | values | ({b"$": known[b"$"]} if self._definition.on_json else known)
 
 

@@ -5,7 +5,7 @@ turns the queue into a single request (`redraft.commands.transaction`), which jo
 
 Local commands such as PING and CLIENT run after the groups have replied, and not at all if a watched key has
 changed.  They split the other commands into *segments*, and their replies are inserted between the segments'
-replies.
+replies.  Search commands are local too, so a query sees all writes, and none may be queued after it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import dropwhile, islice
 from typing import Final
 
 from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_args
@@ -72,6 +72,17 @@ _DENIED_ON_OOM: Final = ids_of(lambda command: command.denied_on_oom)
 _WRITES: Final = ids_of(lambda command: command.kind is CommandKind.WRITE)
 _ON_ALL_GROUPS: Final = ids_of(lambda command: command.all_groups)
 _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
+_SEARCH: Final = ids_of(lambda command: command.group == "search")
+_QUERIES: Final = {
+    COMMAND_IDS[b"ft." + name] for name in b"aggregate cursor hybrid info search tagvals".split()
+}
+_DROP, _DROP_INDEX = COMMAND_IDS[b"ft.drop"], COMMAND_IDS[b"ft.dropindex"]
+_MAY_WAIT: Final = _SEARCH | {_SCRIPT, _FUNCTION}
+"""The local commands that may have to wait for a group."""
+_WRITE_AFTER_QUERY: Final = (
+    b"ERR A write can't follow a search query in a transaction; "
+    b"put the query last, or use a pipeline without MULTI"
+)
 
 
 def applies_to(connection: Session, command: ScannedCommand) -> bool:
@@ -175,6 +186,9 @@ def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:
     elif command.number == _HELLO and (name := login_name(split_request(command.request))) is not None:
         # The groups need the protocol version before the password is checked, so the login must not fail.
         is_forbidden |= not (name == DEFAULT_USER and connection.front.node.users.acl.is_open)
+    elif command.number in {_DROP, _DROP_INDEX}:  # Deleting an index's documents is not atomic.
+        options = [word.upper() for word in split_request(command.request)[2:]]
+        is_forbidden = b"KEEPDOCS" not in options if command.number == _DROP else b"DD" in options
     return error(NOT_IN_TRANSACTION) if is_forbidden else None
 
 
@@ -212,6 +226,8 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
         return NULL_ARRAY[connection.proto]
     watched = list(watch.keys.values()) if watch is not None else []
     remote = [each for each in queue.commands if each.group]
+    if len(remote) < len(queue.commands) and _writes_after_query(queue):
+        return error(exec_aborted(_WRITE_AFTER_QUERY))
     numbers = {each.number for each in remote}
     slots = {each.slot for each in remote} - {NO_KEY}
     groups = {each.group for each in remote if each.slot != NO_KEY or each.group == SEVERAL}
@@ -256,6 +272,11 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
             _reply(connection, queue, [[each] for each in split_request(replies[0])])
 
     return partial(connection.fan_out, [(group, command.request)], write=write, then=answered)
+
+
+def _writes_after_query(queue: CommandQueue) -> bool:
+    later = dropwhile(lambda each: each.number not in _QUERIES, queue.commands)
+    return any(each.group and (each.number in _WRITES or each.number in script_calls.CALLS) for each in later)
 
 
 def _joined(commands: list[ScannedCommand]) -> bytes:
@@ -315,10 +336,9 @@ def _reply(connection: Session, queue: CommandQueue, segments: Sequence[Sequence
             pieces += (own, *segment)
         connection.reply(b"".join(pieces))
 
-    # SCRIPT and FUNCTION may have to wait for a group.
-    if any(command.number in {_SCRIPT, _FUNCTION} for command in local):
+    if waiting := {command.number for command in local} & _MAY_WAIT:
         connection.block(BlockedOn.GROUPS)
-        connection.front.node.scheduler.spawn(reply, may_write=True)
+        connection.front.node.scheduler.spawn(reply, may_write=not waiting <= _QUERIES)
     else:
         reply()
 

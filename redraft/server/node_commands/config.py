@@ -46,6 +46,7 @@ from redraft.server.sessions.handler import (
     call_groups,
     in_task,
     reply_when,
+    require_semantics,
     save_file,
     wait_for,
 )
@@ -140,6 +141,8 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
         return OK
     if stored.get("controller_layout") == "spread" and front.node.semantics < semantics.RELEASE_0_5:
         raise CommandError(not_upgraded(b"config set controller-layout spread"))
+    for name in stored.keys() & {"search_default_dialect", "search_timeout"}:
+        require_semantics(connection, semantics.RELEASE_0_5, b"config set " + _public(name).encode())
     command = ChangeSettings(
         tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
     )

@@ -12,28 +12,31 @@ from redraft.base.long_reply import LongReply
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import INTERNAL_ERROR, OVER_MEMORY, READ_ONLY
-from redraft.node.runtime.scheduler import current_task
+from redraft.node.runtime.scheduler import Event, current_task
 from redraft.node.transport.client_messages import ReadCursor
 from redraft.search.catalog import UNKNOWN_INDEX, find
-from redraft.search.model.arguments import Arguments
-from redraft.search.model.limits import NAME_BYTES_MAX, QUERY_TIMEOUT_MS, RESULTS_MAX
+from redraft.search.model.arguments import Arguments, unsupported
+from redraft.search.model.limits import NAME_BYTES_MAX, RESULTS_MAX
 from redraft.search.model.schema import Definition
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.node_commands import config
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
 from redraft.server.sessions import authentication
-from redraft.server.sessions.handler import Handler, Reply, in_task, wait_for
+from redraft.server.sessions.handler import Handler, Reply, in_task
 from redraft.server.sessions.session import Session
 from redraft.topology.users import READ
 
 if TYPE_CHECKING:
     from redraft.search.commands import Authorize, Search
 
-_SETTINGS: Final = {
-    b"DEFAULT_DIALECT": "1",
+_SETTINGS: Final = {b"DEFAULT_DIALECT": "search-default-dialect", b"TIMEOUT": "search-timeout"}
+"""Maps the options of FT.CONFIG that can change to their names in CONFIG."""
+_IGNORED: Final = (b"MAXEXPANSIONS", b"MAXPREFIXEXPANSIONS", b"MINPREFIX")
+"""The limits of patterns in Redis.  They have no meaning here, because a pattern finds all its words."""
+_FIXED: Final = {
     b"DEFAULT_SCORER": "BM25STD",
     b"MAXSEARCHRESULTS": str(RESULTS_MAX),
     b"ON_TIMEOUT": "fail",
-    b"TIMEOUT": f"{QUERY_TIMEOUT_MS:.0f}",
 }
 
 
@@ -53,7 +56,8 @@ def _guarded(handler: Callable[[Session, list[bytes]], Value | LongReply]) -> Ha
             raise CommandError(INTERNAL_ERROR) from None
         if not isinstance(value, LongReply):
             return value
-        assert connection.may_wait, "transactions and scripts can't search"
+        if not connection.may_wait:  # A transaction joins its replies.
+            return Encoded(value.whole())
         connection.reply(value)
         return Reply.LATER
 
@@ -112,10 +116,23 @@ def _change(method: Callable[[Search], Callable[[list[bytes], Authorize], None]]
 
 
 def _config_get(connection: Session, args: list[bytes]) -> Value:
-    found = {
-        name: value for name, value in _SETTINGS.items() if args[2][:NAME_BYTES_MAX].upper() in {name, b"*"}
-    }
+    parameters, wanted = config.parameters(connection), args[2][:NAME_BYTES_MAX].upper()
+    values = _FIXED | {name: parameters[parameter] for name, parameter in _SETTINGS.items()}
+    found = {name: value for name, value in sorted(values.items()) if wanted in {name, b"*"}}
     return found if connection.proto == 3 else list(found.items())
+
+
+def _config_set(connection: Session, args: list[bytes]) -> Value | Reply:
+    arguments = Arguments(args[2:])
+    if (name := arguments.keyword()) in _SETTINGS:
+        return config.SUBCOMMANDS[b"set"](connection, [b"CONFIG", b"SET", _SETTINGS[name].encode(), args[3]])
+    if name in _FIXED:
+        arguments.choice([_FIXED[name]])
+    elif name in _IGNORED:
+        arguments.integer(1)
+    else:
+        raise unsupported(b"The option " + name)
+    return OK
 
 
 def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) -> Value | LongReply:
@@ -143,8 +160,10 @@ def _read_cursor(connection: Session, index_id: int, cursor_id: int, count: int 
     peer_clients = connection.front.peer_clients
     if not (peers := peer_clients.nodes_of([cursor_id])):
         return connection.front.search.cursors.read(index_id, cursor_id, count)
-    ask = partial(peer_clients.ask, peers, ReadCursor(index_id, cursor_id, count))
-    match wait_for(connection, BlockedOn.PEERS, ask):
+    answered: Event[object] = Event()
+    connection.block(BlockedOn.PEERS)
+    peer_clients.ask(peers, ReadCursor(index_id, cursor_id, count), answered.set)
+    match answered.result():
         case [bytes(page)]:
             return page
     peer_clients.ask(peers, ReadCursor(index_id, cursor_id, None), lambda _results: None)
@@ -163,11 +182,12 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     b"ft.create": _change(lambda search: search.create),
     b"ft.drop": _change(lambda search: partial(search.drop, deletes=True)),
     b"ft.dropindex": _change(lambda search: partial(search.drop, deletes=False)),
+    b"ft.hybrid": _query(lambda search: search.hybrid),
     b"ft.info": _query(lambda search: search.info, UNKNOWN_INDEX),
     b"ft.search": _query(lambda search: search.search),
     b"ft.tagvals": _query(lambda search: search.tag_values, b"Unknown Index name"),
 }
 SUBCOMMANDS: Final[dict[bytes, dict[bytes, Handler]]] = {
-    b"ft.config": {b"get": _config_get},
+    b"ft.config": {b"get": _config_get, b"set": _config_set},
     b"ft.cursor": {b"del": _guarded(partial(_cursor, deletes=True)), b"read": _guarded(_cursor)},
 }

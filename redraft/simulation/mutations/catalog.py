@@ -241,6 +241,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "stale-index-answers": (search.queries_under_writes, Checker.SEARCH),
     "index-changes-under-selection": (search.slow_selections, Checker.SEARCH),
     "hits-loaded-late": (search.queries_under_writes, Checker.SEARCH),
+    "hybrid-rankings-apart": (search.slow_hybrid_searches, Checker.SEARCH),
     "hits-not-reloaded": (search.queries_under_writes, Checker.SEARCH),
     "flushed-slots-stay-indexed": (search.documents_are_flushed, Checker.SEARCH),
     "surplus-stale-keys-forgotten": (search.documents_migrate, Checker.SEARCH),

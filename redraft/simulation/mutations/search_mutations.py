@@ -12,6 +12,7 @@ from redraft.search.cluster.backlog import Backlog
 from redraft.search.cluster.deadlines import Deadlines
 from redraft.search.cluster.group_query import GroupQuery
 from redraft.search.cluster.live_index import LiveIndex
+from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -88,6 +89,15 @@ def expired_documents_found() -> Iterator[None]:
 @mutation("a query that keeps meeting transactions holds them back")
 def transactions_starve_query() -> Iterator[None]:
     with replaced(groups, OPTIMISTIC_TRIES=1_000_000):
+        yield
+
+
+@mutation("both rankings of a hybrid search show the same instant")
+def hybrid_rankings_apart() -> Iterator[None]:
+    with replaced(
+        Evaluation,
+        _neighbors=lambda self, selection, *_: Evaluation(self._index, selection, self._pause).run().hits,
+    ):
         yield
 
 

@@ -81,6 +81,18 @@ def slow_selections(stage: Stage) -> None:
             stage.wait(50)
 
 
+@scenario(ONE_GROUP)
+def slow_hybrid_searches(stage: Stage) -> None:
+    """Documents are created between the two rankings of a hybrid search, which must not show them."""
+    _indexed_shelf(stage)
+    with replaced(GroupQuery, _pause=lambda _self: sleep()):
+        for number in (1, 2, 3):
+            stage.searches.query(stage.process(number), "hybrid_keys")
+            stage.wait(20)
+            _rewrite(stage, stage.searches.writers.new_shelf())
+        stage.wait(300)
+
+
 @scenario(replace(TWO_GROUPS, delegates=False))
 def queries_under_transactions(stage: Stage) -> None:
     """A query must finish despite a continuous stream of overlapping transactions on its documents."""

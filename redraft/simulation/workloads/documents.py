@@ -151,6 +151,7 @@ class Writers:
         new = Document(self._rng.random() < self.json_share, next(self._versions), color)
         old, state[key] = state.get(key, new), new
         fields = {"version": new.version, "rank": new.rank, "color": color.decode()}
+        fields["place"] = f"{(new.rank + 330) % 360 - 180},0"  # Rank 30 lies on the date line.
         fields["body"] = b" ".join(new.words).decode()
         if new.is_json:
             words = [b"JSON.SET", key, b"$", json.dumps(fields | {"point": [new.rank]}).encode()]

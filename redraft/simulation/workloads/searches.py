@@ -49,12 +49,15 @@ QUERIES_MAX = 6
 """The most queries that may be in flight at a time."""
 ALL = 1000
 """A limit that exceeds the number of documents in any run."""
-FORMS = ("all", "all", "sorted", "count", "nearest", "aggregate")
+HYBRID_FORMS = ("hybrid", "hybrid_keys")
+FORMS = ("all", "all", "sorted", "count", "nearest", "aggregate", "queued", *HYBRID_FORMS)
+HIDDEN_RANK = 90
+"""The rank from which the FILTER of every third index excludes a document."""
 CREATED, ALTERED, DROPPED = 1, 2, 3
 _CHANGES = {
     CREATED: b"FT.CREATE # ON ? PREFIX 1 %b SCHEMA $.version AS version NUMERIC $.rank AS rank NUMERIC"
     b" $.color AS color TAG $.point AS point VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2" % PREFIX,
-    ALTERED: b"FT.ALTER # SCHEMA ADD $.body AS body TEXT",
+    ALTERED: b"FT.ALTER # SCHEMA ADD $.body AS body TEXT $.place AS place GEO",
     DROPPED: b"FT.DROPINDEX #",
 }
 _SCHEMA_ERROR = re.compile(
@@ -90,8 +93,12 @@ class _Index:
 
     name: bytes
     is_json: bool
+    is_filtered: bool = False
     begun: int = 0
     done: int = 0
+
+    def covers(self, document: Document) -> bool:
+        return document.is_json == self.is_json and not (self.is_filtered and document.rank >= HIDDEN_RANK)
 
 
 class Searches:
@@ -142,10 +149,18 @@ class Searches:
         indexes = self._indexes
         due = [each for each in indexes if each.done < (ALTERED if each in indexes[-2:] else DROPPED)]
         if not due:
-            indexes.append(_Index(b"index%d" % len(indexes), is_json=len(indexes) % 2 == 1))
+            indexes.append(
+                _Index(
+                    b"index%d" % len(indexes),
+                    is_json=len(indexes) % 2 == 1,
+                    is_filtered=len(indexes) % 3 == 2,
+                )
+            )
         index = (due or indexes)[-1]
         is_repeated, index.begun = index.begun > index.done, index.done + 1
         line = _CHANGES[index.begun].replace(b"#", index.name)
+        if index.is_filtered:
+            line = line.replace(b"PREFIX", b"FILTER @rank<%d PREFIX" % HIDDEN_RANK)
         line = (
             line.replace(b"?", b"JSON") if index.is_json else line.replace(b"?", b"HASH").replace(b"$.", b"")
         )
@@ -167,6 +182,7 @@ class Searches:
             (b"@rank:[%d (%d]" % (low, low + 50), lambda each: low <= each.rank < low + 50),
             (b"@body:" + word, lambda each: word in each.words),
             (b"(@body:%b*)|@color:{red}" % word[:2], lambda each: word in each.words or each.color == b"red"),
+            (b"@body:text @place:[179 0 2300 km]", lambda each: abs(each.rank - 29) <= 20),
             (b"@body:text @rank:[%d inf]" % low, lambda each: each.rank >= low),
         ]
         return self._rng.choice(filters)
@@ -175,7 +191,9 @@ class Searches:
         self, form: str, name: bytes, text: bytes
     ) -> tuple[list[bytes], int, Callable[[Document], int]]:
         """Return a query's command, its result limit, and the sort key that the hits should follow."""
-        limit = {"all": ALL, "count": 0}.get(form, self._rng.choice((1, 3, 8)))
+        limit = {"all": ALL, "hybrid": ALL, "hybrid_keys": ALL, "count": 0}.get(
+            form, self._rng.choice((1, 3, 8))
+        )
         center = self._rng.randrange(RANKS) if form == "nearest" else self._rng.choice((0, RANKS))
         by_rank = b"rank DESC" if center else b"rank ASC"
         words, options = [b"FT.SEARCH", name, text], b"RETURN 2 version color"
@@ -185,9 +203,17 @@ class Searches:
         elif form == "nearest":
             words[2] = b"(%b)=>[KNN %d @point $center AS distance]" % (text, limit)
             words += [b"PARAMS", b"2", b"center", struct.pack("<f", center), b"SORTBY", b"distance"]
-        elif form == "sorted":
+        elif form in HYBRID_FORMS:  # Both rankings have all matches, so each hit must have both scores.
+            words = [b"FT.HYBRID", name, b"SEARCH", text, b"YIELD_SCORE_AS", b"by_text"]
+            words += [*(b"VSIM @point $center KNN 2 K %d FILTER" % ALL).split(), text]
+            words += [*b"YIELD_SCORE_AS by_vector PARAMS 2 center".split(), struct.pack("<f", center)]
+            options = b"COMBINE LINEAR 6 ALPHA 0 BETA 1 WINDOW %d" % ALL
+            options += b" LOAD 3 @__key @version @color" if form == "hybrid" else b""
+        elif form in {"sorted", "queued"}:
             options += b" SORTBY " + by_rank
-        options += b" LIMIT 0 %d TIMEOUT %d DIALECT 2" % (limit, TIMEOUT_MS)
+        options += b" LIMIT 0 %d TIMEOUT %d" % (limit, TIMEOUT_MS) + (
+            b"" if form in HYBRID_FORMS else b" DIALECT 2"
+        )
         return words + options.split(), limit, lambda each: abs(each.rank - center)
 
     def query(
@@ -207,6 +233,7 @@ class Searches:
 
         def then(reply: bytes) -> None:
             self._running -= 1
+            reply = reply.removeprefix(b"*1\r\n") if form == "queued" else reply
             is_refused = bool(_SCHEMA_ERROR.match(reply))
             if not is_refused and outcome_of(reply) is not Outcome.OK:
                 Checker.ANSWERS.require(not must_succeed, f"without any fault, a query got {reply!r}")
@@ -219,10 +246,16 @@ class Searches:
 
         def record(words: list[bytes]) -> None:
             total = int(words[words.index(b"total_results") + 1 if b"total_results" in words else 0])
+            is_one_instant = (
+                form not in HYBRID_FORMS or words.count(b"by_text") == words.count(b"by_vector") == total
+            )
+            Checker.SEARCH.require(is_one_instant, f"the rankings of {command} differ: {words}")
+            if form == "hybrid_keys":  # The model needs the versions of the hits.
+                return
             place = partial(group_of, process) if topology.current.epoch == epoch else key_slot
             answer = Answer(
                 command,
-                lambda each: each.is_json == of.is_json and wanted[1](each),
+                lambda each: of.covers(each) and wanted[1](each),
                 order,
                 limit,
                 _hits_in(words, is_json=of.is_json),
@@ -237,7 +270,7 @@ class Searches:
             self.counts[f"query_{form}"] += 1
 
         self._running += 1
-        self.writers.send(process, [command], then)
+        self.writers.send(process, [[b"MULTI"], command, [b"EXEC"]] if form == "queued" else [command], then)
 
 
 def _hits_in(words: list[bytes], *, is_json: bool) -> list[Hit]:

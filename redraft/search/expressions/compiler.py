@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from redraft.base.resp import CommandError
 from redraft.commands.errors import PREVIEW_BYTES_MAX
-from redraft.search.aggregate.functions import FUNCTIONS, OPERATORS
-from redraft.search.aggregate.values import Row, Value
+from redraft.search.expressions.functions import FUNCTIONS, OPERATORS
+from redraft.search.expressions.values import Row, Value
 from redraft.search.model.limits import EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX
 
 Expression: TypeAlias = Callable[[Row], Value]

@@ -16,6 +16,7 @@ Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
 """The value of a row's property.  Lists are represented as tuples and are never nested."""
 Row: TypeAlias = dict[bytes, Value]
 
+KEY: Final = b"__key"
 VALUE_OVERHEAD_BYTES: Final = 64
 _SORT_BLOCK: Final = 2048
 _NUMBER_BYTES_MAX: Final = 1024
@@ -30,6 +31,10 @@ def as_number(value: Value) -> float | None:
         except ValueError:
             return None
     return value if isinstance(value, float) else None
+
+
+def number_or_text(text: bytes) -> Value:
+    return text if (number := as_number(text)) is None else number
 
 
 def as_text(value: Value) -> bytes:

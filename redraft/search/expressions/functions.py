@@ -13,13 +13,15 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from redraft.accel.geohash import distance
 from redraft.base.resp import CommandError
-from redraft.search.aggregate.values import Value, as_number, as_text, compare
+from redraft.search.expressions.values import Value, as_number, as_text, compare
 from redraft.search.model.limits import (
     EXPRESSION_PARTS_MAX,
     EXPRESSION_STRING_BYTES_MAX,
     TIME_FORMAT_BYTES_MAX,
 )
+from redraft.search.model.places import parse_position
 
 _DAY_S: Final = 86_400
 _TIMESTAMP_MAX: Final = 2.0**55  # Larger timestamps could overflow the year in C's struct tm.
@@ -121,6 +123,17 @@ def _parse_time(text: Value, template: Value) -> Value:
     return float(calendar.timegm(moment))
 
 
+def _geodistance(*values: Value) -> float:
+    """Return the meters between two positions, each of which is one string or two numbers."""
+    first_count = 1 if as_number(values[0]) is None else 2
+    texts = (b",".join(map(as_text, part)) for part in (values[:first_count], values[first_count:]))
+    try:
+        one, other = map(parse_position, texts)
+        return round(distance(*one, *other), 2)
+    except ValueError:
+        return math.nan
+
+
 class Function(NamedTuple):
     """A built-in function of the expression language, with the number of arguments that it accepts."""
 
@@ -152,6 +165,7 @@ FUNCTIONS: Final = {
     "log": Function(partial(_quietly, np.log)),
     "log2": Function(partial(_quietly, np.log2)),
     "sqrt": Function(partial(_quietly, np.sqrt)),
+    "geodistance": Function(_geodistance, 2, 4),
     "exists": Function(lambda value: float(value is not None)),
     "to_number": Function(_number),
     "to_str": Function(as_text),

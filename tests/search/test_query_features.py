@@ -1,0 +1,186 @@
+"""Queries in transactions, GEO fields, filters, hybrid search, excerpts, dialect 3 and FT.CONFIG SET."""
+
+from __future__ import annotations
+
+import random
+import struct
+
+import pytest
+
+from redraft.accel.geohash import distance
+from redraft.commands.semantics import RELEASE_0_4
+from redraft.node.node_api import NodeApi
+from redraft.search.index.documents import Document
+from redraft.search.index.evaluation import Evaluation
+from redraft.search.index.index import Index
+from redraft.search.model.places import geohash_of
+from redraft.search.model.query import Circle, Query
+from redraft.search.model.schema_parser import create_words, parse_create
+from redraft.search.model.selection import Selection
+from redraft.tools.transfer.indexes import create_command, definition_of
+from tests.search.test_search_commands import CREATE, A, B, C, call
+
+COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def execute(client, *lines):
+    for line in ("MULTI", *lines):
+        call(client, line)
+    return call(client, "EXEC")
+
+
+def keys(client, query, options=""):
+    return sorted(client.call("FT.SEARCH", "i", query, "NOCONTENT", *options.split())[1:])
+
+
+@pytest.mark.parametrize("written", [[], [A], [A, B, C]])
+def test_a_query_sees_the_writes_of_its_transaction(client, written):
+    writes = [f"HSET {key} n 1" for key in written]
+    replies = execute(client, CREATE, *writes, COUNT, f"EXISTS {A}", "FT.DROPINDEX i", "FT._LIST")
+    assert replies == ["OK", *[1] * len(written), [len(written)], len(written[:1]), "OK", []]
+
+
+@pytest.mark.parametrize("last", [f"DEL {B}", "EVAL return(1) 0", "FT.DROP i", "FT.CONFIG SET TIMEOUT 1"])
+def test_a_transaction_that_cannot_keep_its_order_does_nothing(client, last):
+    assert execute(client, CREATE, f"HSET {A} n 1", COUNT, last).startswith("EXECABORT")
+    assert (call(client, "DBSIZE"), call(client, "FT._LIST")) == (0, [])
+
+
+def test_a_changed_watched_key_cancels_search_commands(client):
+    call(client, f"WATCH {A}")
+    call(client, f"HSET {A} n 1")
+    assert execute(client, CREATE, COUNT) is None
+    assert call(client, "FT._LIST") == []
+
+
+def test_a_transaction_returns_long_replies_and_another_nodes_cursor(client, shared_site):
+    long = "x" * 300_000
+    opening = "FT.AGGREGATE i * LOAD 1 s WITHCURSOR COUNT 1"
+    cursor = execute(client, CREATE, f"HSET {A} s a", f"HSET {B} s {long}", opening)[-1][1]
+    page, pong = execute(shared_site.client(2), f"FT.CURSOR READ i {cursor}", "PING")
+    assert (page[0][1], pong) == (["s", long], "PONG")
+
+
+def test_circles_find_what_a_scan_finds():
+    rng, index = random.Random(1), Index(parse_create(b"FT.CREATE i SCHEMA g GEO".split()))
+    places = [(rng.uniform(-180, 180), rng.uniform(-85, 85)) for _ in range(200)]
+    places += [(180, 0), (-180, 0), (0, 85.05112878), (180, -85.05112878)]
+    named = {b"%r,%r" % place: place for place in places}
+    index.update({name: Document([(geohash_of(name),)]) for name in named}, lambda: None)
+    for center in [*places[-24:], (10, 90)]:
+        for radius in (5, 1e6, 4e6, 1.5e7, 1e30):
+            selection = Selection(Query(Circle(b"g", *center, radius)), len(places))
+            found = {hit.key for hit in Evaluation(index, selection, lambda: None).run().hits}
+            assert found == {name for name, place in named.items() if distance(*center, *place) <= radius}
+
+
+def test_positions_are_filtered_and_measured(client):
+    call(client, "FT.CREATE i ON JSON SCHEMA $.g AS g GEO")
+    for key, value in {A: '"1, 0"', B: '["50 50","2,0"]', C: '"1,91"'}.items():
+        call(client, f"JSON.SET {key} $", f'{{"g":{value}}}')
+    assert keys(client, "@g:[0 0 $r KM]", "PARAMS 2 r 200") == [A]
+    assert keys(client, "*", "GEOFILTER g 0 0 200 mi") == keys(client, "*") == [A, B]
+    for call_ in ("geodistance(@g,0,0)", "geodistance('0,0',@g)", "geodistance(0,0,@g)"):
+        assert call(client, f"FT.AGGREGATE i * APPLY {call_} AS d")[1][-1] == "111226.3"
+    for bounds in ("181 0 1 m", "0 0 -1 m", "0 nan 1 m", "0 0 1 yd"):
+        assert "Bad arguments" in call(client, "FT.SEARCH i", f"@g:[{bounds}]")
+
+
+def test_documents_enter_and_leave_a_filtered_index(client):
+    call(client, f"HSET {A} age 20")
+    condition = f"@n>9&&!exists(@held)&&@__key!='{C}'"
+    assert call(client, f"FT.CREATE i FILTER {condition} SKIPINITIALSCAN SCHEMA age AS n NUMERIC") == "OK"
+    for line, expected in (
+        (f"HSET {C} age 20", [A]),
+        (f"HSET {B} other 1", [A]),
+        (f"HSET {B} age 10", [A, B]),
+        (f"HSET {A} held 1", [B]),
+        (f"HSET {B} age 9", []),
+    ):
+        call(client, line)
+        assert keys(client, "*") == expected
+    assert "may not change the meaning" in call(client, "FT.ALTER i SCHEMA ADD other AS held TAG")
+    assert "Syntax error" in call(client, "FT.CREATE j FILTER @n> SCHEMA n TAG")
+
+
+def test_a_document_enters_a_filtered_index_when_a_field_expires(client, shared_site):
+    call(client, "FT.CREATE i FILTER !exists(@held) SCHEMA n NUMERIC")
+    execute(client, f"HSET {A} n 1 held 1", f"HPEXPIRE {A} 500 FIELDS 1 held")
+    info = call(shared_site.client(proto=3), "FT.INFO i")
+    assert (info["num_docs"], info["hash_indexing_failures"]) == (0, 0)
+    shared_site.run(501)
+    assert keys(client, "*") == [A]
+
+
+def test_filters_and_positions_survive_transfers(client):
+    def as_bytes(value):
+        return list(map(as_bytes, value)) if isinstance(value, list) else str(value).encode()
+
+    definition = parse_create(b"FT.CREATE i FILTER @n>1 SCHEMA g GEO INDEXMISSING SORTABLE".split())
+    client.call(*create_words(definition))
+    assert definition_of(create_command(as_bytes(call(client, "FT.INFO i")))) == definition
+
+
+def test_new_formats_wait_for_the_upgrade(client, monkeypatch):
+    call(client, "FT.CREATE i ON JSON SCHEMA $.n NUMERIC")
+    monkeypatch.setattr(NodeApi, "semantics", RELEASE_0_4)
+    for line in (
+        "CREATE j FILTER 1 SCHEMA n TAG", "ALTER i SCHEMA ADD $.g GEO", "SEARCH i * DIALECT 3",
+        "AGGREGATE i * DIALECT 3", "CONFIG SET TIMEOUT 5",
+    ):  # fmt: skip
+        assert "once the upgrade" in call(client, f"FT.{line}"), line
+
+
+def test_hybrid_search_fuses_the_rankings_of_all_groups(client):
+    def hybrid(options):
+        line = f"FT.HYBRID i SEARCH cat SCORER DISMAX VSIM @v $q {options} PARAMS 2 q"
+        reply = call(client, line, struct.pack("f", 0))
+        return reply if isinstance(reply, str) else [" ".join(row[1::2]) for row in reply[3]]
+
+    call(client, CREATE)
+    for key, number, title in ((A, 3, "cat cat"), (B, 0, "dog"), (C, 1, "cat")):
+        client.call("HSET", key, "n", number, "title", title, "v", struct.pack("f", number))
+    for options, rows in {
+        "COMBINE RRF 2 CONSTANT 0": [f"{A} 1.33333333333", f"{B} 1", f"{C} 1"],
+        "COMBINE RRF 4 CONSTANT 1 WINDOW 1": [f"{A} 0.5", f"{B} 0.5"],
+        "KNN 2 K 2 COMBINE LINEAR 4 ALPHA 1 BETA 4": [f"{B} 4", f"{C} 3", f"{A} 2"],
+        "RANGE 2 RADIUS 2 FILTER @n>0 YIELD_SCORE_AS s LOAD 1 @n": ["1 0.5", "3"],
+        "LIMIT 1 1 LOAD 1 @n FILTER @n<3 SORTBY 2 @n DESC": ["0"],
+        "GROUPBY 0 REDUCE SUM 1 @n": ["4"],
+        "RANGE 0": "Missing required argument RADIUS",
+        "COMBINE RRF 2 ALPHA 1": "Unknown argument `ALPHA`",
+    }.items():
+        assert hybrid(options) == rows, options
+
+
+def test_excerpts_mark_the_words_of_the_query(client):
+    call(client, "FT.CREATE i SCHEMA body AS t TEXT u TEXT")
+    client.call("HSET", A, "body", "Dogs bark, él naps; a red dog runs", "u", "dog")
+    for query, options, text in (
+        ("dog", "HIGHLIGHT", "<b>Dogs</b> bark, él naps; a red <b>dog</b> runs"),
+        ("@u:dog r* -(bark x)", "HIGHLIGHT TAGS [ ]", "Dogs bark, él naps; a [red] dog [runs]"),
+        ("dog", "SUMMARIZE LEN 3 HIGHLIGHT FIELDS 1 u", "Dogs bark, él... red dog runs... "),
+        ("red dog", "SUMMARIZE FRAGS 1 LEN 3 SEPARATOR / HIGHLIGHT TAGS [ ]", "a [red] [dog]/"),
+        ("*", "SUMMARIZE FRAGS 1 LEN 2", "Dogs bark,"),
+    ):
+        reply = call(client, "FT.SEARCH i", query, *options.split(), "RETURN", 1, "t")
+        assert reply[2][1].encode("latin-1") == text.encode()
+
+
+def test_dialect_3_returns_all_matches_of_a_path(client):
+    call(client, "FT.CREATE i ON JSON SCHEMA $.n[*] AS n NUMERIC")
+    call(client, 'JSON.SET k $ {"n":[1,2],"s":"x"}')
+    assert call(client, "FT.SEARCH i * RETURN 3 n $.s $.no DIALECT 3")[2] == ["n", "[1,2]", "$.s", '["x"]']
+    line = "FT.AGGREGATE i * LOAD 2 n $.no APPLY @n+1 AS m DIALECT 3"
+    assert call(client, line)[1] == ["n", "[1,2]", "m", "2"]
+
+
+def test_settings_apply_on_every_node(client, shared_site):
+    call(client, CREATE)
+    other = shared_site.client(3)
+    for dialect, is_refused in (("2", True), ("1", False)):
+        assert call(client, "FT.CONFIG SET default_dialect", dialect) == "OK"
+        assert call(other, "FT.CONFIG GET DEFAULT_DIALECT") == [["DEFAULT_DIALECT", dialect]]
+        assert ("Unknown field" in call(other, "FT.SEARCH i @x:y")) == is_refused
+    for words in ("DEFAULT_DIALECT 0", "TIMEOUT x", "MAXSEARCHRESULTS 5", "NOGC 1"):
+        assert call(client, f"FT.CONFIG SET {words}").startswith("ERR")
