@@ -1,6 +1,7 @@
 """`python -m benchmarks.search`: what an index costs, and how fast it answers.
 
 Each size gets a new cluster.  The documents are hashes with two tags, a number, a short text and a vector.
+Phrases are measured in a second index, of longer texts whose words follow Zipf's law.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from itertools import accumulate
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -44,6 +46,9 @@ CREATE: Final = (
     "FT.CREATE docs PREFIX 1 doc: SCHEMA id TAG owner TAG time NUMERIC title TEXT "
     f"vector VECTOR FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC COSINE"
 )
+TEXT_WORDS: Final = 50
+PHRASES: Final = {"common phrase": "word2 word20", "rare phrase": "word20 word500"}
+"""The second word of each phrase is the rarer one."""
 Figures = dict[str, float]
 
 
@@ -68,7 +73,7 @@ def pipelines(documents: range) -> Iterator[list[bytes]]:
         yield requests
 
 
-def write(port: int, batches: Iterator[list[bytes]]) -> None:
+def write(port: int, batches: Iterator[list[bytes]], fields: int = 5) -> None:
     """Send pipelines of new documents, one after the other."""
     with (
         socket.create_connection((HOST, port), TIMEOUT_S) as connection,
@@ -76,7 +81,7 @@ def write(port: int, batches: Iterator[list[bytes]]) -> None:
     ):
         for requests in batches:
             connection.sendall(b"".join(requests))
-            if (received := replies.read(4 * len(requests))) != b":5\r\n" * len(requests):
+            if (received := replies.read(4 * len(requests))) != (b":%d\r\n" % fields) * len(requests):
                 raise LoadError(f"writing to port {port}: {received[:200]!r}")
 
 
@@ -199,6 +204,43 @@ def measure_queries(port: int, size: int, rounds: int, seconds: int) -> Figures:
         query, plain = ["FT.SEARCH", "docs", "@id:{__rand_int__}"], ["HGETALL", "doc:__rand_int__"]
         pairs = [(load(query).rps, load(plain).rps) for _ in range(rounds)]
         compare(figures, f"tag query -c {clients}", f"HGETALL -c {clients}", pairs)
+    return figures
+
+
+def text_pipelines(size: int) -> Iterator[list[bytes]]:
+    rng, weights = random.Random(0), list(accumulate(1 / rank for rank in range(1, len(WORDS) + 1)))
+
+    def request(number: int) -> bytes:
+        text = " ".join(rng.choices(WORDS, cum_weights=weights, k=TEXT_WORDS))
+        return hiredis.pack_command(("HSET", f"text:{number}", "body", text))
+
+    for first in range(0, size, PIPELINE):
+        yield list(map(request, range(first, min(size, first + PIPELINE))))
+
+
+def measure_phrases(ports: Sequence[int], size: int, rounds: int, seconds: int) -> Figures:
+    """Replace the index with one of texts, and alternate between each phrase and its rarest word."""
+    figures = Figures()
+    with connect(ports[0], timeout_s=TIMEOUT_S, protocol=2, single_connection_client=True) as client:
+        client.execute_command("FT.DROPINDEX docs")
+        client.execute_command("FT.CREATE docs PREFIX 1 text: SCHEMA body TEXT")
+        write(ports[0], text_pipelines(size), fields=1)
+        wait_for_index(ports, size)
+
+        def rate(words: str) -> float:
+            return rate_of(
+                partial(client.execute_command, "FT.SEARCH docs", f'"{words}"', "NOCONTENT"), seconds
+            )
+
+        for name, phrase in PHRASES.items():
+            pairs = [(rate(phrase), rate(phrase.split()[1])) for _ in range(rounds)]
+            compare(figures, name, f"rarest word of the {name}", pairs)
+    return figures
+
+
+def measure_vectors(port: int, size: int, rounds: int, seconds: int) -> Figures:
+    """Alternate between KNN queries and the same search in numpy."""
+    figures = Figures()
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # In the new process, numpy gets one core, as it does in a node.
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         pairs = [
@@ -234,6 +276,11 @@ def main(
         with console.status(f"{size:,} documents"), system:
             results[size] = measure_indexing(system, size, rounds)
             results[size] |= measure_queries(system.port(0), size, rounds, seconds)
+            results[size] |= measure_vectors(system.port(0), size, rounds, seconds)
+            assert system.cluster is not None
+            results[size] |= measure_phrases(
+                [node.port for node in system.cluster.nodes], size, rounds, seconds
+            )
         write_json(json_path, {"machine": facts, "parameters": parameters, "results": results})
     table = Table("documents", *(f"{size:,}" for size in results))
     for name in sorted(results[sizes[0]], key=lambda name: name.startswith("longest")):

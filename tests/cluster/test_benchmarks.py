@@ -204,7 +204,7 @@ def test_benchmarks_search_measures_every_ratio(directory: Path) -> None:
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     figures = json.loads(out.read_text())["results"]["500"]
-    assert sum(value > 0 for name, value in figures.items() if name.endswith("ratio")) == 4
+    assert sum(value > 0 for name, value in figures.items() if name.endswith("ratio")) == 6
 
 
 @pytest.mark.campaign

@@ -6,6 +6,7 @@ import json
 import sys
 from functools import partial
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
@@ -231,7 +232,7 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
         )
         sleep(60)
 
-    before(monkeypatch, Evaluation, "_first", change)
+    before(monkeypatch, Evaluation, "_select", change)
     assert numbers(client.call("FT.SEARCH", "i", "@n:[0 1]")) == {B: 1}
     assert len(passes) == 2
 
@@ -284,6 +285,62 @@ def test_query_overtakes_writes_that_are_faster_than_indexing(monkeypatch):
         site.run(500)
         assert len(search(client)) >= 80
     assert len(pipelines) < 10
+
+
+def test_slow_queries_hold_up_neither_writes_nor_other_queries(monkeypatch):
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    monkeypatch.setattr(group_query, "SELECTIONS_MAX", 1)
+    released = []
+
+    def dawdle(evaluation, *_):
+        while not (evaluation._selection.limit or released):
+            for _ in range(9):
+                evaluation._pause()
+            sleep()
+
+    before(monkeypatch, Evaluation, "_match", dawdle)
+    with ServedCluster(size=1, groups=1) as site:
+        client, *slow = (site.client() for _ in range(3))
+        client.call(*CREATE)
+        client.call("HSET", A, "n", 1)
+        for each in slow:
+            each.send(encode_request([b"FT.SEARCH", b"i", b"@n:[1 1]", b"LIMIT", b"0", b"0"]))
+        site.run(1000)
+        client.call("HSET", A, "n", 2)
+        assert search(client) == {A: 2}
+        (live,) = site.fronts[1].search.groups.indexes.live.values()
+        assert live.index.retired
+        released.append(True)
+        assert [each.next() for each in slow] == [[1], [1]]
+        site.run(1000)
+        assert not live.index.retired
+
+
+@pytest.mark.parametrize("change", [("SPLIT-GROUP", 1), ("MOVE-SLOTS", "0-2000", 3)])
+def test_hits_that_leave_their_group_before_they_are_loaded_keep_their_values(site, monkeypatch, change):
+    client, released = site.client(), []
+    expected = fill(client, 40)
+    assert search(client) == expected
+    before(monkeypatch, group_query.GroupQuery, "_load_hits", lambda *_: wait_until(lambda: released))
+    client.send(encode_request([str(word).encode() for word in SEARCH]))
+    site.run(60)
+    assert not isinstance(site.client().call("REDRAFT", *change), Exception)
+    site.run(2000)
+    released.append(True)
+    assert numbers(client.next()) == expected
+
+
+def test_new_queries_get_a_moment_after_the_slice_is_used_up(monkeypatch):
+    node, task = Mock(), Mock()
+    monkeypatch.setattr(pause, "current_task", lambda: task)
+    slices = pause.TimeSlices(node)
+    slices._end_ms = 0
+    node.now_ms.side_effect = [1, 1 + 2 * pause.GRACE_MS, 5, 1 + pause.OVERTIME_MS_MAX]
+    assert [slices.is_over(), slices.is_over()] == [False, True]
+    task = Mock()
+    assert not slices.is_over()
+    task = Mock()
+    assert slices.is_over()
 
 
 def test_groups_need_not_be_ready_at_the_same_time(site, monkeypatch):

@@ -167,6 +167,24 @@ def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -
     assert sum(len(index.keys) for index in groups) <= 150
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_updates_at_every_pause_change_no_answer(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.search.index.sorted_rows.PAGE_VALUES", 2)
+    monkeypatch.setattr("redraft.search.index.vectors.BLOCK_ELEMENTS", 500)
+    scan = Scan(seed)
+    index = Index(Definition(b"i", (TAG, NUMBER, scan.field)))
+
+    def write() -> None:
+        scan.documents.pop(key := b"k%d" % scan.rng.randrange(60), None)
+        index.update({key: scan.write(key) if scan.rng.random() < 0.7 else None}, go_on)
+
+    for selection in (scan.selection() for _ in range(60)):
+        expected = scan.answer(selection)
+        found = merge(selection, [Evaluation(index, selection, write).run()])
+        assert (found.total, [hit.key for hit in found.hits]) == expected, selection
+    assert len(index.keys) <= 120
+
+
 def with_vectors(field: VectorField, points: Any, order: range) -> Index:
     index = Index(Definition(b"i", (field,)))
     for at in order:

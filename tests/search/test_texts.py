@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+from itertools import count
 
 import pytest
 
-from redraft.search.index import scoring
+from redraft.search.index import field_words, positions, scoring
 from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.field_words import TERM_BYTES
@@ -67,6 +68,9 @@ MATCHES = {
     "(cat dog)=>{$slop: 2}": [0],
     "(cat dog)=>{$slop: 1}": [],
     "(cat dog)=>{$inorder: true}": [],
+    "@x:((red cat)=>{$slop: 98})": [0],
+    "@x:((red cat)=>{$slop: 99})": [0, 2],
+    '"cat birds"': [0],
     "((dog | fox) cha*)=>{$slop: 0; $inorder: true}": [0],
 }
 
@@ -74,6 +78,44 @@ MATCHES = {
 @pytest.mark.parametrize("text", MATCHES, ids=ascii)
 def test_query_finds_its_texts(text):
     assert sorted(search(filled(), text)) == MATCHES[text]
+
+
+@pytest.mark.parametrize("text", MATCHES, ids=ascii)
+def test_large_word_numbers_and_small_blocks_change_no_answer(text, monkeypatch):
+    monkeypatch.setattr(field_words, "WIDE", 4)
+    monkeypatch.setattr(field_words, "FREQUENT_ROWS", 2)
+    monkeypatch.setattr(positions, "CHECKED_BYTES", 30)
+    assert sorted(search(filled(), text)) == MATCHES[text]
+
+
+def test_phrase_reads_no_text_and_only_the_rows_that_other_clauses_leave(monkeypatch):
+    index, checked, check = filled(), [], positions.Proximity._check
+    monkeypatch.setattr(field_words, "split", None)
+    monkeypatch.setattr(
+        positions.Proximity, "_check", lambda *given: checked.extend(given[1]) or check(*given)
+    )
+    assert list(search(index, '"red cat" (dog | fox)')) == checked == [0]
+
+
+def test_long_text_is_kept_compressed_for_sorting():
+    column = filled([([text := decode(b"Red \xff cat " * 100)], [])]).columns[b"x"]
+    assert column.sort_value(0, no_pause) == encode(text)
+    assert column.memory_bytes < 300
+
+
+@pytest.mark.parametrize("text", MATCHES, ids=ascii)
+def test_updates_at_every_pause_change_no_match_or_score(text):
+    index, steps = filled(), count()
+    selection = Selection(parse_query(encode(text), DEFINITION, dialect=2), 9, scorer="BM25STD")
+
+    def write():
+        step = next(steps)
+        index.update({b"%d" % (step % 7): Document(list(map(tuple, TEXTS[step % 4 - 1])))}, no_pause)
+
+    for _ in range(2):
+        expected = Evaluation(index, selection, no_pause).run()
+        index.texts.expansions.clear()
+        assert Evaluation(index, selection, write).run() == expected
 
 
 def test_every_language_has_a_stemmer():

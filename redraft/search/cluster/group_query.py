@@ -1,9 +1,9 @@
 """Answers one group's part of a query, as of a single instant after its read index.
 
 The query's *instant* is the first moment at which the index is safe to read (`GroupQuery._obstacle`).
-Matching then runs in time slices on the frozen index while writes continue, and the hits are loaded from the
-keys.  If a hit changed before it was loaded, the query makes another pass, which reloads only the changed
-documents.  Applying entries is suspended at the start of that pass, so even documents that are written
+Matching then runs in time slices on pinned rows while writes and indexing continue, and the hits are loaded
+from the keys.  If a hit changed before it was loaded, the query makes another pass, which reloads only the
+changed documents.  Applying entries is suspended during that reload, so even documents that are written
 constantly usually cost only one more pass.
 """
 
@@ -33,12 +33,14 @@ from redraft.search.cluster.pages import ranks_in
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
 from redraft.search.index.documents import load_values
 from redraft.search.index.evaluation import Evaluation
-from redraft.search.model.limits import SELECTIONS_MAX
+from redraft.search.model.limits import SELECTIONS_MAX, SLOW_SELECTIONS_MAX
 from redraft.search.model.schema import Definition
 from redraft.search.model.selection import Figures, Found, Hit
 
 WAIT_MS: Final = 250.0
 """How long a query waits for the index to become readable.  Must be below a forwarded read's timeout."""
+SLOW_SLICES: Final = 8
+"""The number of time slices after which a query gives its place among `SELECTIONS_MAX` to another."""
 VALUE_BYTES: Final = 100
 """The estimated memory overhead of each hit and each loaded value."""
 TOO_SLOW: Final = b"TRYAGAIN The query did not finish within its timeout"
@@ -88,6 +90,7 @@ class GroupQuery:
         self._loaded: dict[bytes, dict[bytes, bytes]] = {}
         self._loaded_bytes = self._hits_bytes = 0
         self._delays_apply_until_ms = 0.0
+        self._slices = self._passes = 0
 
     def figures(self) -> GroupReply:
         """Return the group's statistics for FT.INFO: exact counts, or the progress of a long rebuild."""
@@ -120,6 +123,7 @@ class GroupQuery:
             if changes is None:
                 self._selection = decode_selection(self._request.selection)
                 changes = KeyWatch(self._applier, self._live.definition.prefixes)
+                self._foreign = changes.keyspace.foreign
                 defer(changes.close)
             elif not self._reload(changes):
                 continue
@@ -140,6 +144,7 @@ class GroupQuery:
 
     def _pause(self) -> None:
         if self._indexes.slices.is_over():
+            self._slices += 1
             self._live.wait_for_slice(delays_apply=self._now_ms() < self._delays_apply_until_ms)
             self._check_index()
             if self._now_ms() > self._until_ms:
@@ -178,7 +183,7 @@ class GroupQuery:
             return SLOT_LOCKED
         if live.deadlines.may_be_due(self._applier.begin_reads(self._read.clock_ms)):
             return _EXPIRING
-        return _BUSY if live.readers >= SELECTIONS_MAX else None
+        return _BUSY if len(live.queries) >= SELECTIONS_MAX else None
 
     def _needs_added_fields(self) -> bool:
         selection = self._request.selection
@@ -193,22 +198,34 @@ class GroupQuery:
             read.expiry.wait_for_entry(read.replica, read.requests[0], clock_ms, keys)
 
     def _run_selection(self) -> Found:
-        live = self._live
-        epoch = live.epoch
+        live, epoch, slow_from = self._live, self._live.epoch, self._slices + SLOW_SLICES
+        self._passes += 1
+        if self._passes <= 2:  # Only a query that finds other changed hits in every pass holds writes back.
+            self._delays_apply_until_ms = 0.0
 
         def pause() -> None:
             self._pause()
+            if self._slices >= slow_from and self in live.queries:
+                self._step_aside()
             if live.epoch != epoch:
                 raise CommandError(REPLACED)
 
-        live.readers += 1
+        live.queries.add(self)
         try:
             found = Evaluation(live.index, self._selection, pause).run(self._expect_hits)
         finally:
-            live.readers -= 1
+            live.queries.discard(self)
+            live.slow_queries.discard(self)
         live.wanted.notify()
         live.available.notify()
         return found
+
+    def _step_aside(self) -> None:
+        live = self._live
+        if len(live.slow_queries) < SLOW_SELECTIONS_MAX:
+            live.queries.remove(self)
+            live.slow_queries.add(self)
+            live.available.notify()
 
     def _load_hits(self, hits: list[Hit], changes: KeyWatch) -> list[Raw] | None:
         """Consume `hits` and encode them in batches with their values.
@@ -233,14 +250,17 @@ class GroupQuery:
         return None if is_late else encoded[::-1]
 
     def _has_changed(self, keys: list[bytes], changes: KeyWatch) -> bool:
-        return bool(changes.slots) or not changes.keys.keys().isdisjoint(keys)
+        return self._have_slots_changed(changes) or not changes.keys.keys().isdisjoint(keys)
+
+    def _have_slots_changed(self, changes: KeyWatch) -> bool:
+        return bool(changes.slots) or changes.keyspace.foreign is not self._foreign
 
     def _reload(self, changes: KeyWatch) -> bool:
         """Reload the documents that changed since the last pass.
 
         Return whether the index is still safe to read afterwards.
         """
-        if changes.slots:
+        if self._have_slots_changed(changes):
             raise CommandError(REPLACED)
         # Steady writes would invalidate every pass, so briefly suspend applying entries.
         self._delays_apply_until_ms = self._now_ms() + APPLY_DELAY_MS_MAX

@@ -109,7 +109,10 @@ class LiveIndex:
         """The event by which a query wakes the refresh task before the next tick."""
         self.available: Event[None] = Event()
         """The event that wakes waiting queries when the index has caught up or another query is done."""
-        self.readers = self.memory_bytes = 0
+        self.queries: set[object] = set()
+        """The queries that are matching, except those that have moved to `slow_queries`."""
+        self.slow_queries: set[object] = set()
+        self.memory_bytes = 0
         self._backlog = Backlog(self.watch, definition.prefixes, self.wanted.notify)
         self.used_ms = self.closed_ms = -inf
         self.size_ratio = inf
@@ -232,6 +235,7 @@ class LiveIndex:
                 self._let_queries_run()
                 self._catch_up()
                 if self._has_deferred() and self._may_build():
+                    self.index.reclaim(KEYS_PER_UPDATE, self._pause)
                     may_import = self._has_room(NEARLY_FULL)
                     self._refresh_keys(self._backlog.take_deferred(self.index, may_import=may_import))
                     self._catch_up()
@@ -250,6 +254,8 @@ class LiveIndex:
             wait(self.wanted, 0)
 
     def _has_deferred(self) -> bool:
+        if self.index.retired and self.index.reclaimable(1):
+            return True
         if not (self._backlog.suspect or self.watch.imported or self.added_fields):
             return False
         return self._backlog.has_deferred(
@@ -257,7 +263,7 @@ class LiveIndex:
         )
 
     def resume(self) -> None:
-        """Continue with deferred keys for which there was no memory."""
+        """Continue with deferred keys for which there was no memory, and free retired rows."""
         if not self._has_task and not self.failure and self._has_deferred():
             self._on_stale()
 

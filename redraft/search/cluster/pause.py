@@ -8,9 +8,16 @@ from typing import Final
 from redraft.base.resp import CommandError
 from redraft.commands.errors import ABANDONED
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.scheduler import Event, current_task, wait
+from redraft.node.runtime.scheduler import Event, Task, current_task, wait
 
 SLICE_MS: Final = 3.0
+GRACE_MS: Final = 1.0
+"""How long a query that has just arrived or got its answers may run although the slice is used up.
+
+Short queries thus don't queue behind slow ones, and those of one turn share their read index.
+"""
+OVERTIME_MS_MAX: Final = 10.0
+"""The most that such queries together add to a slice."""
 PAUSES_PER_SLICE: Final = 2000
 """The most `pause` calls in a time slice.  This ends slices in the simulator, whose clock stops in a turn."""
 
@@ -23,6 +30,7 @@ class TimeSlices:
         self._line: deque[Event[None]] = deque()
         self._end_ms: float | None = None
         self._pauses = 0
+        self._grace_ends_ms: dict[Task, float] = {}
 
     def pause(self) -> None:
         """Suspend the current task until a later time slice if the current slice is used up."""
@@ -35,7 +43,11 @@ class TimeSlices:
             self._node.scheduler.spawn(self._hand_out)
             return False
         self._pauses += 1
-        return self._pauses > PAUSES_PER_SLICE or self._node.now_ms() > self._end_ms
+        if (now_ms := self._node.now_ms()) <= self._end_ms:
+            return self._pauses > PAUSES_PER_SLICE
+        if (task := current_task()).client is None or now_ms > self._end_ms + OVERTIME_MS_MAX:
+            return True
+        return now_ms > self._grace_ends_ms.setdefault(task, now_ms + GRACE_MS)
 
     def wait_in_line(self, *, goes_first: bool = False) -> None:
         """Wait for a later slice, after `is_over` has returned True.  Work that delays writes goes first.
@@ -45,6 +57,7 @@ class TimeSlices:
         turn: Event[None] = Event()
         self._line.insert(0 if goes_first else len(self._line), turn)
         wait(turn)
+        self._grace_ends_ms[current_task()] = 0
         if (client := current_task().client) is not None and client.is_abandoned:
             raise CommandError(ABANDONED)
 
@@ -54,4 +67,5 @@ class TimeSlices:
             while self._line and not self.is_over():
                 self._line.popleft().set(None)
             self._node.read_executor.wait_for_turn()
+            self._grace_ends_ms.clear()
         self._end_ms = None

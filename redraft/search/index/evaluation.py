@@ -44,7 +44,7 @@ from redraft.search.model.query import (
     VectorRange,
 )
 from redraft.search.model.schema import NumericField, VectorField
-from redraft.search.model.selection import Found, Hit, Selection, blocks, rank
+from redraft.search.model.selection import BLOCK_ROWS, Found, Hit, Selection, blocks, rank
 
 WALK_STEPS: Final = 8
 """The cost of sorting one row, measured in steps of a walk through presorted values."""
@@ -123,6 +123,8 @@ class Evaluation:
             limit = min(limit, total) if not limit or (name == nearest.alias and not is_descending) else total
             name, is_descending = nearest.alias, False
         expect_hits(min(limit, total))
+        if len(rows) <= min(limit, BLOCK_ROWS) and name is None and not (self._scorer or self._aliases):
+            return Found(total, list(map(Hit, sorted(map(index.keys.__getitem__, rows)))), self._statistics)
         first = self._first(rows, name, limit, is_descending) if rows and limit else ()
         hits = [hit for block in blocks(first, self._pause) for hit in self._hits(block, name)]
         return Found(total, hits, self._statistics)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import islice
 from typing import Any, Final
 
 import numpy as np
@@ -108,7 +109,15 @@ class Index:
         rows = self.retired
         for pinned in self._pins.values():
             rows = rows and rows - pinned
-        return rows[:count]
+        return BitMap(islice(rows, count))
+
+    def reclaim(self, count: int, pause: Callable[[], None]) -> None:
+        """Free up to `count` retired rows.  This is an update, but changes no answer."""
+        rows = self.reclaimable(count)
+        self.retired -= rows
+        for row in rows:
+            self._free_row(row)
+        self._write({row: [()] * len(self.columns) for row in rows}, pause)
 
     def row_of(self, key: bytes) -> int | None:
         """Return the current row of a key, if it has one."""
@@ -122,11 +131,9 @@ class Index:
         A document that failed to index is counted, but isn't searchable.  For each key, the update also
         frees a retired row if it can.
         """
-        values: dict[int, list[Any]] = {}
-        for old in self.reclaimable(len(documents)):
-            self.retired.remove(old)
-            self._free_row(old)
-            values[old] = [()] * len(self.columns)
+        if self.retired:
+            self.reclaim(len(documents), pause)
+        values = {}
         for key, document in documents.items():
             if (row := self._register(key, document)) is not None:
                 values[row] = (document and document.values) or [()] * len(self.columns)

@@ -75,8 +75,9 @@ class SortedRows:
 
     def row_of(self, value: Any) -> int | None:
         """Return any row that contains `value`, or None if no row does."""
-        page, at, exists = self._find(value)
-        return page.rows[at] if exists else None
+        values, rows, _ = self.pages[bisect_right(self._starts, value)]
+        at = bisect_left(values, value)
+        return rows[at] if at < len(values) and values[at] == value else None
 
     def rows_of(self, value: Any) -> BitMap:
         page, at, exists = self._find(value)
@@ -84,8 +85,8 @@ class SortedRows:
 
     def add(self, value: Any, row: int) -> Any:
         """Add a new (value, row) pair.  Return the stored copy of the value, which the caller can share."""
-        (values, rows, shared), at, exists = self._find(value)
-        if exists:
+        values, rows, shared = self.pages[bisect_right(self._starts, value)]
+        if (at := bisect_left(values, value)) < len(values) and values[at] == value:
             if (bitmap := shared[at]) is None:
                 bitmap = shared[at] = BitMap((rows[at],))
                 self.memory_bytes += BITMAP_BYTES

@@ -10,6 +10,7 @@ LOADED_FIELDS_MAX: Final = 50_000  # The most fields in a hash that a query retu
 QUERY_TIMEOUT_MS: Final = 30_000  # The default timeout outlasts a failover and a modest rebuild.
 ANSWER_BYTES_MAX: Final = 128 << 20  # The size of a query's results in one group.
 SELECTIONS_MAX: Final = 8  # The number of concurrent queries per index and replica.  Others wait.
+SLOW_SELECTIONS_MAX: Final = 56  # The number of slow queries that may run beside those.
 
 INDEXES_MAX: Final = 10_000  # The number of indexes in a cluster.
 DEFINITIONS_BYTES_MAX: Final = 2 << 20  # The size of all index definitions, which are decoded at once.

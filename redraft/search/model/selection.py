@@ -149,6 +149,8 @@ def merge(selection: Selection, founds: list[Found], pause: Callable[[], None] =
         )
         best.hits += merge(selection.neighbors, [only(each, neighbors=True) for each in founds], pause).hits
         return Found(len(best.hits), best.hits)
+    if len(founds) == 1 and not selection.query.nearest:
+        return Found(founds[0].total, founds[0].hits)
     total, runs = sum(found.total for found in founds), [found.hits for found in founds if found.hits]
     if nearest := selection.query.nearest:
         total = min(total, nearest.count)
