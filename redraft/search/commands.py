@@ -260,8 +260,10 @@ class Search:
         except CommandError as failure:
             if not failure.reply.startswith(b"-OOM The index does not fit"):
                 raise
-            # The index could not be built, so a temporary one without fields lists the keys.
-            select = partial(select.func, replace(definition, id=-definition.id, fields=()), *select.args[1:])
+            # A temporary index lists the keys.  It has only the fields that decide which keys are covered.
+            fields = tuple(filter(None, map(definition.field, sorted(filter_inputs(definition)))))
+            temporary = replace(definition, id=-definition.id, fields=fields)
+            select = partial(self.groups.select, temporary, everything, QUERY_TIMEOUT_MS_MAX)
             found = select()
         for _ in range(2 * found.total // LISTED_KEYS + 1):
             for at in range(0, len(found.hits), DELETED_KEYS):

@@ -29,6 +29,7 @@ SNAPSHOTS = Path("/snapshots")
 @pytest.fixture(autouse=True)
 def _every_index_is_large(monkeypatch):
     monkeypatch.setattr(live_index, "FEW_KEYS", 1)
+    monkeypatch.setattr(live_index, "IMPORTED_KEYS_MAX", 1)
     monkeypatch.setattr(replica_indexes, "UNSAVED_KEYS_MIN", 1)
 
 
@@ -288,3 +289,17 @@ def test_build_that_cannot_fit_is_given_up_but_can_be_inspected_and_dropped(monk
             assert client.call(*SEARCH) == expected
         assert client.call("FT.DROPINDEX", "i", "DD") == "OK"
         assert client.call("DBSIZE") == 0
+
+
+def test_dropping_an_index_that_cannot_fit_deletes_only_what_its_filter_covers(monkeypatch):
+    monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 5000)
+    with ServedCluster(size=1, groups=1) as site:
+        client = site.client()
+        for key, n in ("kept", 1), ("covered", 9):
+            client.call("HSET", key, "n", n, "size", 10 - n, "t", " ".join(map(str, range(500))))
+        client.call(
+            "FT.CREATE", "i", "FILTER", "@size>5", "SCHEMA", "n", "AS", "size", "NUMERIC", "t", "TEXT"
+        )
+        assert "does not fit" in str(client.call(*SEARCH))
+        assert client.call("FT.DROPINDEX", "i", "DD") == "OK"
+        assert client.call("KEYS", "*") == ["kept"]

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from redraft.search.index.filters import filter_inputs
 from redraft.search.model.query import Term
 from redraft.search.model.schema import Definition, Field, TextField
 from redraft.search.model.selection import Selection
@@ -15,7 +16,8 @@ from redraft.search.model.selection import Selection
 def extends(new: Definition, old: Definition) -> bool:
     """Return whether a later definition differs from an earlier one only by appended fields."""
     shortened = replace(new, id=old.id, aliases=old.aliases, fields=new.fields[: len(old.fields)])
-    return new.id > old.id and len(new.fields) > len(old.fields) and shortened == old
+    is_longer = new.id > old.id and len(new.fields) > len(old.fields)
+    return is_longer and shortened == old and filter_inputs(new) == filter_inputs(old)
 
 
 def needs_any(selection: Selection, fields: Sequence[Field]) -> bool:

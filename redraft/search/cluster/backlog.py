@@ -19,8 +19,6 @@ from redraft.search.index.index import Index
 
 BATCH_KEYS: Final = 64
 """The number of keys that are listed or fetched from disk in one batch."""
-DEFERRED_KEYS: Final = 16
-"""The number of deferred keys that are read at once, and for which a query may therefore wait."""
 QUEUED_KEY_BYTES: Final = 100
 
 
@@ -90,12 +88,12 @@ class Backlog:
     def has_deferred(self, *, may_import: bool, may_extend: bool) -> bool:
         return bool(self.suspect or (may_import and self._watch.imported) or (may_extend and self.incomplete))
 
-    def take_deferred(self, index: Index, *, may_import: bool) -> list[bytes]:
-        """Remove and return a batch of deferred keys."""
+    def take_deferred(self, index: Index, count: int, *, may_import: bool) -> list[bytes]:
+        """Remove and return up to `count` deferred keys."""
         if may_import and self._watch.imported:
-            return _take_keys(self._watch.imported, DEFERRED_KEYS)
+            return _take_keys(self._watch.imported, count)
         rows = self.suspect or self.incomplete
-        return _take_rows(rows, islice(rows, DEFERRED_KEYS), index)
+        return _take_rows(rows, islice(rows, count), index)
 
 
 def _take_keys(keys: dict[bytes, None], count: int) -> list[bytes]:

@@ -50,6 +50,9 @@ NEARLY_FULL: Final = 0.9
 """The part of the indexes' memory limit from which imports aren't indexed ahead."""
 BUILD_ROOM: Final = 1.5
 """The multiple of the memory limit that a build may reach, so that a full index can be built again."""
+DEFERRED_BATCH_MS: Final = 10.0
+IMPORTED_KEYS_MAX: Final = 32
+"""The number of unread imported keys above which a migration does not switch."""
 APPLY_DELAY_MS_MAX: Final = 250.0
 BROKEN: Final = "ERR This node has dropped the index after an internal error; see its log"
 NO_MEMORY: Final = "OOM A node has run out of memory and has dropped the index"
@@ -101,7 +104,7 @@ class LiveIndex:
         self._is_refreshing = self._has_task = self._is_building = True
         self.is_loading = parent is None
         self.is_saving = False
-        self.unsaved_keys = 0
+        self.unsaved_keys, self._deferred_count = 0, 1
         self.epoch = 0
         """Counts the changes that running queries can't survive, because they take pinned rows away."""
         self._owed_keys, self._owed_until_ms = 0, 0.0
@@ -163,7 +166,7 @@ class LiveIndex:
         state = IndexState.READY
         if self._is_building or (self.added_fields and self._has_room(BUILD_ROOM)):
             state |= IndexState.BUILDING
-        if len(self.watch.imported) > FEW_KEYS and self._has_room(NEARLY_FULL):
+        if len(self.watch.imported) > IMPORTED_KEYS_MAX and self._has_room(NEARLY_FULL):
             state |= IndexState.IMPORTING
         if self.is_saving or (len(self.watch.keys) > FEW_KEYS and not self.is_in_use()):
             state |= IndexState.UNUSABLE
@@ -236,8 +239,7 @@ class LiveIndex:
                 self._catch_up()
                 if self._has_deferred() and self._may_build():
                     self.index.reclaim(KEYS_PER_UPDATE, self._pause)
-                    may_import = self._has_room(NEARLY_FULL)
-                    self._refresh_keys(self._backlog.take_deferred(self.index, may_import=may_import))
+                    self._refresh_deferred()
                     self._catch_up()
         except (CorruptionError, OSError):
             raise
@@ -261,6 +263,14 @@ class LiveIndex:
         return self._backlog.has_deferred(
             may_import=self._has_room(NEARLY_FULL), may_extend=self._has_room(BUILD_ROOM)
         )
+
+    def _refresh_deferred(self) -> None:
+        """Reindex one batch of deferred keys, and size the next so that queries wait only briefly for it."""
+        until_ms, count = self._node.now_ms() + DEFERRED_BATCH_MS, self._deferred_count
+        may_import = self._has_room(NEARLY_FULL)
+        self._refresh_keys(self._backlog.take_deferred(self.index, count, may_import=may_import))
+        is_too_slow = self._node.now_ms() > until_ms and self.is_in_use()
+        self._deferred_count = max(1, count // 2) if is_too_slow else min(BATCH_KEYS, count + 1)
 
     def resume(self) -> None:
         """Continue with deferred keys for which there was no memory, and free retired rows."""

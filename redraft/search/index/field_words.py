@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
-from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, until_end
+from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, paced, until_end
 from redraft.search.index.sorted_rows import BITMAP_BYTES, SortedRows, bitmap_bytes, bytes_to_add, untracked
 from redraft.search.model.schema import TextField
 from redraft.search.model.selection import BLOCK_ROWS, blocks
@@ -194,13 +194,14 @@ class FieldWords:
         self._bytes -= other._bytes
         other.terms[:], other.postings[:] = self.terms, [None] * len(self.terms)
         other.stems, other._free = self.stems[:], self._free.copy()
-        for term in self.irange(""):
-            number = self.numbers.row_of(term) or END
-            other.numbers.add(term, number)
-            both = self._rows_at(number)
-            other._replace_rows(number, both & rows)
-            self._replace_rows(number, both - rows)
-            pause()
+        other.numbers.load(paced(self.numbers.dump(), pause))
+        for numbers in [page.rows[:] for page in self.numbers.pages]:
+            for number in numbers:
+                both = self._rows_at(number)
+                other._replace_rows(number, moved := both & rows)
+                if moved:
+                    self._replace_rows(number, both - rows)
+                pause()
 
     def _replace_rows(self, number: int, rows: BitMap) -> None:
         if isinstance(self.postings[number], BitMap):

@@ -74,7 +74,7 @@ def small_slices(rng: random.Random) -> Iterator[None]:
     with (
         replaced(pause, PAUSES_PER_SLICE=rng.choice((3, 10, 30))),
         replaced(key_watch, STALE_KEYS_MAX=rng.choice((3, ALL, ALL))),
-        replaced(backlog, BATCH_KEYS=(batch := rng.choice((2, 64))), DEFERRED_KEYS=batch),
+        replaced(backlog, BATCH_KEYS=(batch := rng.choice((2, 64)))),
         replaced(replica_keys, BATCH_KEYS=batch, LISTED_KEYS_MAX=batch),
         replaced(live_index, BATCH_KEYS=batch, FEW_KEYS=batch, BACKLOG_KEYS_MAX=rng.choice((2, ALL))),
         replaced(replica_indexes, SAVE_MS=300, UNSAVED_KEYS_MIN=1),
