@@ -121,7 +121,7 @@ class FrontEnd(Services):
         self.index_catalog.remove_unused_files()
 
     def _index_state(self, group: int) -> IndexState:
-        if "_search" not in vars(self) or not self.index_catalog.cached:
+        if "_search" not in vars(self) or self.index_catalog.is_behind():
             return IndexState.BUILDING
         return self._search.groups.indexes.state_of(group) if self._search else IndexState.UNUSABLE
 

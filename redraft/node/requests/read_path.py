@@ -51,6 +51,8 @@ from redraft.replica.request import Request, count_connections, deliver_any
 
 INCARNATION_SHIFT: Final = 32
 """A request ID's upper 32 bits are the node's incarnation, so replies from before a restart never match."""
+RELAYED_QUERY_MS: Final = 600_000.0
+"""How long a leader awaits the answer to a peer's query that it has passed on.  No timeout is longer."""
 BYPASS_MS: Final = 10_000.0
 """How long reads go straight to the leader after a voter on this machine rejects one or times out."""
 
@@ -277,7 +279,7 @@ class ReadPath:
                 queue.pending.append(request)
                 continue
             if isinstance(request, ForwardedRead):
-                request.works_until_ms = inf  # The query carries its own timeout.
+                request.works_until_ms = now_ms + RELAYED_QUERY_MS
             self._request_id = number = self._request_id + 1
             queue.forwarded[number] = ReadBatch(number, [request], since_ms=now_ms, sibling=peer)
             node.links.send(peer, group, ForwardRead(number, ((request.count, request.proto),), request.data))
