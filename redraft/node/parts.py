@@ -13,6 +13,7 @@ from redraft.node.control.crash_loops import CrashLoops
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
+from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.migration_scheduler import MigrationScheduler
 from redraft.node.control.reconciler import Reconciler
@@ -31,7 +32,6 @@ from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.operations import Operations
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
-from redraft.node.peers.index_health import IndexHealth
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_progress import PeerProgress
 from redraft.node.peers.peer_questions import PeerQuestions

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from pyroaring import BitMap
 
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
@@ -119,3 +120,13 @@ def test_extended_index_takes_new_fields_of_every_type():
     index.extend(DEFINITION)
     index.update(documents(1), no_pause)
     check(index, documents(1), documents(2))
+
+
+def test_memory_of_moved_bitmaps_is_counted_as_if_their_rows_were_added():
+    whole, moved, added = (sorted_rows.SortedRows() for _ in range(3))
+    rows = BitMap((1, 2, 70_000, 200_000))
+    for row in rows:
+        whole.add("tag", row)
+        added.add("tag", row)
+    whole.move_to(moved, rows, no_pause)
+    assert (whole.memory_bytes, moved.memory_bytes) == (0, added.memory_bytes)

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from redraft.base.checks import Check
-from redraft.node.control import migration_driver
+from redraft.node.control import index_health, migration_driver
 from redraft.node.memory.memory_budget import MemoryBudget
-from redraft.node.peers import index_health
 from redraft.node.runtime.scheduler import wait_until
 from redraft.raft.history import History
 from redraft.search.cluster import live_index, replica_indexes, replica_keys, saved_index

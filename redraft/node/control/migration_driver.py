@@ -36,8 +36,8 @@ from redraft.base.plurals import counted
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
-from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.migration_driver import SlotMigration, move_command
 from redraft.node.control.topology_client import TopologyClient
-from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext

@@ -20,11 +20,11 @@ from redraft.commands import semantics
 from redraft.node.control.crash_loops import CrashLoops
 from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
+from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.peers.heartbeat import Heartbeat
-from redraft.node.peers.index_health import IndexHealth
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext

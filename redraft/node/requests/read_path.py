@@ -9,7 +9,7 @@
   voting *sibling* (another process of the same machine), or else to the leader.  The receiver treats them
   like local reads, so the choice can't make a read stale.  If a sibling rejects a read or takes half an
   election timeout, the node uses the leader for BYPASS_MS.
-- Search queries go to another voter while the local indexes are not ready (`node.peers.index_health`).
+- Search queries go to another voter while the local indexes are not ready (`node.control.index_health`).
 
 A read is executed only at an index that a current leader confirmed after the read was submitted.  When the
 route to the leader changes, all unanswered requests are resent.

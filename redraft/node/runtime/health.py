@@ -77,7 +77,7 @@ class Health:
         """Why this node is sick, or "".  `redraft.node.peers.sickness` sets this and the level."""
         self.stall_level = 0
         self.indexes_full = False
-        """Whether the search indexes are full.  `node.peers.index_health` sets this and the next two."""
+        """Whether the search indexes are full.  `node.control.index_health` sets this and the next two."""
         self.full_prefixes: dict[int, tuple[bytes, ...]] = {}
         """Maps each group of which a voter has full indexes to the prefixes of keys that must not grow."""
         self.search_peers: dict[int, int] = {}

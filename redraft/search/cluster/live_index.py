@@ -27,7 +27,6 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.health import IndexState
 from redraft.node.runtime.scheduler import Cancelled, Event, wait, wait_until
 from redraft.replica.key_watch import KeyWatch
-from redraft.search.cluster import saved_index
 from redraft.search.cluster.backlog import BATCH_KEYS, Backlog
 from redraft.search.cluster.deadlines import Deadlines
 from redraft.search.cluster.pause import TimeSlices
@@ -72,7 +71,8 @@ class _Bequest(Struct):
 class LiveIndex:
     """An index that tracks a replica's keys until it is closed or the replica's state is replaced.
 
-    `resized` is called whenever the index's memory use has been recomputed.
+    `resized` is called whenever the index's memory use has been recomputed.  `load` tries to fill the index
+    from its file (`redraft.search.cluster.saved_index`).
     """
 
     def __init__(
@@ -82,12 +82,13 @@ class LiveIndex:
         keys: ReplicaKeys,
         definition: Definition,
         resized: Callable[[], None],
+        load: Callable[[LiveIndex, Callable[[], None]], int | None],
         parent: LiveIndex | None = None,
     ) -> None:
         """With a `parent`, the replica must just have been split off from the parent's."""
         self._node, self._slices, self._resized, self._keys = node, slices, resized, keys
         self.replica, self.read, self.context = keys.replica, keys.read, keys.context
-        self.definition = definition
+        self.definition, self._load = definition, load
         self.ids: set[int] = set(parent.ids) if parent else {definition.id}
         """The ids of all definitions that the index has had."""
         self.added_fields: tuple[Field, ...] = ()
@@ -291,7 +292,7 @@ class LiveIndex:
     # ---- the first rows ----
 
     def _load_or_scan(self) -> None:
-        if (saved_at := saved_index.load(self._node, self, self._pause_loading)) is None:
+        if (saved_at := self._load(self, self._pause_loading)) is None:
             self._start_over()
             self._keys.scan(self._backlog)
         else:

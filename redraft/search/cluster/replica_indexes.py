@@ -77,7 +77,10 @@ class ReplicaIndexes:
         group = replica.group.group_id
         if group not in self._keys or not self._keys[group].is_current():
             self._keys[group] = ReplicaKeys(self.node, self.slices, replica)
-        live = LiveIndex(self.node, self.slices, self._keys[group], definition, self._keep_to_budget, parent)
+        load = partial(saved_index.load, self.node)
+        live = LiveIndex(
+            self.node, self.slices, self._keys[group], definition, self._keep_to_budget, load, parent
+        )
         self.live[group, definition.id] = live
         if self._latest.setdefault((group, definition.name), live).definition.id < definition.id:
             self._latest[group, definition.name] = live

@@ -14,7 +14,7 @@ import marshal
 import sys
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -23,10 +23,8 @@ from redraft import __version__
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Cancelled, wait_until
 from redraft.raft.history import ORIGIN, Position
+from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.index.chunks import Chunks
-
-if TYPE_CHECKING:
-    from redraft.search.cluster.live_index import LiveIndex
 
 FORMAT: Final = f"1 {__version__} {sys.implementation.cache_tag} {sys.byteorder}"
 BLOCK_BYTES: Final = 1 << 20

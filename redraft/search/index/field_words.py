@@ -19,7 +19,14 @@ from numpy.typing import NDArray
 from pyroaring import BitMap
 
 from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, paced, until_end
-from redraft.search.index.sorted_rows import BITMAP_BYTES, SortedRows, bitmap_bytes, bytes_to_add, untracked
+from redraft.search.index.sorted_rows import (
+    BITMAP_BYTES,
+    CONTAINER_ROWS,
+    SortedRows,
+    bitmaps_bytes,
+    bytes_to_add,
+    untracked,
+)
 from redraft.search.model.schema import TextField
 from redraft.search.model.selection import BLOCK_ROWS, blocks
 from redraft.search.model.words import split, stem
@@ -31,6 +38,8 @@ END: Final = 0
 NEXT_VALUE: Final = 1
 WIDE: Final = 0xF000
 EMPTY_CELL: Final = array("H", [END]).tobytes()
+MOVED_TERMS: Final = 256
+"""The number of terms that a split divides between two pauses."""
 TERM_BYTES: Final = 20
 FREQUENT_ROWS: Final = 16
 """The number of rows from which a word is worth an entry in a hash table."""
@@ -195,24 +204,36 @@ class FieldWords:
         other.terms[:], other.postings[:] = self.terms, [None] * len(self.terms)
         other.stems, other._free = self.stems[:], self._free.copy()
         other.numbers.load(paced(self.numbers.dump(), pause))
-        for numbers in [page.rows[:] for page in self.numbers.pages]:
-            for number in numbers:
-                both = self._rows_at(number)
-                other._replace_rows(number, moved := both & rows)
-                if moved:
-                    self._replace_rows(number, both - rows)
-                pause()
+        # Unused row numbers make the mask a bit set, with which Roaring intersects a small set fastest.
+        mask = rows | BitMap(range(len(self.cells), len(self.cells) + CONTAINER_ROWS // 4, 2))
+        for first in range(0, len(self.postings), MOVED_TERMS):
+            self._move_postings(other, range(first, min(first + MOVED_TERMS, len(self.postings))), mask)
+            pause()
 
-    def _replace_rows(self, number: int, rows: BitMap) -> None:
-        if isinstance(self.postings[number], BitMap):
-            self._bytes -= bitmap_bytes(self.postings[number])
-        if len(rows) > 1:
-            self.postings[number] = rows
-            self._bytes += bitmap_bytes(rows)
-        elif rows:
-            self.postings[number] = rows.min()
-        else:
-            self._remove_term(number)
+    def _move_postings(self, other: FieldWords, numbers: range, mask: BitMap) -> None:
+        postings, shared = self.postings, []
+        for number in numbers:
+            if type(row := postings[number]) is int:
+                other.postings[number] = row
+                (self if row in mask else other)._remove_term(number)
+            elif row is not None:
+                shared.append(number)
+        bitmaps = [postings[number] for number in shared]
+        self._bytes -= bitmaps_bytes(bitmaps, len(self.cells))
+        other._set_postings(shared, [each & mask for each in bitmaps])
+        self._set_postings(shared, [each - mask for each in bitmaps])
+
+    def _set_postings(self, numbers: list[int], bitmaps: list[BitMap]) -> None:
+        postings, kept = self.postings, []
+        for number, rows in zip(numbers, bitmaps, strict=True):
+            if len(rows) > 1:
+                postings[number] = rows
+                kept.append(rows)
+            elif rows:
+                postings[number] = rows.min()
+            else:
+                self._remove_term(number)
+        self._bytes += bitmaps_bytes(kept, len(self.cells))
 
     def dump(self) -> Chunks:
         yield self.stems.tobytes(), self._free.serialize(), self._bytes

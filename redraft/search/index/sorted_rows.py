@@ -45,10 +45,13 @@ def bytes_to_add(bitmaps: Sequence[BitMap], row: int) -> int:
     return size
 
 
-def bitmap_bytes(bitmap: BitMap) -> int:
-    """Return the sum of the estimates that `SortedRows.add` makes for a bitmap."""
-    containers = 1 if bitmap.max() < CONTAINER_ROWS else bitmap.get_statistics()["n_containers"]
-    return BITMAP_BYTES + 3 * (len(bitmap) - containers) + 80 * (containers - 1)
+def bitmaps_bytes(bitmaps: list[BitMap], end: int) -> int:
+    """Return the sum of the estimates that `SortedRows.add` makes for bitmaps whose rows are below `end`."""
+    containers = count = len(bitmaps)
+    if end > CONTAINER_ROWS:
+        spans = (BitMap(range(first, first + CONTAINER_ROWS)) for first in range(0, end, CONTAINER_ROWS))
+        containers = sum(sum(map(span.intersect, bitmaps)) for span in spans)
+    return BITMAP_BYTES * count + 3 * (sum(map(len, bitmaps)) - containers) + 80 * (containers - count)
 
 
 class _Page(NamedTuple):
@@ -198,7 +201,8 @@ class SortedRows:
             self._starts.append(page.values[0])
             self.pages.append(page)
         self.memory_bytes += sum(map(getsizeof, page.values)) + VALUE_BYTES * len(page.values)
-        self.memory_bytes += sum(map(bitmap_bytes, filter(None, page.shared)))
+        if bitmaps := list(filter(None, page.shared)):
+            self.memory_bytes += bitmaps_bytes(bitmaps, max(map(BitMap.max, bitmaps)) + 1)
 
     def dump(self) -> Chunks:
         for values, rows, shared in self.pages:

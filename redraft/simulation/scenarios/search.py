@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from redraft.node.peers.index_health import IndexHealth
+from redraft.node.control.index_health import IndexHealth
 from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
