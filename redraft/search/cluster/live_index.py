@@ -237,9 +237,10 @@ class LiveIndex:
             self._catch_up()
             while self._has_deferred():
                 self._let_queries_run()
+                self.index.reclaim(KEYS_PER_UPDATE, self._pause)
                 self._catch_up()
+                # Nothing may wait here, because a split's rows must be handed over before a batch is chosen.
                 if self._has_deferred() and self._may_build():
-                    self.index.reclaim(KEYS_PER_UPDATE, self._pause)
                     self._refresh_deferred()
                     self._catch_up()
         except (CorruptionError, OSError):
