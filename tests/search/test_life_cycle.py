@@ -245,6 +245,20 @@ def test_slow_build_keeps_few_names_and_holds_up_no_other(monkeypatch):
         assert site.client().call(*SEARCH) == expected
 
 
+@pytest.mark.parametrize("keys", [[0], [1, "d:1"]])
+@pytest.mark.parametrize("head", ["", "#!lua\n"])
+def test_full_index_refuses_a_script_as_a_whole_and_only_if_it_adds_data(monkeypatch, head, keys):
+    delete = head + "redis.call('DEL', 'd:1') "
+    with ServedCluster(size=1, groups=1) as site:
+        client, expected = fill(site)
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+        site.run(400)
+        assert str(client.call("EVAL", delete + "redis.call('HSET', 'd:1', 'n', 1)", *keys)).startswith("OOM")
+        assert client.call(*SEARCH) == expected
+        assert client.call("EVAL", delete, *keys) is None
+        assert client.call(*SEARCH)[0] == 19
+
+
 def test_full_index_of_a_follower_refuses_only_writes_that_add_documents(monkeypatch):
     script = "redis.call('INCR', 'count{b}'); return redis.call('HSET', KEYS[1], 'n', 1)"
     with ServedCluster(groups=2) as site:

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from redraft.base.databases import MARK
-from redraft.base.denial import Denial, denies
+from redraft.base.denial import Denial
 from redraft.base.limits import AUDIT_ENTRY_BYTES, SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
@@ -174,8 +174,6 @@ class ScriptHost(Host):
         self._caller = caller = call.caller
         self._database, self._time = call.database, b""
         self._deny_oom, self._may_write = self._denial, call.name not in READ_ONLY_CALLS
-        if self._denial and not call.database and denies(self._denial, call.keys):
-            self._deny_oom = True  # The script must be refused before it writes any of its other keys.
         if flags is not None:
             if NO_CLUSTER in flags and caller.is_on_cluster_port:
                 raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
@@ -270,11 +268,11 @@ class ScriptHost(Host):
             return "ERR Write commands are not allowed from read-only scripts."
         if command.kind is CommandKind.WRITE and self._caller.is_read_only:
             return READ_ONLY
-        denied = (
-            self._deny_oom is True if self._database else self._deny_oom
-        )  # Indexes cover only database 0.
-        if denied and command.is_denied(denied, words):
-            return OVER_MEMORY
+        if self._deny_oom and command.is_denied(self._deny_oom, words):
+            if self._deny_oom is True:
+                return OVER_MEMORY
+            if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
+                raise AbortError(error(OVER_MEMORY))
         if name in _STREAM_READS and block_timeout_ms(words) is not None:
             return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
