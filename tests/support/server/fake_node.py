@@ -228,6 +228,8 @@ class FakeNode:
         self.reachability = Reachability(node_context, Links(self.now_ms), self, self)
         self.transactions: Any = NoTransactions()
         self.read_executor = SimpleNamespace()
+        self.index_health = SimpleNamespace(review=lambda: None)
+        self.index_files = SimpleNamespace(keep_only=lambda _is_wanted: None)
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
         self.latches = Latches(
             {}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.timers, self.submit
@@ -242,6 +244,10 @@ class FakeNode:
         self.saves = Saves(alone[0], lambda: True)
         self.quorum_size, self.gateways = 2, {}
         self.role, self.drains_writes = ClusterRole(), False
+
+    @property
+    def denial(self) -> bool:
+        return self.is_over_memory
 
     def is_group_over_memory(self, _group: int) -> bool:
         return self.is_over_memory
