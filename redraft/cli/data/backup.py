@@ -385,10 +385,10 @@ def verify(
         if archives:
             archive = _replay(state, archives, None, keys)
             check_restorable(state, _REPORTER)
-            click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
             if state.unix_ms == chain.manifest.unix_ms:
-                click.echo("Warning: the archive doesn't reach beyond the backup yet.", err=True)
+                click.echo("The archive doesn't reach beyond the backup yet.")
                 check_key(archives, chain.manifest.cluster_id, keys, click.echo)
+            click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
             if archive.damage:
                 raise BackupError("The archive has damaged files: take a new backup.")
 
