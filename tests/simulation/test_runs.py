@@ -142,9 +142,12 @@ def test_simulation_holds_while_the_controller_gathers_and_spreads(monkeypatch: 
 @pytest.mark.slow
 def test_simulation_of_expiring_fields_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random_run, "FIELDS_SHARE", 1.0)
-    totals = check(seeds(3, 60), RunOptions(kind=Kind.PLAIN, steps=SHORT))
-    for name in ("expired_field", "extended_field", "json_or_bloom"):
-        assert totals.counts[name], name
+    options, first = RunOptions(kind=Kind.PLAIN, steps=SHORT), seeds(3, 60)
+    unseen = {"expired_field", "extended_field", "json_or_bloom"}.difference(+check(first, options).counts)
+    for seed in range(first.stop, first.stop + 20):  # Only about one run in four extends a field in time.
+        if unseen:
+            unseen.difference_update(+check(range(seed, seed + 1), options).counts)
+    assert not unseen
 
 
 @pytest.mark.slow
