@@ -197,6 +197,7 @@ class ReadExecutor:
             else:
                 replies = group.prefetch.read(execute, data, limit, may_wait=may_wait or not in_pieces)
         except (ExpiredKeyError, NotCachedError) as obstacle:
+            obstacle.__context__ = None  # Its traceback, too, would form a cycle with the caller's frame.
             return obstacle.with_traceback(None)
         made_bytes = limit - applier.reply_bytes_left
         self._made_bytes += made_bytes

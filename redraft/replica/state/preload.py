@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from redraft.accel.scan import LOOSE, key_slot
@@ -197,14 +198,15 @@ class _Survey:
         return number != 0 and not self._engine.is_cached(slot, number)
 
     def _dry_run(self, source: _Source, commands: list[list[bytes]], seed: int | None) -> None:
-        stored = self._keyspace
-        context = overlay_context(stored, OverlayEngine(source))
+        stored, overlay = self._keyspace, OverlayEngine(source)
+        context = overlay_context(stored, overlay)
         context.begin(
             now_ms=stored.now_ms, write=True, seed=seed or 0, memory_bytes_max=REQUEST_MEMORY_BYTES_MIN
         )
         context.keyspace.budget.begin_batch()
         context.reply_bytes_left = REQUEST_MEMORY_BYTES_MIN
-        execute_served(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
+        with closing(overlay):
+            execute_served(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
 
 
 class _Source(StoredKeys):

@@ -76,6 +76,7 @@ class OverlayEngine:
 
     def close(self) -> None:
         """Release the overlay, after which only `stored` and `is_cleared` may be used."""
+        self._collections.clear()  # They refer back to it.
 
     @property
     def written_bytes(self) -> int:

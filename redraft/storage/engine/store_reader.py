@@ -58,13 +58,22 @@ def _slot_of(key: bytes) -> bytes:
 
 
 class NotCachedError(Exception):
-    """Raised instead of waiting for the disk, with the keys and pages to fetch.  Nothing was changed."""
+    """Raised instead of waiting for the disk, with the keys and pages to fetch.  Nothing was changed.
 
-    def __init__(self, keys: Iterable[bytes] = (), pages: Iterable[PageRequest] = ()) -> None:
+    A raised error must not be kept with its traceback.  Together they form a cycle, whose frames would keep
+    entries and even a replaced state in memory until the garbage collector runs.
+    """
+
+    def __init__(
+        self,
+        keys: Iterable[bytes] = (),
+        pages: Iterable[PageRequest] = (),
+        found: Iterable[tuple[bytes, bytes | None]] = (),
+    ) -> None:
         super().__init__()
         self.keys = list(keys)
         self.pages = list(pages)
-        self.found: dict[bytes, bytes | None] = {}
+        self.found = dict(found)
         """The values that the failed batch did read.  They are only valid in this event loop turn."""
 
     def add(self, other: NotCachedError) -> None:
@@ -74,9 +83,9 @@ class NotCachedError(Exception):
         self.found |= other.found
 
     def raise_if_any(self) -> None:
-        """Raise this error if it lists any missing keys or pages."""
+        """Raise a copy of this error if it lists any missing keys or pages."""
         if self.keys or self.pages:
-            raise self
+            raise NotCachedError(self.keys, self.pages, self.found.items())
 
 
 class Fetcher(Protocol):
@@ -190,9 +199,7 @@ class StoreReader:
             if self._cold_until_ms and not store.tells_waits:
                 break
         if len(values) < len(keys):
-            missed = NotCachedError(refused + keys[done:])
-            missed.found = dict(zip(read_keys, values, strict=True))
-            raise missed
+            raise NotCachedError(refused + keys[done:], found=zip(read_keys, values, strict=True))
         return values
 
     def _at_once(self, read: Callable[..., T], wanted: object, expected_ms: float) -> T | None:
@@ -287,7 +294,7 @@ class StoreReader:
         try:
             return self.read_now(read)
         except NotCachedError as missed:
-            self.may_postpone, self.postponed = False, missed
+            self.may_postpone, self.postponed = False, missed.with_traceback(None)
             return None
 
     # ---- how fast the store is ----

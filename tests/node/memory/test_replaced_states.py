@@ -13,6 +13,7 @@ from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.state import Place
 from tests.support.node.engines import SETTINGS, Mixed
 from tests.support.node.groups import comes_to, put
+from tests.support.node.slow_stores import Site, fill
 from tests.support.server.served_cluster import ServedCluster
 
 
@@ -63,5 +64,37 @@ def test_old_state_is_freed_with_its_index_and_its_listeners(tmp_path, engine, r
         assert local.call("EVAL", "return redis.call('HGET', 'a', 'n')", 0) == "1"
         old = weakref.ref(site.cluster.nodes[3].replicas[1].applier.keyspace.engine)
         replace(site, client)
+        site.run(3000)
+        assert old() is None
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "GET {}",
+        "INCR {}",
+        "HINCRBY hash 7 1",
+        "HGETALL hash",
+        "SCAN 0",
+        "KEYS *",
+        "COPY hash other",
+        "SORT_RO none BY {}",
+        "DUMP hash",
+        "PEXPIRE hash 1",
+        "FT.CREATE i SCHEMA 7 NUMERIC",
+        "EVAL return(redis.call('HINCRBY',KEYS[1],7,1)) 1 hash",
+        "EVAL return(redis.call('INCR',KEYS[1])) 1 {}",
+    ],
+)
+def test_state_that_waited_for_the_disk_is_freed(words):
+    """An exception in a local variable forms a cycle with its traceback, whose frames hold the state."""
+    with Site() as site:
+        client = site.client()
+        keys = fill(client, 600)
+        client.call("HSET", "hash", *range(1, 1201))
+        site.checkpoint()
+        client.call(*words.format(keys[0]).split())
+        old = weakref.ref(site.node.replicas[1].applier.keyspace.engine)
+        site.node.hosted.reload(site.node.replicas[1])
         site.run(3000)
         assert old() is None

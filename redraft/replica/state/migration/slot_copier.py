@@ -170,7 +170,7 @@ class SlotCopier:
         try:
             return read() if self._may_wait else engine.reader.read_now(read)
         except NotCachedError as missed:
-            self.missed = missed
+            self.missed = missed.with_traceback(None)
             self._read_ahead(engine, missed)
             budget.end()
             return None
