@@ -17,10 +17,11 @@ from redraft.tools.client import Client, Command, RefusedError, encode
 from redraft.tools.transfer import live_follower, replicated_commands
 from redraft.tools.transfer.target import Position, Target
 from tests.support.campaign import seeds
+from tests.support.cluster.harness import Cluster
 from tests.support.transfer.append_only import commands
 from tests.support.transfer.importer import import_line
 from tests.support.transfer.imports import Output, at, catch_up, following, node, send, source
-from tests.support.transfer.real_redis import LATER_MS, assert_equal
+from tests.support.transfer.real_redis import LATER_MS, assert_equal, client_of
 
 __all__ = ["node", "source"]
 
@@ -91,12 +92,13 @@ def test_what_would_differ_is_reported_by_key(node, tmp_path, capsys, server, be
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", ["BF.MADD f", "BF.INSERT f NOCREATE ITEMS"])
-def test_a_batch_beyond_the_work_of_one_command_is_added(node: Client, tmp_path: Path, start: str) -> None:
-    """Each item needs about 1,000 hashes."""
+def test_a_batch_beyond_the_work_of_one_command_is_added(tmp_path: Path, start: str) -> None:
+    """Each item needs about 1,000 hashes, which further replicas would only repeat."""
     file = tmp_path / "log.aof"
     file.write_bytes(commands("BF.RESERVE f 1e-300 21000") + encode([(*start.split(), *range(21_000))]))
-    assert at(node, "import", file) == 0
-    assert node.call("BF.CARD", "f") == 21_000
+    with Cluster(tmp_path, size=1, groups=3) as cluster, client_of(cluster.nodes[0].port) as node:
+        assert at(node, "import", file) == 0
+        assert node.call("BF.CARD", "f") == 21_000
 
 
 @pytest.mark.parametrize("is_live", [False, True])
