@@ -179,3 +179,6 @@ def protocol_error(status: int, offending: int) -> bytes:
     if status == scan.BAD_TYPE:
         return b"ERR Protocol error: expected '$', got '%c'" % offending
     return b"ERR Protocol error: %b" % _PROTOCOL[status]
+
+
+ARGUMENT_TOO_LONG: Final = protocol_error(scan.BAD_BULK, 0)

@@ -137,13 +137,8 @@ class NodeApi:
 
     @property
     def bulk_bytes_max(self) -> int:
-        """The size of the largest argument.  A standby accepts whatever its source may have accepted."""
+        """The size of the largest argument of any client.  A standby's owner may exceed the setting."""
         return VALUE_BYTES_MAX if self.role.is_standby else self.config.proto_max_bulk_len
-
-    @property
-    def request_bytes_max(self) -> int:
-        """The size of the largest request.  A standby accepts whatever its source may have accepted."""
-        return REQUEST_BYTES_MAX if self.role.is_standby else self.config.client_query_buffer_limit
 
     @property
     def standby_limits(self) -> dict[str, int]:
@@ -159,6 +154,11 @@ class NodeApi:
     def request_memory(self) -> int:
         """The number of bytes that one request may allocate here (`redraft.storage.keyspace.budget`)."""
         return self._node.health.request_memory
+
+    @property
+    def write_memory(self) -> int:
+        """The value that replaces `request_memory` for writes, and is higher only on a standby."""
+        return self._node.health.write_memory
 
     @property
     def is_over_memory(self) -> bool:

@@ -130,7 +130,7 @@ class Workspace:
         self._context = context = Context(keyspace)
         context.prefetch = reads.prefetch
         context.begin(
-            now_ms=0, write=True, seed=seed, version=node.semantics, memory_bytes_max=node.request_memory
+            now_ms=0, write=True, seed=seed, version=node.semantics, memory_bytes_max=node.write_memory
         )
         self.usage = context.usage = WorkspaceUsage(node, reads, seed)
         self._overlay: Overlay | None = None

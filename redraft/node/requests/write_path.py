@@ -95,7 +95,7 @@ class WritePath:
                 deny_oom,
                 config.entry_bytes_max,
                 config.entry_settings,
-                self._node.health.request_memory,
+                self._node.health.write_memory,
             )
             raft.defer(self._thrifty.spare(raft) if raft.own_match_index >= raft.commit_index else ())
             self._sent_ms = self._node.context.now_ms()

@@ -43,7 +43,7 @@ class Health:
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "is_lagging", "over_memory",
-        "request_memory", "sickness", "stall_level", "stalls",
+        "request_memory", "sickness", "stall_level", "stalls", "write_memory",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
@@ -68,6 +68,8 @@ class Health:
         self._shortfalls = 0
         self.request_memory = UNLIMITED
         """The bytes that one request may allocate (`storage.keyspace.budget`), as last measured."""
+        self.write_memory = UNLIMITED
+        """The same for a write.  On a standby, where only the owner writes, it is at least the default."""
         self.is_lagging = True
         """Whether, at the last check, a replica hadn't applied what was committed by the check before."""
         self._committed: dict[int, int] | None = None
@@ -114,9 +116,9 @@ class Health:
                 log.info("the disk of %s has space again: this node accepts writes", config.dir)
         free = self._context.share.room_bytes - self._used_bytes()
         self.request_memory = max(config.request_memory or free // 2, REQUEST_MEMORY_BYTES_MIN)
-        limit = self._context.share.maxmemory
+        self.write_memory, limit = self.request_memory, self._context.share.maxmemory
         if self._context.role.is_standby:
-            self.request_memory, limit = max(self.request_memory, free // 2), self.standby_maxmemory
+            self.write_memory, limit = max(self.request_memory, free // 2), self.standby_maxmemory
         excess = self.used_bytes() - limit if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
         is_over = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
 
 PIN_MS: Final = 600_000
-BACKUPS_MAX: Final = 8
+BACKUPS_MAX: Final = 16
+"""The number of names under which a node keeps pins.  A standby's follower uses two."""
 READ_BYTES: Final = 512 * KIB
 """The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB

@@ -453,13 +453,23 @@ class Connection:
                 return
         clients.schedule(self)
 
+    @property
+    def request_bytes_max(self) -> int:
+        """The size of the largest request that this client may send."""
+        return self.clients.config.client_query_buffer_limit
+
+    @property
+    def request_memory(self) -> int:
+        """The number of bytes that one request of this client may allocate."""
+        return self.clients.node.request_memory
+
     def _extend(self, begun: PartialCommand, data: bytes) -> bytes | bytearray | None:
         """Append bytes to a partial command, and return the command once it is complete or malformed."""
         complete = begun.add(data, self.port.scanner)
         self.clients.input_buffered(len(data))
-        if len(begun) > self.clients.node.request_bytes_max:
+        if len(begun) > self.request_bytes_max:
             self.disconnect("query buffer limit")
-        elif len(begun) > (bytes_max := self.clients.node.request_memory):
+        elif len(begun) > (bytes_max := self.request_memory):
             self.reply_and_close(too_much_memory(bytes_max))
         elif complete is not None:
             self.reader.partial = None

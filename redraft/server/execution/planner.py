@@ -163,7 +163,7 @@ def _execute_long_write(connection: Session, data: bytearray) -> bool:
     if rest:
         connection.reader.put_back(rest, 0)
     try:
-        long_commands.check(COMMANDS[number], request, argc, node.request_memory, is_uploaded=True)
+        long_commands.check(COMMANDS[number], request, argc, connection.request_memory, is_uploaded=True)
     except CommandError as refused:
         connection.reply(refused.reply)
     else:
@@ -426,7 +426,7 @@ class Planner:
         row, sent = COMMANDS[command.number], command.sent
         if len(sent) >= LONG_REQUEST_BYTES:
             long_commands.check(
-                row, sent, command.argc, node.request_memory, is_uploaded=not connection.transaction
+                row, sent, command.argc, connection.request_memory, is_uploaded=not connection.transaction
             )
         command.database = database = (connection.transaction or connection).database
         if command.kind == KIND_SLOW and not row.accepts(command.argc):

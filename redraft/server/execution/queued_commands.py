@@ -132,7 +132,7 @@ def _lack_of_room(connection: Session, queue: CommandQueue, commands: list[Scann
     size = queue.size + sum([len(each.request) for each in commands])
     if len(queue.commands) + len(commands) > TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
         return TRANSACTION_TOO_LARGE
-    bytes_max = connection.front.node.request_memory
+    bytes_max = connection.request_memory
     return (
         b"" if has_room_for_transaction(size, TRANSACTION_COPIES, bytes_max) else too_much_memory(bytes_max)
     )
@@ -230,7 +230,7 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
     )
     write = not numbers.isdisjoint(_WRITES)
     if queue.runs_as_script or len(groups) > 1 or SEVERAL in groups:
-        bytes_max = connection.front.node.request_memory
+        bytes_max = connection.request_memory
         if not has_room_for_transaction(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
             return error(exec_aborted(too_much_memory(bytes_max)))
         locks = write or watched or not numbers.isdisjoint(_ON_ALL_GROUPS)
@@ -324,7 +324,7 @@ def _reply(connection: Session, queue: CommandQueue, segments: Sequence[Sequence
 
 
 def _run_local(connection: Session, command: ScannedCommand, earlier_reply_bytes: int) -> bytes:
-    if earlier_reply_bytes > min(TRANSACTION_REPLIES_BYTES_MAX, connection.front.node.request_memory // 3):
+    if earlier_reply_bytes > min(TRANSACTION_REPLIES_BYTES_MAX, connection.request_memory // 3):
         return error(TRANSACTION_REPLIES_TOO_LARGE)
     if connection.user is None:  # The user was deleted while the groups executed their commands.
         return error(NO_LOGIN)

@@ -25,6 +25,10 @@ class PartialCommand(Struct):
     def __len__(self) -> int:
         return len(self.data)
 
+    def awaits_more_than(self, size: int) -> bool:
+        """Return whether the argument that is arriving is longer than `size` bytes."""
+        return self.needed - self.cursor > size + len(b"$%d\r\n\r\n" % size)
+
     def add(self, data: bytes, scanner: Scanner) -> bytes | bytearray | None:
         """Append input.  Return the whole buffer once the command is complete or malformed, or else None.
 

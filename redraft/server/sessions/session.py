@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
-from redraft.base.limits import CLIENT_READ_BYTES
+from redraft.base.limits import CLIENT_READ_BYTES, REQUEST_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.acl.permissions import User
+from redraft.commands.errors import ARGUMENT_TOO_LONG
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.runtime.scheduler import wait_until
@@ -264,7 +265,23 @@ class Session(Connection):
         return self.user is not None
 
     def exceeded_limit(self, request: bytes | bytearray) -> bytes | None:
+        # On a standby, the port's scanner accepts the owner's arguments, which may be longer.
+        begun = self.reader.partial
+        if begun and begun.awaits_more_than(self.front.config.proto_max_bulk_len) and self.is_fenced:
+            return ARGUMENT_TOO_LONG
         return None if self.user is not None else self.front.logins.exceeded_limit(self, request)
+
+    @property
+    def _owns_standby(self) -> bool:
+        return bool(self.standby_owner) and not self.is_fenced
+
+    @property
+    def request_bytes_max(self) -> int:
+        return REQUEST_BYTES_MAX if self._owns_standby else super().request_bytes_max
+
+    @property
+    def request_memory(self) -> int:
+        return self.front.node.write_memory if self._owns_standby else super().request_memory
 
     @property
     def state_bytes(self) -> int:

@@ -170,9 +170,12 @@ class _Follower:
     # ---- starting ----
 
     def _finish_earlier_load(self, role: Role) -> None:
-        """Finish the load of a previous process, before waiting for a source that may be lost."""
+        """Finish the load of a previous process, before waiting for a source that may be lost.
+
+        Another directory's load may have a running follower, which a mistyped command must not displace.
+        """
         backup = self._directory.backup
-        if role.loading:
+        if role.loading and (self._directory.load.exists() or (backup / MANIFEST).exists()):
             self._client.spares = self._writer.take_over(role, role.source)
             position = self._writer.position
             try:

@@ -54,6 +54,7 @@ class Mirror:
             self._write_staged(state, position, size)
         else:
             writer.suspects = Suspects()
+            self.directory.load.unlink()
 
     def _write_staged(self, state: BackupState, position: StandbyPosition, size: int) -> None:
         writer, path = self.writer, self.directory.load

@@ -278,8 +278,8 @@ class FakeNode:
         return self.config.proto_max_bulk_len
 
     @property
-    def request_bytes_max(self) -> int:
-        return self.config.client_query_buffer_limit
+    def write_memory(self) -> int:
+        return self.request_memory
 
     @property
     def controller(self) -> FakeNode:

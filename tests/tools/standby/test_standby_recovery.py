@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from redraft.base.address import Address
+from redraft.base.limits import MIB
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.server.execution import queued_commands
 from redraft.tools.backup.followed_history import DivergedError
@@ -31,6 +32,8 @@ def test_a_restart_sends_only_the_missing_writes(sites, pair):
     source.do("MULTI|RPUSH a early|INCR b|EXEC|SET c early")
     sites.check_equal(*pair)
     sites.kill()
+    for name in range(2 * 7):  # These are the pins of seven other followers.
+        source.do(f"REDRAFT BACKUP-LOG {name} 1 9999 9999")
     source.do("RPUSH a late|SAVE")
     source.run(1000)
     sites.requests.clear()
@@ -194,6 +197,26 @@ def test_lower_limits_apply_only_after_a_promotion(sites, small_pair):
     assert "OOM" in str(standby.tool.pipeline([("SET", "c", 1)]))
     standby.tool.send(b"*2\r\n$4\r\nECHO\r\n$1200000\r\n")
     assert "invalid bulk length" in str(standby.tool.receive(1))
+
+
+def test_readers_of_a_standby_keep_their_limits(sites):
+    standby = sites.add(size=1, groups=1, proto_max_bulk_len=MIB, request_memory=16 * MIB)
+    standby.do("REDRAFT STANDBY BEGIN owner source|CONFIG SET client-query-buffer-limit 2mb")
+    standby.run(500)
+    standby.tamper(f"MULTI|SETRANGE long {20 * MIB} x|EXEC")
+    assert "request_memory" in str(standby.tool.pipeline([("DUMP", "long")]))
+    assert standby.tool.call("ECHO", bytes(MIB))
+    with pytest.raises(TransferError, match="closed the connection"):
+        standby.tool.call("EXISTS", *[bytes(1000)] * 2200)
+    standby.tool.send(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % (MIB + 1))
+    assert str(*standby.tool.receive(1)) == "ERR Protocol error: invalid bulk length"
+
+
+def test_a_refused_follower_does_not_interrupt_a_load(sites, small_pair):
+    small_pair[1].do("REDRAFT STANDBY BEGIN running elsewhere|REDRAFT STANDBY LOADING running")
+    with pytest.raises(TransferError, match="Nothing was changed"):
+        sites.follow(*small_pair)
+    assert small_pair[1].role.owner == "running"
 
 
 def test_a_comparison_finds_differences_but_not_the_lag(sites, small_pair):
