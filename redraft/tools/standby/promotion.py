@@ -44,6 +44,8 @@ def switch(source: Client, standby: Client, say: Callable[[str], None]) -> str:
         if not _catches_up(source, standby, standby.endpoint.timeout_s):
             raise TransferError("The standby has not received the last writes.")
         tell(source, "BEGIN", RETIRED, new.cluster_id, FENCED)
+    elif new.follows and not new.instant_ms:
+        raise TransferError("The standby has no complete copy. Let `redraft standby follow` finish loading.")
     _promote(standby)
     return "The standby is now the primary, and no write was lost. The old primary refuses writes."
 

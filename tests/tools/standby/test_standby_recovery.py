@@ -22,6 +22,7 @@ from redraft.tools.standby.role import DisplacedError
 from redraft.tools.standby.staged_writes import delaying_sigterm
 from redraft.tools.standby.work_directory import work_directory
 from redraft.tools.transfer.reporter import SILENT
+from redraft.topology.role import RETIRED
 from tests.support.node.cluster_in_memory import Link
 
 
@@ -217,6 +218,14 @@ def test_a_refused_follower_does_not_interrupt_a_load(sites, small_pair):
     with pytest.raises(TransferError, match="Nothing was changed"):
         sites.follow(*small_pair)
     assert small_pair[1].role.owner == "running"
+
+
+def test_a_repeated_switch_needs_a_complete_standby(small_pair):
+    source, standby = small_pair
+    source.do(f"SET a 1|REDRAFT STANDBY BEGIN {RETIRED} {standby.role.cluster_id}")
+    standby.do(f"REDRAFT STANDBY BEGIN starting {source.role.cluster_id}")
+    with pytest.raises(TransferError, match="complete copy"):
+        switch(source.tool, standby.tool, SILENT.say)
 
 
 def test_a_comparison_finds_differences_but_not_the_lag(sites, small_pair):
