@@ -259,6 +259,17 @@ def test_full_index_refuses_a_script_as_a_whole_and_only_if_it_adds_data(monkeyp
         assert client.call(*SEARCH)[0] == 19
 
 
+def test_full_index_is_dropped_before_the_kernel_would_end_the_node(monkeypatch):
+    with ServedCluster(size=1, groups=1) as site:
+        client, expected = fill(site)
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+        site.run(400)
+        assert client.call(*SEARCH) == expected
+        monkeypatch.setattr(MemoryBudget, "has_room", lambda *_: False)
+        site.run(400)
+        assert client.info("memory_budget_indexes") == "0"
+
+
 def test_full_index_of_a_follower_refuses_only_writes_that_add_documents(monkeypatch):
     script = "redis.call('INCR', 'count{b}'); return redis.call('HSET', KEYS[1], 'n', 1)"
     with ServedCluster(groups=2) as site:

@@ -180,7 +180,8 @@ class ReplicaIndexes:
         while memory.indexes_bytes > limit * (BUILD_ROOM if can_refuse else 1):
             kept = [live for live in self._all() if live.memory_bytes and not live.failure]
             live = max(kept, key=lambda each: (not each.is_complete, each.memory_bytes))
-            if live.is_complete and can_refuse:
+            # RENAME and SWAPDB can grow even a full index, until the kernel would end the node.
+            if live.is_complete and can_refuse and memory.has_room(0):
                 break
             log.warning("dropping the index %r at this node: raise memory_budget", live.definition.name)
             live.size_ratio = live.memory_bytes / max(1, live.progress * live.replica.stored_bytes)
