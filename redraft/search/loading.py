@@ -23,9 +23,11 @@ def _started_thread() -> Thread:
 
 
 def _load() -> None:
+    from redraft.search.expressions.compiler import Compiler  # noqa: PLC0415
     from redraft.search.queries import query_syntax  # noqa: PLC0415
 
     import_module("redraft.search.commands")
     import_module("Stemmer")
     for dialect in (1, 2):
         query_syntax.parse_tree("*", dialect, lambda: None)
+    Compiler(lambda _name: None, lambda: None).compile(b"1")

@@ -10,6 +10,7 @@ import pytest
 from redraft.accel.geohash import distance
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.node_api import NodeApi
+from redraft.search.cluster import pause
 from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
@@ -131,7 +132,7 @@ def test_new_formats_wait_for_the_upgrade(client, monkeypatch):
         assert "once the upgrade" in call(client, f"FT.{line}"), line
 
 
-def test_hybrid_search_fuses_the_rankings_of_all_groups(client):
+def test_hybrid_search_fuses_the_rankings_of_all_groups(client, monkeypatch):
     def hybrid(options):
         line = f"FT.HYBRID i SEARCH cat SCORER DISMAX VSIM @v $q {options} PARAMS 2 q"
         reply = call(client, line, struct.pack("f", 0))
@@ -151,6 +152,8 @@ def test_hybrid_search_fuses_the_rankings_of_all_groups(client):
         "COMBINE RRF 2 ALPHA 1": "Unknown argument `ALPHA`",
     }.items():
         assert hybrid(options) == rows, options
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    assert hybrid("GROUPBY 0 REDUCE COUNT 0 TIMEOUT 1") == ["3"]
 
 
 def test_excerpts_mark_the_words_of_the_query(client):
