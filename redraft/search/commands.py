@@ -9,13 +9,13 @@ from typing import Final, TypeVar
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from redraft.base.long_reply import Reply
+from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import not_upgraded
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
-from redraft.commands.reply import bulk, set_head
+from redraft.commands.reply import bulk, double, mapping, set_head
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.search.aggregate.cursors import LOADING, Cursors, Page
@@ -126,6 +126,21 @@ class Search:
             return hybrid_reply(*plan.run(select, budget), proto, budget, lambda: now_ms() - began_ms)
 
         return self._run(plan, reply)
+
+    def profile(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
+        """Return the reply to FT.PROFILE, which is a query's own reply and its total time."""
+        methods = {"SEARCH": self.search, "AGGREGATE": self.aggregate}
+        arguments, now_ms = Arguments(words[2:], b"FT.PROFILE"), self._coordinator.node.now_ms
+        method, began_ms = methods[arguments.choice(methods)], now_ms()
+        arguments.accept(b"LIMITED")
+        if not (arguments.accept(b"QUERY") and arguments):
+            raise CommandError("The QUERY keyword and a query are expected")
+        result = method(definition, words[:2] + words[-len(arguments) :], proto)
+        times = mapping(proto, [(bulk(b"Total profile time"), double(proto, now_ms() - began_ms))])
+        profile = mapping(proto, [(bulk(b"Shards"), b"*0\r\n"), (bulk(b"Coordinator"), times)])
+        head, between = (b"%2\r\n+Results\r\n", b"+Profile\r\n") if proto == 3 else (b"*2\r\n", b"")
+        first, *rest = pieces_of([head, result, between, profile])
+        return LongReply.of(first, rest) if rest else bytes(first)
 
     def _run(self, plan: Plan, work: Callable[[Select, Budget], _Result]) -> _Result:
         """Do an aggregation's work within its timeout and the node's memory limit."""

@@ -19,9 +19,16 @@ from redraft.search.model.query import Circle, Query
 from redraft.search.model.schema_parser import create_words, parse_create
 from redraft.search.model.selection import Selection
 from redraft.tools.transfer.indexes import create_command, definition_of
-from tests.search.test_search_commands import CREATE, A, B, C, call
 
+VECTOR = "VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+CREATE = f"FT.CREATE i SCHEMA n NUMERIC title TEXT v {VECTOR}"
+A, B, C = "d:{a}", "d:{b}", "d:{c}"
 COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def call(client, line, *more):
+    reply = client.call(*line.split(), *more)
+    return str(reply) if isinstance(reply, Exception) else reply
 
 
 def execute(client, *lines):
@@ -176,6 +183,14 @@ def test_dialect_3_returns_all_matches_of_a_path(client):
     assert call(client, "FT.SEARCH i * RETURN 3 n $.s $.no DIALECT 3")[2] == ["n", "[1,2]", "$.s", '["x"]']
     line = "FT.AGGREGATE i * LOAD 2 n $.no APPLY @n+1 AS m DIALECT 3"
     assert call(client, line)[1] == ["n", "[1,2]", "m", "2"]
+
+
+def test_a_profile_has_the_reply_and_the_time(client, shared_site):
+    execute(client, CREATE, f"HSET {A} n 1")
+    assert call(client, "FT.PROFILE i SEARCH LIMITED QUERY * NOCONTENT")[0] == [1, A]
+    reply = call(shared_site.client(proto=3), "FT.PROFILE i AGGREGATE QUERY *")
+    assert (reply["Results"]["total_results"], *reply["Profile"]["Coordinator"]) == (1, "Total profile time")
+    assert "are expected" in call(client, "FT.PROFILE i SEARCH LIMITED QUERY")
 
 
 def test_settings_apply_on_every_node(client, shared_site):

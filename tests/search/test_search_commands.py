@@ -266,6 +266,7 @@ def test_every_command_checks_the_prefixes(filled, shared_site):
     for line in (
         "SEARCH alias *", "AGGREGATE i *", "INFO alias", "DROPINDEX i", "ALTER i SCHEMA ADD x TAG",
         "CREATE all SCHEMA n TAG", "ALIASADD x i", "ALIASUPDATE alias own", "ALIASDEL alias",
+        "PROFILE i SEARCH QUERY *", "HYBRID i SEARCH * VSIM @v $q",
         "TAGVALS i n", f"CURSOR READ i {cursor}", f"CURSOR DEL i {cursor}",
     ):  # fmt: skip
         assert call(user, f"FT.{line}") == NOPERM, line

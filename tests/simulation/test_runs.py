@@ -166,6 +166,7 @@ def test_simulation_of_scripts_holds() -> None:
 
 @checks(request_rules.QUERY_WAITS_FOR_FRESH_INDEX)
 @checks(request_rules.SELECTION_IS_ATOMIC)
+@checks(request_rules.HYBRID_RANKINGS_SHARE_INSTANT)
 @checks(request_rules.QUERY_COVERS_SERVED_SLOTS)
 @checks(request_rules.QUERY_SEES_WHOLE_TRANSACTIONS)
 @checks(request_rules.QUERIES_NOT_STARVED)

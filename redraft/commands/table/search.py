@@ -70,6 +70,8 @@ SEARCH: tuple[Command, ...] = (
           usage="index-name SEARCH query VSIM field vector [arg [arg ...]]", since="8.4.0",
           semantics=RELEASE_0_5),
     _read("ft.info", 2, summary="Returns the definition and the size of an index", usage="index-name"),
+    _read("ft.profile", -5, summary="Runs a query and reports its total time", complexity="O(N)",
+          usage="index-name <SEARCH|AGGREGATE> [LIMITED] QUERY query [arg [arg ...]]", semantics=RELEASE_0_5),
     _read("ft.search", -3, summary="Returns the documents that match a query", complexity="O(N)",
           usage="index-name query [NOCONTENT] [WITHSCORES] [WITHSORTKEYS] [RETURN count field [field ...]] "
                 f"[SORTBY field [ASC|DESC]] [LIMIT offset count] {_QUERY}"),

@@ -17,7 +17,7 @@ UNSUPPORTED: Final = (
         "ft.syndump ft.synupdate",
         "search has no spelling correction, suggestions or synonyms",
     ),
-    ("ft.explain ft.explaincli ft.profile", "search does not show query plans"),
+    ("ft.explain ft.explaincli", "search does not show query plans"),
     ("ft.add ft.del ft.get ft.mget", "documents are written and read as hashes or JSON"),
     (
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",

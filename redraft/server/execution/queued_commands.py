@@ -74,7 +74,7 @@ _ON_ALL_GROUPS: Final = ids_of(lambda command: command.all_groups)
 _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
 _SEARCH: Final = ids_of(lambda command: command.group == "search")
 _QUERIES: Final = {
-    COMMAND_IDS[b"ft." + name] for name in b"aggregate cursor hybrid info search tagvals".split()
+    COMMAND_IDS[b"ft." + name] for name in b"aggregate cursor hybrid info profile search tagvals".split()
 }
 _DROP, _DROP_INDEX = COMMAND_IDS[b"ft.drop"], COMMAND_IDS[b"ft.dropindex"]
 _MAY_WAIT: Final = _SEARCH | {_SCRIPT, _FUNCTION}

@@ -184,6 +184,7 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     b"ft.dropindex": _change(lambda search: partial(search.drop, deletes=False)),
     b"ft.hybrid": _query(lambda search: search.hybrid),
     b"ft.info": _query(lambda search: search.info, UNKNOWN_INDEX),
+    b"ft.profile": _query(lambda search: search.profile),
     b"ft.search": _query(lambda search: search.search),
     b"ft.tagvals": _query(lambda search: search.tag_values, b"Unknown Index name"),
 }

@@ -94,8 +94,8 @@ def test_a_live_import_copies_indexes_and_names_the_rest(source, node, replies, 
         (0, "FT.INFO", b"one"): info(b"one", REDIS_FIELDS),
         (0, "FT.ALIASLIST", b"one"): [b"now"],
         (0, "FT.SYNDUMP", b"one"): [b"car", [b"1"]],
-        (0, "FT.INFO", b"places"): info(b"places", [b"identifier p attribute p type GEO".split()]),
-        (0, "FT.INFO", b"some"): info(b"some", REDIS_FIELDS, b"filter", b"@n>1"),
+        (0, "FT.INFO", b"places"): info(b"places", [b"identifier p attribute p type GEOSHAPE".split()]),
+        (0, "FT.INFO", b"some"): info(b"some", REDIS_FIELDS, b"language_field", b"spoken"),
         (0, "FT.INFO", b"old"): info(b"old", [b"identifier v attribute v type VECTOR".split()]),
     }
     assert run(import_line(source, node, "--method", method, "--cut-over")) == 0
@@ -103,8 +103,8 @@ def test_a_live_import_copies_indexes_and_names_the_rest(source, node, replies, 
     lines = capsys.readouterr().out.splitlines()
     reasons = {
         "one": "synonyms",
-        "places": "GEO",
-        "some": "FILTER",
+        "places": "GEOSHAPE",
+        "some": "LANGUAGE_FIELD",
         "old": "FT.INFO",
         "elsewhere": "database 1",
     }
@@ -128,12 +128,12 @@ def test_a_second_copy_changes_only_what_differs(source, node, replies):
 def test_the_substitute_for_an_unsupported_index_is_kept(source, node, replies):
     send(node, f"FT.CREATE some PREFIX 1 d: {FIELDS}; FT.CREATE extra SCHEMA t TEXT; HSET d:1 g x")
     replies[0, "FT._LIST"] = [b"some"]
-    replies[0, "FT.INFO", b"some"] = info(b"some", REDIS_FIELDS, b"filter", b"@n>1")
+    replies[0, "FT.INFO", b"some"] = info(b"some", REDIS_FIELDS, b"language_field", b"spoken")
     said = []
     copy_indexes(source, [0], node, said.append)
     assert found(node, "some") == [b"d:1"]
     assert said[0].startswith("Dropping the index 'extra'")
-    assert "FILTER" in said[1]
+    assert "LANGUAGE_FIELD" in said[1]
 
 
 def test_replicated_commands_are_followed_and_may_be_repeated(node, tmp_path, capsys):
