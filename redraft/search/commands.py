@@ -177,6 +177,7 @@ class Search:
         """Execute FT.CREATE."""
         definition = parse_create(words)
         authorize(definition, READ)
+        self._check_features(definition, None)
 
         def edit(definitions: dict[bytes, Definition]) -> None:
             if find(definitions, definition.name):
@@ -193,13 +194,14 @@ class Search:
         def edit(definitions: dict[bytes, Definition]) -> None:
             definition = _existing(definitions, words[1], UNKNOWN_INDEX)
             authorize(definition, READ)
-            self._put(definitions, parse_alter(definition, words))
+            altered = parse_alter(definition, words)
+            self._check_features(altered, definition)
+            self._put(definitions, altered)
 
         self._catalog.change(edit)
 
     def _put(self, definitions: dict[bytes, Definition], definition: Definition) -> None:
         """Store a new schema.  Its id is the version that this change will give the catalog."""
-        self._check_features(definition, definitions.get(definition.name))
         definitions[definition.name] = replace(definition, id=self._catalog.version + 1)
         for field in definition.fields if definition.on_json else ():
             try:

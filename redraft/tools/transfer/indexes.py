@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
-from redraft.base.resp import CommandError
 from redraft.search.model.schema import Definition
 from redraft.search.model.schema_parser import parse_create
 from redraft.tools.client import Client
@@ -87,10 +85,11 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
         return
     if wanted != create_command(*cluster.pipeline_in(0, [("FT.INFO", name)])):
         # If the source's definition is unsupported, keep any index of that name in the cluster.
-        with suppress(CommandError):
-            definition_of(wanted)
+        [reply] = cluster.pipeline_in(0, [wanted])
+        if str(reply).startswith("Index already exists"):
             drop_indexes(cluster, lambda each: each == name)
-        change_index(cluster, 0, wanted, say)
+        if isinstance(reply, Exception):
+            change_index(cluster, 0, wanted, say)
     if isinstance(aliases, list):
         for alias in aliases:
             change_index(cluster, 0, [b"FT.ALIASUPDATE", alias, name], say)

@@ -128,12 +128,12 @@ def test_a_second_copy_changes_only_what_differs(source, node, replies):
 def test_the_substitute_for_an_unsupported_index_is_kept(source, node, replies):
     send(node, f"FT.CREATE some PREFIX 1 d: {FIELDS}; FT.CREATE extra SCHEMA t TEXT; HSET d:1 g x")
     replies[0, "FT._LIST"] = [b"some"]
-    replies[0, "FT.INFO", b"some"] = info(b"some", REDIS_FIELDS, b"language_field", b"spoken")
+    replies[0, "FT.INFO", b"some"] = info(b"some", REDIS_FIELDS, b"filter", b"matched_terms()")
     said = []
     copy_indexes(source, [0], node, said.append)
     assert found(node, "some") == [b"d:1"]
     assert said[0].startswith("Dropping the index 'extra'")
-    assert "LANGUAGE_FIELD" in said[1]
+    assert "matched_terms" in said[1]
 
 
 def test_replicated_commands_are_followed_and_may_be_repeated(node, tmp_path, capsys):
