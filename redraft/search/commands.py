@@ -34,7 +34,7 @@ from redraft.search.model.arguments import Arguments
 from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
 from redraft.search.model.query import And, Query
 from redraft.search.model.schema import Definition, GeoField, TagField
-from redraft.search.model.schema_parser import parse_alter, parse_create
+from redraft.search.model.schema_parser import SKIP_SCAN, parse_alter, parse_create
 from redraft.search.model.selection import Found, Selection, blocks
 from redraft.search.queries.query_options import QueryOptions
 from redraft.search.queries.search_command import SearchCommand
@@ -215,6 +215,8 @@ class Search:
     def _check_features(self, definition: Definition, old: Definition | None) -> None:
         if any(isinstance(field, GeoField) for field in definition.fields):
             self._require_upgrade(b"a GEO field")
+        if SKIP_SCAN in definition.options:
+            self._require_upgrade(SKIP_SCAN)
         if definition.filter is not None:
             self._require_upgrade(b"FT.CREATE with FILTER")
             if filter_inputs(definition) != filter_inputs(old or definition):
@@ -270,6 +272,10 @@ class Search:
         self._catalog.change(edit)
 
     def _delete_documents(self, definition: Definition) -> None:
+        if SKIP_SCAN in definition.options:
+            raise CommandError(
+                "ERR An index with SKIPINITIALSCAN also covers older keys here; drop it without its documents"
+            )
         everything = Selection(Query(And(())), LISTED_KEYS)
         select = partial(self.groups.select, definition, everything, QUERY_TIMEOUT_MS_MAX)
         try:

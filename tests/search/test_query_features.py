@@ -111,6 +111,15 @@ def test_documents_enter_and_leave_a_filtered_index(client):
     assert "Syntax error" in call(client, "FT.CREATE j FILTER @n> SCHEMA n TAG")
 
 
+def test_keys_that_an_index_should_have_skipped_are_not_deleted_with_it(client):
+    call(client, f"HSET {A} n 1")
+    call(client, "FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC")
+    for line in ("FT.DROPINDEX i DD", "FT.DROP i"):
+        assert "SKIPINITIALSCAN" in call(client, line)
+    assert call(client, "FT.DROPINDEX i") == "OK"
+    assert call(client, f"EXISTS {A}") == 1
+
+
 def test_a_document_enters_a_filtered_index_when_a_field_expires(client, shared_site):
     call(client, "FT.CREATE i FILTER !exists(@held) SCHEMA n NUMERIC")
     execute(client, f"HSET {A} n 1 held 1", f"HPEXPIRE {A} 500 FIELDS 1 held")
@@ -160,7 +169,7 @@ def test_hybrid_search_fuses_the_rankings_of_all_groups(client, monkeypatch):
     }.items():
         assert hybrid(options) == rows, options
     monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
-    assert hybrid("GROUPBY 0 REDUCE COUNT 0 TIMEOUT 1") == ["3"]
+    assert hybrid("GROUPBY 0 REDUCE COUNT 0 TIMEOUT 1000") == ["3"]
 
 
 def test_excerpts_mark_the_words_of_the_query(client):

@@ -20,7 +20,7 @@ from redraft.search.aggregate.plan import SCORE, Plan
 from redraft.search.aggregate.steps import Arrange
 from redraft.search.expressions.values import KEY, Budget, Row
 from redraft.search.model.arguments import Arguments, unsupported
-from redraft.search.model.limits import HYBRID_TIMEOUT_MS_MIN, HYBRID_WINDOW_MAX, QUERY_WEIGHT_MAX
+from redraft.search.model.limits import HYBRID_WINDOW_MAX, QUERY_WEIGHT_MAX
 from redraft.search.model.query import And, Nearest, Query, VectorRange, distance_aliases
 from redraft.search.model.schema import VectorField
 from redraft.search.model.selection import Hit, Selection
@@ -102,7 +102,6 @@ class HybridPlan(Plan):
             self._page = Arrange([], *arguments.limit())
         elif keyword != b"NOSORT":
             super()._read_option(keyword, arguments)
-        self.options.timeout_ms = max(self.options.timeout_ms, HYBRID_TIMEOUT_MS_MIN)
 
     def _add_arrange(self) -> Arrange:
         arrange = super()._add_arrange()

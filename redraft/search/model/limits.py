@@ -40,7 +40,6 @@ PATTERN_CHARACTERS_MAX: Final = 256  # The length of a wildcard or fuzzy pattern
 
 AGGREGATE_ROWS_MAX: Final = 250_000  # The number of rows that an aggregation reads or GROUPBY produces.
 HYBRID_WINDOW_MAX: Final = 100_000  # The number of documents that FT.HYBRID takes from each ranking.
-HYBRID_TIMEOUT_MS_MIN: Final = 1000  # Unlike in Redis, a query may first have to index the latest writes.
 GROUP_PROPERTIES_MAX: Final = 64
 SAMPLE_VALUES_MAX: Final = 1000  # The largest sample size of the RANDOM_SAMPLE reducer.
 EXPRESSION_BYTES_MAX: Final = 128 << 10

@@ -42,11 +42,10 @@ _INDEX_OPTIONS: Final[_Options] = {
         lambda arguments: tuple(arguments.name() for _ in range(arguments.integer())),
     ),
 }
-_INDEX_FLAGS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS")
+SKIP_SCAN: Final = b"SKIPINITIALSCAN"
+"""This option skips nothing, because a replica that rebuilds an index can't tell which keys are older."""
+_INDEX_FLAGS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS", SKIP_SCAN)
 _UNSUPPORTED: Final = (b"LANGUAGE_FIELD", b"PAYLOAD_FIELD", b"TEMPORARY")
-_SKIP_SCAN: Final = b"SKIPINITIALSCAN"
-"""This option is ignored, because a replica that rebuilds an index can't tell which keys are older."""
-
 _FIELD_FLAGS: Final = {
     b"CASESENSITIVE": ("is_case_sensitive", True),
     b"SORTABLE": ("is_sortable", True),
@@ -102,7 +101,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
             flags.add(keyword)
         elif keyword == b"INDEXALL":  # INDEXALL only trades memory for speed in Redis, so ignore it.
             arguments.choice(["ENABLE", "DISABLE"])
-        elif keyword != _SKIP_SCAN:
+        else:
             raise arguments.unknown(_UNSUPPORTED)
     return _with_fields(replace(definition, options=tuple(sorted(flags, key=_INDEX_FLAGS.index))), arguments)
 
@@ -110,7 +109,7 @@ def parse_create(words: Sequence[bytes]) -> Definition:
 def parse_alter(definition: Definition, words: Sequence[bytes]) -> Definition:
     """Return `definition` with the fields that an FT.ALTER command adds, or raise CommandError."""
     arguments = Arguments(words[2:])
-    arguments.accept(_SKIP_SCAN)
+    arguments.accept(SKIP_SCAN)
     if arguments.keyword() != b"SCHEMA" or arguments.keyword() != b"ADD":
         raise arguments.unknown(_UNSUPPORTED)
     return _with_fields(definition, arguments)
