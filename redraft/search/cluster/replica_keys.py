@@ -16,9 +16,8 @@ from typing import Final, TypeVar
 from redraft.accel.by_slot import SlotSet
 from redraft.base.prefix_map import PrefixMap
 from redraft.commands.context import Context
-from redraft.node.hosting.jobs import SingleTask
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.scheduler import current_task, wait_until
+from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.keyspace_view import reading_context
 from redraft.replica.replica import Replica
 from redraft.search.cluster.backlog import BATCH_KEYS, Backlog
@@ -49,7 +48,7 @@ class ReplicaKeys:
         self._served = self._keyspace.foreign, ranges_of(self._keyspace.served)
         self._askers: dict[Backlog, None] = {}
         self._slots: SlotSet | None = SlotSet()
-        self._scanner = SingleTask(node.scheduler, self._scan_while_asked)
+        self._is_scanning = False  # A SingleTask would form a cycle, and so keep a replaced state.
 
     def is_current(self) -> bool:
         """Return whether the replica and its state machine are still the node's."""
@@ -85,15 +84,18 @@ class ReplicaKeys:
             self._slots.update(slots)
         backlog.scans += backlog not in self._askers
         self._askers[backlog] = None
-        self._scanner.start()
+        if not self._is_scanning:
+            self._is_scanning = True
+            self._node.scheduler.spawn(self._scan_while_asked, only_while=self.is_current)
 
     def _scan_while_asked(self) -> None:
-        current_task().only_while, keyspace = self.is_current, self._keyspace
+        keyspace = self._keyspace
         while self._askers:
             self._node.read_executor.wait_for_turn()  # More indexes may ask in this turn.
             askers, asked, self._askers, self._slots = self._askers, self._slots, {}, SlotSet()
             slots = (*keyspace.slots, *keyspace.importing) if asked is None else asked
             self._scan(list(askers), [], array("H", sorted(filter(keyspace.engine.slot_size, slots))))
+        self._is_scanning = False
 
     def _scan(
         self,

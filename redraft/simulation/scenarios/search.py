@@ -85,12 +85,13 @@ def slow_selections(stage: Stage) -> None:
 def slow_hybrid_searches(stage: Stage) -> None:
     """Documents are created between the two rankings of a hybrid search, which must not show them."""
     _indexed_shelf(stage)
-    with replaced(GroupQuery, _pause=lambda _self: sleep()):
+    with replaced(GroupQuery, _pause=lambda _self: sleep(50)):
         for number in (1, 2, 3):
-            stage.searches.query(stage.process(number), "hybrid_keys")
+            stage.searches.query(stage.process(number), "hybrid_keys", must_succeed=True)
             stage.wait(20)
             _rewrite(stage, stage.searches.writers.new_shelf())
-        stage.wait(300)
+        stage.wait(500)
+    stage.until(lambda: not stage.searches.unanswered, "the queries")
 
 
 @scenario(replace(TWO_GROUPS, delegates=False))

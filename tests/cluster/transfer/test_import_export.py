@@ -178,14 +178,18 @@ def test_a_transaction_without_a_reply_is_applied_once(node: Client, is_late: bo
     """Whether it was executed, or reaches the node only after it was sent again."""
     delayed: list[Any] = []
 
+    def deliver(client: Client, data: bytes) -> Any:
+        client.send(data)
+        return client.receive(1 + data.count(b"\r\n*"))[-1]
+
     class Unlucky(Client):
-        def pipeline(self, commands: Any) -> list[Any]:
-            if commands[-1] != ("EXEC",) or delayed:
-                return super().pipeline(commands)
-            delayed.extend((copy.copy(self), commands))
+        def send(self, data: bytes) -> None:
+            if not data.endswith(b"EXEC\r\n") or delayed:
+                return super().send(data)
+            delayed.extend((copy.copy(self), data))
             self._socket = None
             if not is_late:
-                delayed[0].pipeline(commands)
+                assert deliver(*delayed)
             raise UnavailableError("The connection is lost.")
 
     with Unlucky(node.endpoint) as client:
@@ -193,7 +197,7 @@ def test_a_transaction_without_a_reply_is_applied_once(node: Client, is_late: bo
         target.claim()
         target.commit(Position(Phase.FOLLOW, ""), [("INCR", "a"), ("INCR", "b")])
         with delayed[0] as first:
-            assert not is_late or first.pipeline(delayed[1])[-1] is None
+            assert not is_late or deliver(first, delayed[1]) is None
         Target(node).claim()
         with pytest.raises(TakenOverError):
             target.commit(Position(Phase.FOLLOW, ""), [("INCR", "a")])

@@ -47,6 +47,7 @@ def split_and_merge(site, _client):
     put(site.cluster, SplitGroup(1))
     comes_to(site.cluster, 1, 2)
     put(site.cluster, MergeGroups(1, 2))
+    site.run(1000)  # The merge waits for the indexes, which only the front ends keep up.
     comes_to(site.cluster, 2)
 
 

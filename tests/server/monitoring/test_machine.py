@@ -165,7 +165,7 @@ def test_clients_and_slow_log_are_the_machines_on_the_shared_port(site):
 
 ANY_PROCESS_WILL_DO = re.compile(
     r"""acl\|(cat|deluser|dryrun|genpass|getuser|list|setuser|users|whoami) | client\|no-evict
-    | (cluster|command|module)\|.* | .*\|help | lolwut | time | p?sync | replconf
+    | (cluster|command|module)\|.* | .*\|help | lolwut | time | p?sync | replconf | ft\.config\|set
     | memory\|(doctor|malloc-stats|purge) | (eval|evalsha|fcall)(_ro)?
     | (script|function)\|(delete|dump|exists|flush|list|load|restore|show)
     | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|standby|status)""",
