@@ -143,6 +143,9 @@ class WaitQueue:
         waiter = Waiter(ticket, command, since_ms)
         if (known := self._waiters.get(ticket)) is not None:
             waiter.since_ms, waiter.has_claim = known.since_ms, known.has_claim
+            if known.woken_for is not None and command.written and not waiter.has_claim:
+                # A later waiter's claim would bar each further try, while that waiter stays behind this one.
+                waiter.has_claim = self._holds_up_claim(waiter)
             self.drop(ticket)
         self._waiters[ticket] = waiter
         self._by_node.setdefault(ticket[0], set()).add(ticket[1])
@@ -337,6 +340,15 @@ class WaitQueue:
             return True
         waiter.locked_ms = min(waiter.locked_ms, now_ms)
         return now_ms - waiter.locked_ms > RESERVED_MS_MAX
+
+    def _holds_up_claim(self, waiter: Waiter) -> bool:
+        """Return whether a request with a claim waits behind this one in a consumer group."""
+        return any(
+            later > (waiter.since_ms, waiter.ticket) and self._waiters[later[1]].has_claim
+            for condition in waiter.command.conditions
+            if condition.group is not None and condition in self._queues
+            for later in self._queues[condition].waiting
+        )
 
     def _is_behind_backlog(self, waiter: Waiter) -> bool:
         """Return whether a request is only waiting its turn in a consumer group that has new entries.

@@ -224,6 +224,20 @@ def test_request_that_comes_to_a_backlog_has_no_claim() -> None:
     assert reserved(state, "EXISTS a s") == []
 
 
+def test_consumer_that_a_later_claim_has_barred_gets_a_claim() -> None:
+    """Else it would be woken and refused forever, and the later consumer would stay behind it."""
+    queue, read = (state := State()).queue, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"
+    state.do("XGROUP CREATE s g 0 MKSTREAM")
+    add(queue, (1, 2), 2, read)
+    assert state.woken() == []
+    state.do("XADD s * f v")
+    add(queue, (1, 1), 1, read)
+    assert state.woken() == [(1, 1)]
+    assert reserved(state, "EXISTS s") == [b"s"]
+    add(queue, (1, 1), 1, read)
+    assert [(each.ticket, each.has_claim) for each in queue.take_woken(state.applier)] == [((1, 1), True)]
+
+
 def test_requests_that_come_together_to_too_few_elements_all_have_claims() -> None:
     """Else the claim of the second would have the try of the first refused."""
     queue = (state := State()).queue
