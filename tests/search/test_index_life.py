@@ -82,6 +82,11 @@ def answers(index):
     return [Evaluation(index, each, no_pause).run() for each in selections], index.figures().failures
 
 
+def shed(index):
+    while index.given_away:
+        index.shed(lambda: False)
+
+
 def check(index, expected, later):
     assert answers(index) == answers(built(expected))
     index.update(later, no_pause)
@@ -94,8 +99,33 @@ def test_split_divides_the_rows_and_their_memory(moved):
     child = parent.split_off(parent.rows_in(moved), no_pause)
     for index, slots in (child, moved), (parent, moved.complement()):
         expected = within(slots, documents(1) | documents(2))
+        assert answers(index) == answers(built(expected))
+        shed(index)
         assert index.columns[b"c"].sorted.memory_bytes == built(expected).columns[b"c"].sorted.memory_bytes
         check(index, expected, documents(3))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_halves_of_a_split_take_updates_and_splits_while_they_shed_rows(seed):
+    rng, indexes = Random(seed), {built(documents(seed)): documents(seed)}
+    for step in range(24):
+        index, expected = rng.choice(list(indexes.items()))
+        if step % 8 == 0:
+            before, moved = index.memory_bytes, SlotSet(range(rng.randrange(3), 16384, 3))
+            child = index.split_off(index.rows_in(moved), no_pause)
+            assert index.memory_bytes + child.memory_bytes == before
+            indexes |= {child: within(moved, expected), index: within(moved.complement(), expected)}
+        else:
+            index.shed(lambda: rng.random() < 0.02)
+            index.update(some := dict(list(documents(rng.random()).items())[:9]), no_pause)
+            expected |= some
+            assert answers(index) == answers(built(expected))
+    for index, expected in indexes.items():
+        shed(index)
+        check(index, expected, documents(9))
+        index.update(dict.fromkeys(expected | documents(9)), no_pause)
+        assert not any(index.texts.fields[b"t"].terms)
+        assert index.by_key.memory_bytes == len(index.columns[b"v"].blocks) == 0
 
 
 def test_hidden_rows_affect_no_answer_until_they_are_shown():
@@ -123,10 +153,11 @@ def test_extended_index_takes_new_fields_of_every_type():
 
 
 def test_memory_of_moved_bitmaps_is_counted_as_if_their_rows_were_added():
-    whole, moved, added = (sorted_rows.SortedRows() for _ in range(3))
+    whole, added = sorted_rows.SortedRows(), sorted_rows.SortedRows()
     rows = BitMap((1, 2, 70_000, 200_000))
     for row in rows:
         whole.add("tag", row)
         added.add("tag", row)
-    whole.move_to(moved, rows, no_pause)
+    moved = whole.twin()
+    list(whole.shed(rows))
     assert (whole.memory_bytes, moved.memory_bytes) == (0, added.memory_bytes)

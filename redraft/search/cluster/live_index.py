@@ -237,10 +237,13 @@ class LiveIndex:
             self._catch_up()
             while self._has_deferred():
                 self._let_queries_run()
+                if self.index.given_away:
+                    self.index.shed(self._slices.is_over)
+                    self._count_memory()
                 self.index.reclaim(KEYS_PER_UPDATE, self._pause)
                 self._catch_up()
                 # Nothing may wait here, because a split's rows must be handed over before a batch is chosen.
-                if self._has_deferred() and self._may_build():
+                if self._has_deferred_keys() and self._may_build():
                     self._refresh_deferred()
                     self._catch_up()
         except (CorruptionError, OSError):
@@ -258,8 +261,11 @@ class LiveIndex:
             wait(self.wanted, 0)
 
     def _has_deferred(self) -> bool:
-        if self.index.retired and self.index.reclaimable(1):
+        if self.index.retired and (self.index.given_away or self.index.reclaimable(1)):
             return True
+        return self._has_deferred_keys()
+
+    def _has_deferred_keys(self) -> bool:
         if not (self._backlog.suspect or self.watch.imported or self.added_fields):
             return False
         return self._backlog.has_deferred(
@@ -334,6 +340,7 @@ class LiveIndex:
         deadlines = self.deadlines.split_off(bequest.slots, self._slices.pause)
         incomplete = self._backlog.incomplete & rows
         self._backlog.incomplete -= rows
+        self._backlog.suspect -= rows
         self.unsaved_keys += len(rows)
         self._count_memory()
         bequest.parts.set((index, deadlines, incomplete, self.added_fields))

@@ -48,11 +48,12 @@ def _header_of(live: LiveIndex, position: Position) -> _Header:
 
 def save(node: NodeApi, live: LiveIndex, pause: Callable[[], None]) -> None:
     """Save an index unless its rows or slots are changing.  This may cancel the calling task."""
+    wait_until(lambda: not live.index.given_away)
     if not wait_until(live.is_fresh, PATIENCE_MS, changed=live.available):
         return
     position, ownership = live.replica.applier.history.end, live.replica.ownership
     is_moving = ownership is not None and (ownership.incoming or ownership.outgoing)
-    if is_moving or live.added_fields or position.timeline == ORIGIN.id:
+    if is_moving or live.added_fields or live.index.given_away or position.timeline == ORIGIN.id:
         return
     header, until_ms = _header_of(live, position), node.now_ms() + PATIENCE_MS
 

@@ -6,7 +6,7 @@ strings, bytes, tuples and lists, and is small enough to encode between two paus
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
 Chunks: TypeAlias = Iterator[Any]
@@ -28,9 +28,3 @@ def until_end(chunks: Chunks) -> Chunks:
 def load_list(items: list[Any], chunks: Chunks) -> None:
     for chunk in until_end(chunks):
         items += chunk
-
-
-def paced(chunks: Chunks, pause: Callable[[], None]) -> Chunks:
-    for chunk in chunks:
-        yield chunk
-        pause()

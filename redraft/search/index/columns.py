@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from copy import copy
 from string import whitespace
 from sys import getsizeof
 from typing import Any, Final
@@ -134,17 +135,21 @@ class Column:
         is_folded = self.field.is_sortable and not self.field.is_unnormalized
         return encode(fold(value) if is_folded else value)
 
-    def move_to(self, other: Column, rows: BitMap, pause: Callable[[], None]) -> None:
-        """Move some rows to an empty column that has as many cells."""
+    def twin(self) -> Column:
+        other = copy(self)
+        other.cells, other.several = untracked(self.cells[:]), self.several.copy()
+        other.sorted = self.sorted.twin()
+        return other
+
+    def shed(self, rows: BitMap) -> Iterator[None]:
         size_of = _size_of_texts if isinstance(self.field, TextField) else _size_of
-        for block in blocks(rows, pause):
+        self.several -= rows
+        for block in blocks(rows, lambda: None):
             for row in block:
-                other.cells[row], self.cells[row] = self.cells[row], ()
-            if self._tuple_bytes:
-                other._tuple_bytes += sum(map(size_of, map(other.cells.__getitem__, block)))
-        self._tuple_bytes -= other._tuple_bytes
-        self.several, other.several = self.several - rows, self.several & rows
-        self.sorted.move_to(other.sorted, rows, pause)
+                self._tuple_bytes -= size_of(self.cells[row])
+                self.cells[row] = ()
+            yield
+        yield from self.sorted.shed(rows)
 
     def dump(self) -> Chunks:
         yield self.several.serialize(), self._tuple_bytes

@@ -10,7 +10,8 @@ numbers in a pinned row keep their meaning.  A row's cell lists its words' numbe
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from copy import copy
 from sys import getsizeof
 from typing import Any, Final
 
@@ -18,10 +19,9 @@ import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
-from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, paced, until_end
+from redraft.search.index.chunks import CHUNK_ITEMS, Chunks, dump_list, until_end
 from redraft.search.index.sorted_rows import (
     BITMAP_BYTES,
-    CONTAINER_ROWS,
     SortedRows,
     bitmaps_bytes,
     bytes_to_add,
@@ -38,8 +38,8 @@ END: Final = 0
 NEXT_VALUE: Final = 1
 WIDE: Final = 0xF000
 EMPTY_CELL: Final = array("H", [END]).tobytes()
-MOVED_TERMS: Final = 256
-"""The number of terms that a split divides between two pauses."""
+SHED_TERMS: Final = 128
+"""The number of terms in one step of `shed`."""
 TERM_BYTES: Final = 20
 FREQUENT_ROWS: Final = 16
 """The number of rows from which a word is worth an entry in a hash table."""
@@ -80,6 +80,8 @@ class FieldWords:
         self.cells = untracked([])
         self._free = BitMap()
         self._frequent: dict[str, int] = {}
+        self._borrowed = BitMap()
+        """The numbers of the terms whose bitmaps a twin may also have."""
         self._bytes = 0
 
     @property
@@ -157,7 +159,8 @@ class FieldWords:
         self.numbers.add(term, number)
         return number
 
-    def _post(self, row: int, numbers: Iterable[int]) -> None:
+    def _post(self, row: int, numbers: Collection[int]) -> None:
+        self._own(numbers)
         postings, bitmaps = self.postings, []
         for number in numbers:
             if (rows := postings[number]) is None:
@@ -171,7 +174,8 @@ class FieldWords:
         for rows in bitmaps:
             rows.add(row)
 
-    def _unpost(self, row: int, numbers: Iterable[int]) -> None:
+    def _unpost(self, row: int, numbers: Collection[int]) -> None:
+        self._own(numbers)
         postings, bitmaps = self.postings, []
         for number in numbers:
             if type(rows := postings[number]) is int:
@@ -191,37 +195,39 @@ class FieldWords:
         self.stems[number] = 0
         self._free.add(number)
 
-    def move_to(self, other: FieldWords, rows: BitMap, pause: Callable[[], None]) -> None:
-        """Move some rows to an empty twin, in which the terms keep their numbers."""
-        other.cells += [EMPTY_CELL] * len(self.cells)
-        for block in blocks(rows, pause):
-            for row in block:
-                other.cells[row], self.cells[row] = self.cells[row], EMPTY_CELL
-            other._bytes += sum(
-                getsizeof(other.cells[row]) for row in block if other.cells[row] != EMPTY_CELL
-            )
-        self._bytes -= other._bytes
-        other.terms[:], other.postings[:] = self.terms, [None] * len(self.terms)
-        other.stems, other._free = self.stems[:], self._free.copy()
-        other.numbers.load(paced(self.numbers.dump(), pause))
-        # Unused row numbers make the mask a bit set, with which Roaring intersects a small set fastest.
-        mask = rows | BitMap(range(len(self.cells), len(self.cells) + CONTAINER_ROWS // 4, 2))
-        for first in range(0, len(self.postings), MOVED_TERMS):
-            self._move_postings(other, range(first, min(first + MOVED_TERMS, len(self.postings))), mask)
-            pause()
+    def twin(self) -> FieldWords:
+        self._borrowed = BitMap(range(len(self.terms)))
+        other = copy(self)
+        other.terms, other.postings = untracked(self.terms[:]), untracked(self.postings[:])
+        other.numbers, other.stems, other.cells = self.numbers.twin(), self.stems[:], untracked(self.cells[:])
+        other._free, other._borrowed, other._frequent = self._free.copy(), self._borrowed.copy(), {}
+        return other
 
-    def _move_postings(self, other: FieldWords, numbers: range, mask: BitMap) -> None:
-        postings, shared = self.postings, []
-        for number in numbers:
-            if type(row := postings[number]) is int:
-                other.postings[number] = row
-                (self if row in mask else other)._remove_term(number)
-            elif row is not None:
-                shared.append(number)
-        bitmaps = [postings[number] for number in shared]
-        self._bytes -= bitmaps_bytes(bitmaps, len(self.cells))
-        other._set_postings(shared, [each & mask for each in bitmaps])
-        self._set_postings(shared, [each - mask for each in bitmaps])
+    def _own(self, numbers: Collection[int]) -> None:
+        for number in self._borrowed and self._borrowed & BitMap(numbers):
+            self._borrowed.remove(number)
+            if isinstance(rows := self.postings[number], BitMap):
+                self.postings[number] = rows.copy()
+
+    def shed(self, rows: BitMap) -> Iterator[None]:
+        for block in blocks(rows, lambda: None):
+            for row in block:
+                if self.cells[row] != EMPTY_CELL:
+                    self._bytes -= getsizeof(self.cells[row])
+                    self.cells[row] = EMPTY_CELL
+            yield
+        for are_stems in False, True:  # A stem must outlive the words that refer to it.
+            for first in range(0, len(self.terms), SHED_TERMS):
+                numbers = [
+                    number
+                    for number, term in enumerate(self.terms[first : first + SHED_TERMS], first)
+                    if term is not None and term.startswith(STEM_MARK) == are_stems
+                ]
+                bitmaps = [self.postings[each] for each in numbers if type(self.postings[each]) is not int]
+                self._bytes -= bitmaps_bytes(bitmaps, len(self.cells))
+                self._set_postings(numbers, [self._rows_at(number) - rows for number in numbers])
+                yield
+        self._borrowed = BitMap()
 
     def _set_postings(self, numbers: list[int], bitmaps: list[BitMap]) -> None:
         postings, kept = self.postings, []

@@ -6,6 +6,10 @@ them.  If `pause` raises during an update, the index is inconsistent and can onl
 Rows of slots that the group does not serve are *hidden*: the columns hold them, but no answer may show them.
 A running query *pins* the rows that it can see.  An update gives a pinned document a new row and *retires*
 the old one, which keeps its values until no query pins it.
+
+A split gives each part of the index a `twin`, which shares its contents and copies a piece before changing
+it.  Both indexes retire each other's rows.  A part's `shed` then removes these in bulk, and yields wherever
+queries and updates may run.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 import numpy as np
@@ -28,7 +32,7 @@ from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.index.texts import Texts
 from redraft.search.index.vectors import Vectors
 from redraft.search.model.schema import Definition, Field, TextField, VectorField
-from redraft.search.model.selection import BLOCK_ROWS, Figures, blocks
+from redraft.search.model.selection import BLOCK_ROWS, Figures
 from redraft.topology.slots import SLOTS
 
 ROW_BYTES: Final = 20
@@ -51,6 +55,10 @@ class Index:
         self.hidden = BitMap()
         self.retired = BitMap()
         self._pins: dict[int, BitMap] = {}
+        self.given_away = BitMap()
+        """Those of the retired rows that a split has left to another index."""
+        self._given_away_bytes = 0
+        self._shedding: Iterator[None] = iter(())
         self._failed = BitMap()
         self._filtered = BitMap()
         """Marks those of the failed rows that hold `FILTERED_OUT`, which is not reported as a failure."""
@@ -79,7 +87,8 @@ class Index:
     @property
     def memory_bytes(self) -> int:
         columns: int = sum(column.memory_bytes + EMPTY_FIELD_BYTES for column in self.columns.values())
-        return columns + ROW_BYTES * len(self.keys) + self.by_key.memory_bytes + self.texts.memory_bytes
+        keys = ROW_BYTES * len(self.keys) + self.by_key.memory_bytes
+        return max(0, columns + keys + self.texts.memory_bytes - self._given_away_bytes)
 
     def figures(self) -> Figures:
         """Return this index's statistics for FT.INFO."""
@@ -106,7 +115,7 @@ class Index:
 
     def reclaimable(self, count: int) -> BitMap:
         """Return up to `count` retired rows that no query pins."""
-        rows = self.retired
+        rows = self.retired - self.given_away
         for pinned in self._pins.values():
             rows = rows and rows - pinned
         return BitMap(islice(rows, count))
@@ -117,7 +126,8 @@ class Index:
         self.retired -= rows
         for row in rows:
             self._free_row(row)
-        self._write({row: [()] * len(self.columns) for row in rows}, pause)
+        if rows:
+            self._write({row: [()] * len(self.columns) for row in rows}, pause)
 
     def row_of(self, key: bytes) -> int | None:
         """Return the current row of a key, if it has one."""
@@ -238,24 +248,44 @@ class Index:
 
     def split_off(self, rows: BitMap, pause: Callable[[], None]) -> Index:
         """Move used rows to a new index, in which they keep their numbers and are not hidden."""
-        other, count = Index(self.definition), len(self.keys)
-        other.keys += [None] * count
-        for block in blocks(rows, pause):
-            for row in block:
-                other.keys[row], self.keys[row] = self.keys[row], None
+        other = Index(self.definition)
+        other.keys += self.keys
         other._slots, other.scores, other._last_failure = self._slots[:], self.scores[:], self._last_failure
-        other.rows, other._failed, other._free = rows - self._failed, rows & self._failed, rows.flip(0, count)
-        other._filtered = rows & self._filtered
-        other.missing = {name: each & rows for name, each in self.missing.items()}
-        for each in self.rows, self.hidden, self._failed, *self.missing.values():
-            each.difference_update(rows)
-        self._free |= rows
-        self.by_key.move_to(other.by_key, rows, pause)
+        for ours, theirs in zip(self._bitmaps(), other._bitmaps(), strict=True):
+            theirs.update(ours)
         for name, column in self.columns.items():
-            other.columns[name].cells += [()] * count
-            column.move_to(other.columns[name], rows, pause)
-        self.texts.move_to(other.texts, rows, pause)
+            other.columns[name] = column.twin()
+            pause()
+        other.by_key, other.texts = self.by_key.twin(), self.texts.twin()
+        other.rows, other.hidden = rows - self._failed, BitMap()
+        moved_bytes = self.memory_bytes * len(rows) // max(1, len(self.used_rows))
+        other._give_away((self.used_rows | self.retired) - rows, other.memory_bytes - moved_bytes)
+        self._give_away(rows, moved_bytes)
         return other
+
+    def _give_away(self, rows: BitMap, size: int) -> None:
+        if rows:
+            for each in self.rows, self.hidden, self._failed, *self.missing.values():
+                each.difference_update(rows)
+            self.retired |= rows
+            self.given_away = self.given_away | rows
+            self._given_away_bytes += size
+        # Start again, because the pieces that earlier steps have copied are now shared too.
+        parts = self.by_key, *self.columns.values(), self.texts
+        self._shedding = chain(*(part.shed(self.given_away) for part in parts))
+
+    def shed(self, is_over: Callable[[], bool]) -> None:
+        """Remove rows that were given away, until `is_over`.  This is an update, but changes no answer."""
+        before = self.memory_bytes
+        if any(is_over() for _ in self._shedding):
+            self._given_away_bytes = max(0, self._given_away_bytes - (before - self.memory_bytes))
+            return
+        rows, self._given_away_bytes = self.given_away[:BLOCK_ROWS], 0
+        for row in rows:
+            self.keys[row] = None
+        self.given_away -= rows
+        self.retired -= rows
+        self._free |= rows
 
     def _bitmaps(self) -> list[BitMap]:
         return [
@@ -270,6 +300,7 @@ class Index:
 
     def dump(self) -> Chunks:
         """Yield the contents of the index, which must not change meanwhile."""
+        assert not self.given_away
         yield self._slots.tobytes(), self.scores.tobytes(), self._last_failure
         yield from (each.serialize() for each in self._bitmaps())
         yield from dump_list(self.keys)

@@ -13,7 +13,6 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress
-from operator import not_
 from sys import getsizeof
 from typing import Any, Final, NamedTuple
 
@@ -61,14 +60,34 @@ class _Page(NamedTuple):
     shared: list[BitMap | None]
     """The bitmap of all rows for each value, or None if the value occurs in only one row."""
 
+    @classmethod
+    def of(cls, values: Iterable[Any], rows: Iterable[Any], shared: Iterable[Any]) -> _Page:
+        return cls(untracked(list(values)), array("I", rows), untracked(list(shared)))
+
+    @property
+    def memory_bytes(self) -> int:
+        size = sum(map(getsizeof, self.values)) + VALUE_BYTES * len(self.values)
+        bitmaps = list(filter(None, self.shared))
+        return size + bitmaps_bytes(bitmaps, max(map(BitMap.max, bitmaps), default=0) + 1)
+
+    def without(self, unwanted: BitMap) -> _Page:
+        """Return a copy that lacks some rows, and has its own bitmaps."""
+        rows, shared, stays = self.rows[:], self.shared[:], [row not in unwanted for row in self.rows]
+        for at, bitmap in enumerate(shared):
+            if bitmap is not None and (rest := bitmap - unwanted):
+                rows[at], shared[at], stays[at] = rest.min(), rest if len(rest) > 1 else None, True
+        return _Page.of(*(compress(each, stays) for each in (self.values, rows, shared)))
+
 
 class SortedRows:
     """Maps values of one type to rows.  Callers must not change the bitmaps that it returns."""
 
     def __init__(self) -> None:
-        self.pages = [_Page(untracked([]), array("I"), untracked([]))]
+        self.pages = [_Page.of((), (), ())]
         self._starts: list[Any] = []
         """The lower bound of each page except the first."""
+        self._borrowed: set[int] = set()
+        """The ids of the pages that a twin may also have."""
         self.memory_bytes = 0
 
     def _find(self, value: Any) -> tuple[_Page, int, bool]:
@@ -88,6 +107,8 @@ class SortedRows:
 
     def add(self, value: Any, row: int) -> Any:
         """Add a new (value, row) pair.  Return the stored copy of the value, which the caller can share."""
+        if self._borrowed:
+            self._own_page_of(value)
         values, rows, shared = self.pages[bisect_right(self._starts, value)]
         if (at := bisect_left(values, value)) < len(values) and values[at] == value:
             if (bitmap := shared[at]) is None:
@@ -111,6 +132,8 @@ class SortedRows:
 
     def remove(self, value: Any, row: int) -> None:
         """Remove a (value, row) pair, which must exist."""
+        if self._borrowed:
+            self._own_page_of(value)
         (values, rows, shared), at, exists = self._find(value)
         assert exists
         if (bitmap := shared[at]) is not None:
@@ -123,8 +146,11 @@ class SortedRows:
             return
         self.memory_bytes -= getsizeof(values[at]) + VALUE_BYTES
         del values[at], rows[at], shared[at]
-        if not values and self._starts:
-            number = bisect_right(self._starts, value)
+        if not values:
+            self._remove_page(bisect_right(self._starts, value))
+
+    def _remove_page(self, number: int) -> None:
+        if self._starts:
             del self.pages[number], self._starts[max(0, number - 1)]
 
     def pages_between(self, low: Any, high: Any) -> range:
@@ -176,33 +202,28 @@ class SortedRows:
             number = bisect_left(self._starts, start)
             end = bisect_left(self.pages[number].values, start)
 
-    def move_to(self, other: SortedRows, rows: BitMap, pause: Callable[[], None]) -> None:
-        """Move some rows to an empty map."""
-        pages = self.pages[::-1]
-        self.pages, self._starts, self.memory_bytes = SortedRows().pages, [], 0
-        while pages:
-            page = pages.pop()
-            twin = _Page(page.values, page.rows[:], page.shared[:])
-            goes = list(map(rows.__contains__, page.rows))
-            stays = list(map(not_, goes))
-            for at, bitmap in enumerate(page.shared if any(page.shared) else ()):
-                if bitmap is not None:
-                    goes[at], stays[at] = _store(twin, at, bitmap & rows), _store(page, at, bitmap - rows)
-                    pause()
-            self._append_page(*(compress(each, stays) for each in page))
-            other._append_page(*(compress(each, goes) for each in twin))
-            pause()
+    def twin(self) -> SortedRows:
+        other = SortedRows()
+        other.pages, other._starts, other.memory_bytes = self.pages[:], self._starts[:], self.memory_bytes
+        self._borrowed = set(map(id, self.pages))
+        other._borrowed = self._borrowed.copy()
+        return other
 
-    def _append_page(self, values: Iterable[Any], rows: Iterable[Any], shared: Iterable[Any]) -> None:
-        page = _Page(untracked(list(values)), array("I", rows), untracked(list(shared)))
-        if not self.pages[0].values:
-            self.pages[0] = page
-        elif page.values:
-            self._starts.append(page.values[0])
-            self.pages.append(page)
-        self.memory_bytes += sum(map(getsizeof, page.values)) + VALUE_BYTES * len(page.values)
-        if bitmaps := list(filter(None, page.shared)):
-            self.memory_bytes += bitmaps_bytes(bitmaps, max(map(BitMap.max, bitmaps)) + 1)
+    def _own_page_of(self, value: Any) -> None:
+        number = bisect_right(self._starts, value)
+        if id(page := self.pages[number]) in self._borrowed:
+            self._borrowed.remove(id(page))
+            self.pages[number] = page.without(BitMap())
+
+    def shed(self, rows: BitMap) -> Iterator[None]:
+        for page, _ in self._pages_from(None):
+            number = bisect_right(self._starts, page.values[0]) if page.values else 0
+            self._borrowed.discard(id(page))
+            rest = self.pages[number] = page.without(rows)
+            self.memory_bytes += rest.memory_bytes - page.memory_bytes
+            if not rest.values:
+                self._remove_page(number)
+            yield
 
     def dump(self) -> Chunks:
         for values, rows, shared in self.pages:
@@ -211,11 +232,10 @@ class SortedRows:
 
     def load(self, chunks: Chunks) -> None:
         for values, rows, shared in until_end(chunks):
-            self._append_page(values, rows, [each and BitMap.deserialize(each) for each in shared])
-
-
-def _store(page: _Page, at: int, rows: BitMap) -> bool:
-    """Replace the rows of a page's value, and return whether there are any."""
-    if count := len(rows):
-        page.rows[at], page.shared[at] = rows.min(), rows if count > 1 else None
-    return count > 0
+            page = _Page.of(values, rows, [each and BitMap.deserialize(each) for each in shared])
+            if self.pages[0].values:
+                self._starts.append(values[0])
+                self.pages.append(page)
+            else:
+                self.pages[0] = page
+            self.memory_bytes += page.memory_bytes

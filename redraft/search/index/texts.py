@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from copy import copy
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -145,19 +146,23 @@ class Texts:
             return self.total_length
         return self.total_length - float(np.asarray(self.lengths).take(others.to_array()).sum(dtype=float))
 
-    def move_to(self, other: Texts, rows: BitMap, pause: Callable[[], None]) -> None:
-        """Move some rows to an empty inverted index."""
-        other.total_length = self.length_of(rows)
-        self.total_length -= other.total_length
-        self.rows, other.rows, self.expansions = self.rows - rows, self.rows & rows, {}
-        numbers = np.asarray(other.rows.to_array())
-        for ours, theirs in (self.lengths, other.lengths), (self.top_frequencies, other.top_frequencies):
-            theirs.frombytes(bytes(4 * len(ours)))
-            np.asarray(theirs)[numbers], np.asarray(ours)[numbers] = np.asarray(ours)[numbers], 0
-        for name, words in self.fields.items():
-            words.move_to(other.fields[name], other.rows, pause)
-        for bit, postings in self.frequency_bits.items():
-            postings.move_to(other.frequency_bits[bit], rows, pause)
+    def twin(self) -> Texts:
+        other = copy(self)
+        other.fields = {name: words.twin() for name, words in self.fields.items()}
+        other.frequency_bits = defaultdict(SortedRows)
+        other.frequency_bits.update((bit, each.twin()) for bit, each in self.frequency_bits.items())
+        other.lengths, other.top_frequencies = self.lengths[:], self.top_frequencies[:]
+        other.rows, other.expansions = self.rows.copy(), {}
+        return other
+
+    def shed(self, rows: BitMap) -> Iterator[None]:
+        rows = rows & self.rows
+        for each in self._maps():
+            yield from each.shed(rows)
+        self.total_length -= self.length_of(rows)
+        self.rows, self.expansions = self.rows - rows, {}
+        for figures in self.lengths, self.top_frequencies:
+            np.asarray(figures)[np.asarray(rows.to_array())] = 0
 
     def dump(self) -> Chunks:
         yield self.lengths.tobytes(), self.top_frequencies.tobytes()

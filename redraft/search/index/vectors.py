@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from itertools import chain, islice
 from typing import Any, Final, TypeAlias
 
@@ -107,6 +108,8 @@ class Vectors:
         self.rows = BitMap()
         self._most_per_row = 1
         self._scans: list[_Scan] = []
+        self._borrowed_blocks, self._borrowed_cells = BitMap(), BitMap()
+        """The numbers of the blocks and cells that a twin may also have."""
 
     @property
     def memory_bytes(self) -> int:
@@ -115,7 +118,7 @@ class Vectors:
     def put(self, row: int, vectors: Sequence[Vector], pause: Callable[[], None]) -> None:
         """Replace the vectors of a row."""
         while self.cells[row]:
-            self._remove(self.cells[row].pop())
+            self._remove(self._own_cell(row).pop())
             pause()
         if not vectors:
             self.cells[row] = ()
@@ -130,7 +133,7 @@ class Vectors:
             self.blocks.append(bytearray())
         for scan in self._scans:
             scan.wants_all = False
-        self.blocks[-1] += data
+        self._own_block(position).extend(data)
         self._owners.append(row)
         self._lengths.append(length)
         return position
@@ -141,10 +144,11 @@ class Vectors:
             for scan in self._scans:
                 if position < scan.position <= last and owner in scan.rows:
                     scan.missed.append((bytes(self._view(last)), [owner], [length]))
+            self._own_block(position)
             self._view(position)[:] = self._view(last)
             self._owners[position], self._lengths[position] = owner, length
-            self.cells[owner][self.cells[owner].index(last)] = position
-        del self.blocks[-1][-self._size :]
+            self._own_cell(owner)[self.cells[owner].index(last)] = position
+        del self._own_block(last)[-self._size :]
         if not self.blocks[-1]:
             self.blocks.pop()
 
@@ -265,35 +269,33 @@ class Vectors:
         squares = lengths * lengths + length * length
         return squares - 2 * products, squares * self._error
 
-    def move_to(self, other: Vectors, rows: BitMap, pause: Callable[[], None]) -> None:
-        """Move some rows to an empty column that has as many cells.  Only one block is ever held twice."""
-        blocks, owners, lengths = self.blocks[::-1], np.asarray(self._owners), np.asarray(self._lengths)
-        self.blocks, self._owners, self._lengths = [], array("I"), array("d")
-        self.rows, other.rows, other._most_per_row = self.rows - rows, self.rows & rows, self._most_per_row
-        is_moved = np.zeros(len(self.cells), bool)
-        is_moved[np.asarray(rows.to_array())] = True
-        cells, self.cells = self.cells, untracked([()] * len(self.cells))
-        for first in range(0, len(owners), self._per_block):
-            matrix = np.frombuffer(blocks.pop(), np.uint8).reshape(-1, self._size)
-            goes = is_moved[owners[first : first + len(matrix)]]
-            for column, chosen in (self, np.flatnonzero(~goes)), (other, np.flatnonzero(goes)):
-                column._extend(matrix[chosen].ravel().data, lengths[first + chosen].tobytes())
-                for old, row in zip((first + chosen).tolist(), owners[first + chosen].tolist(), strict=True):
-                    # A new position is never above the old one, so it can't be taken for a later old one.
-                    positions = column.cells[row] = cells[row]
-                    positions[positions.index(old)] = len(column._owners)
-                    column._owners.append(row)
-                pause()
+    def twin(self) -> Vectors:
+        other = copy(self)
+        other.blocks, other._owners, other._lengths = self.blocks[:], self._owners[:], self._lengths[:]
+        other.cells, other.rows, other._scans = untracked(self.cells[:]), self.rows.copy(), []
+        for each in self, other:
+            each._borrowed_blocks, each._borrowed_cells = BitMap(range(len(self.blocks))), self.rows.copy()
+        return other
 
-    def _extend(self, data: memoryview, lengths: bytes) -> None:
-        self._lengths.frombytes(lengths)
-        block_bytes = self._per_block * self._size
-        while data:
-            if not self.blocks or len(self.blocks[-1]) == block_bytes:
-                self.blocks.append(bytearray())
-            room = block_bytes - len(self.blocks[-1])
-            self.blocks[-1] += data[:room]
-            data = data[room:]
+    def _own_block(self, position: int) -> bytearray:
+        if (number := position // self._per_block) in self._borrowed_blocks:
+            self._borrowed_blocks.remove(number)
+            self.blocks[number] = self.blocks[number][:]
+        return self.blocks[number]
+
+    def _own_cell(self, row: int) -> Any:
+        if row in self._borrowed_cells:
+            self._borrowed_cells.remove(row)
+            self.cells[row] = untracked(self.cells[row][:])
+        return self.cells[row]
+
+    def shed(self, rows: BitMap) -> Iterator[None]:
+        for row in rows & self.rows:
+            while self.cells[row]:
+                self._remove(self._own_cell(row).pop())
+                yield
+            self.cells[row] = ()
+            self.rows.remove(row)
 
     def dump(self) -> Chunks:
         yield self.rows.serialize(), self._owners.tobytes(), self._most_per_row
@@ -308,4 +310,5 @@ class Vectors:
         for cells in until_end(chunks):
             self.cells += [cell and untracked(cell) for cell in cells]
         for data, lengths in until_end(chunks):
-            self._extend(memoryview(data), lengths)
+            self.blocks.append(bytearray(data))
+            self._lengths.frombytes(lengths)
