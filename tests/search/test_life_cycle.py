@@ -83,6 +83,8 @@ def test_split_rereads_nothing_and_keeps_expiry_times(reread):
         site.run(1000)
         assert len(site.fronts[1].node.groups) == 2
         assert [site.client(node).call(*SEARCH) for node in (1, 2, 3)] == [expected] * 3
+        site.run(500)
+        assert not any(each.index.retired for each in site.fronts[1].search.groups.indexes.live.values())
         assert not reread
 
 

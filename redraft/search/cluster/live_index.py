@@ -50,6 +50,8 @@ NEARLY_FULL: Final = 0.9
 BUILD_ROOM: Final = 1.5
 """The multiple of the memory limit that a build may reach, so that a full index can be built again."""
 DEFERRED_BATCH_MS: Final = 10.0
+SHED_DELAY_MS: Final = 1000.0
+"""How long the halves of a split keep each other's rows, so that the split itself ends sooner."""
 IMPORTED_KEYS_MAX: Final = 32
 """The number of unread imported keys above which a migration does not switch."""
 APPLY_DELAY_MS_MAX: Final = 250.0
@@ -118,7 +120,7 @@ class LiveIndex:
         self.slow_queries: set[object] = set()
         self.memory_bytes = 0
         self._backlog = Backlog(self.watch, definition.prefixes, self.wanted.notify)
-        self.used_ms = self.closed_ms = -inf
+        self.used_ms = self.closed_ms = self._sheds_from_ms = -inf
         self.size_ratio = inf
         """The estimated index bytes per byte of replica data, set when the index is dropped for its size."""
         self.failure = ""
@@ -237,9 +239,8 @@ class LiveIndex:
             self._catch_up()
             while self._has_deferred():
                 self._let_queries_run()
-                if self.index.given_away:
-                    self.index.shed(self._slices.is_over)
-                    self._count_memory()
+                if self._may_shed():
+                    self._shed()
                 self.index.reclaim(KEYS_PER_UPDATE, self._pause)
                 self._catch_up()
                 # Nothing may wait here, because a split's rows must be handed over before a batch is chosen.
@@ -272,6 +273,14 @@ class LiveIndex:
             may_import=self._has_room(NEARLY_FULL), may_extend=self._has_room(BUILD_ROOM)
         )
 
+    def _may_shed(self) -> bool:
+        return bool(self.index.given_away) and self._node.now_ms() >= self._sheds_from_ms
+
+    def _shed(self) -> None:
+        self.index.shed(self._slices.is_over)
+        self._sheds_from_ms = self._node.now_ms() + (DEFERRED_BATCH_MS if self.is_in_use() else 0)
+        self._count_memory()
+
     def _refresh_deferred(self) -> None:
         """Reindex one batch of deferred keys, and size the next so that queries wait only briefly for it."""
         until_ms, count = self._node.now_ms() + DEFERRED_BATCH_MS, self._deferred_count
@@ -288,11 +297,16 @@ class LiveIndex:
     def _may_build(self) -> bool:
         return self.is_in_use() or self._keys.budget.available > 0
 
+    def _may_go_on(self) -> bool:
+        if self.index.given_away and not self._has_deferred_keys():
+            return self._may_shed()
+        return self._may_build()
+
     def _let_queries_run(self) -> None:
         self._is_refreshing = False
         self.available.notify()
         self._slices.pause()
-        wait_until(lambda: self._is_refreshing or self._may_build(), changed=self.wanted)
+        wait_until(lambda: self._is_refreshing or self._may_go_on(), changed=self.wanted)
         self._is_refreshing = True
         self._wait_for_save()
 
@@ -320,6 +334,7 @@ class LiveIndex:
         bequest = _Bequest(self, SlotSet(child._keyspace.slots))
         self._pass_on_backlog(child, bequest.slots)
         self._bequests.append(bequest)
+        self._sheds_from_ms = child._sheds_from_ms = self._node.now_ms() + SHED_DELAY_MS
         self._on_stale()
         return bequest
 
