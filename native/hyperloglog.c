@@ -174,5 +174,15 @@ int redraft_hll_merge(uint8_t *values, const uint8_t *registers, size_t length, 
 
 void redraft_hll_histogram(const uint8_t *values, uint32_t *counts) {
     memset(counts, 0, 64 * sizeof *counts);
-    for (unsigned index = 0; index < REGISTERS; index++) counts[values[index] & 63]++;
+    /* Repeated increments of one counter wait for each other, so each byte of a word has its own counters. */
+    uint32_t lanes[8][64] = {{0}}, zeros = 0;
+    for (unsigned index = 0; index < REGISTERS; index += 8) {
+        uint64_t word;
+        memcpy(&word, values + index, sizeof word);
+        if (!word) zeros += 8;
+        else for (unsigned lane = 0; lane < 8; lane++) lanes[lane][values[index + lane] & 63]++;
+    }
+    counts[0] = zeros;
+    for (unsigned lane = 0; lane < 8; lane++)
+        for (unsigned value = 0; value < 64; value++) counts[value] += lanes[lane][value];
 }
