@@ -14,6 +14,7 @@ typedef struct {
 } table_object;
 
 static PyObject *table_type;
+static const uint64_t POSITION_END = (uint64_t)1 << 32;
 
 static table *table_of(PyObject *self) { return &((table_object *)self)->table; }
 
@@ -135,6 +136,42 @@ METHOD(position_rank, 2) {
     uint64_t position;
     if (!as_slot(args[0], &slot) || !as_number(args[1], &position)) return NULL;
     return PyLong_FromSize_t(tree_rank(keys_of(t, slot), position, LITERAL("")));
+}
+
+/* Append a tree's keys and labels from scan position `start` on, until the lists have `limit` items and the
+ * position changes.  Return the position to continue from.
+ */
+static uint64_t scan_tree(const node *tree, uint64_t start, uint64_t limit, PyObject *keys, PyObject *labels) {
+    cursor at = {.tree = tree, .rank = start ? tree_rank(tree, start, LITERAL("")) : 0, .step = 1};
+    for (uint64_t previous = start; at.rank < tree_size(tree);) {
+        const item *it = cursor_next(&at);
+        uint64_t position = at.leaf->entries[at.index - 1].order;
+        if ((uint64_t)Py_SIZE(keys) >= limit && position != previous) return position;
+        previous = position;
+        slice record = value_of(it);
+        append_object(keys, new_bytes(name_of(it)));
+        append_object(labels, new_bytes((slice){record.data, least(record.size, BODY_AT + 1)}));
+    }
+    return POSITION_END;
+}
+
+METHOD(scan, 3) {
+    uint64_t start, limit, position = POSITION_END;
+    PyObject *slots = as_number(args[1], &start) && as_number(args[2], &limit) ? PyObject_GetIter(args[0]) : NULL;
+    if (!slots) return NULL;
+    PyObject *keys = allocated(PyList_New(0)), *labels = allocated(PyList_New(0));
+    int slot = -1;
+    for (PyObject *next; (uint64_t)Py_SIZE(keys) < limit && (next = PyIter_Next(slots)); start = 0) {
+        bool is_slot = as_slot(next, &slot);
+        Py_DECREF(next);
+        if (!is_slot) break;
+        position = scan_tree(keys_of(t, slot), start, limit, keys, labels);
+    }
+    PyObject *page = PyErr_Occurred() ? NULL : Py_BuildValue("OOiK", keys, labels, slot, (unsigned long long)position);
+    Py_DECREF(slots);
+    Py_DECREF(keys);
+    Py_DECREF(labels);
+    return page;
 }
 
 METHOD(delete_slot, 1) {
@@ -488,7 +525,7 @@ static void table_dealloc(PyObject *self) {
 #define ROW(name) {#name, (PyCFunction)(void (*)(void))name##_method, METH_FASTCALL, NULL}
 
 static PyMethodDef methods[] = {
-    ROW(get), ROW(put), ROW(delete), ROW(slot_size), ROW(position_rank), ROW(delete_slot),
+    ROW(get), ROW(put), ROW(delete), ROW(slot_size), ROW(position_rank), ROW(scan), ROW(delete_slot),
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),

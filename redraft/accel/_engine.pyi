@@ -44,6 +44,11 @@ class Table:
     def position_rank(self, slot: int, position: int, /) -> int:
         """Return the number of keys in a slot whose SCAN position is below `position`."""
 
+    def scan(
+        self, slots: Iterable[int], start: int, limit: int, /
+    ) -> tuple[list[bytes], list[bytes], int, int]:
+        """Implement `Engine.scan_slots`."""
+
     def delete_slot(self, slot: int, /) -> None: ...
     def lookup(self, slot: int, number: int, name: bytes, default: bytes | None, /) -> bytes | None: ...
     def lookup_many(self, slot: int, number: int, names: Iterable[bytes], /) -> list[bytes | None]: ...

@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
 from redraft.accel.glob import matching_texts
-from redraft.accel.words import slots_of_keys
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.long_reply import Reply
@@ -40,10 +39,10 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END, Skips
-from redraft.storage.keyspace.expiry import expire_all, is_alive
+from redraft.storage.engine.interface import POSITION_END, KeyPage, Skips
+from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.slots import SLOTS, decode_slots
+from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
 
 CURSOR_POSITION_BITS: Final = 48
 """The lower bits of a cursor are the position in the slot, the upper bits the slot."""
@@ -71,50 +70,71 @@ def format_cursor(slot: int, position: int) -> bytes:
 def scan(ctx: Context, args: list[bytes]) -> bytes:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: expired keys are skipped."""
     database, args = split_database(args)
-    slot, position = parse_cursor(args[1], ctx.semantics)
+    first, start = parse_cursor(args[1], ctx.semantics)
     pattern, limit, type_wanted, _ = scan_options(ctx, args[2:], b"type")
-    keyspace, engine = ctx.keyspace, ctx.keyspace.engine
-    engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
-    stored: list[bytes] = []
-    owned, skips = keyspace.slots, Skips() if ctx.allows_long_reads else None
-    first = index = bisect_left(owned, slot)
-    while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and len(stored) < limit:
-        if slot in keyspace.transactions.locked:
-            break  # The next call will wait for the transaction that has locked the slot.
-        if not (size := engine.slot_size(slot)) or not keyspace.databases.in_slot(database, slot, size):
-            slot, position, index = slot + 1, 0, index + 1
-            continue
-        keys, position = engine.scan(slot, position, limit - len(stored), skips)
-        stored += keys
-        if position != POSITION_END:
-            break
-        slot, position, index = slot + 1, 0, index + 1
-    keyspace.budget.spend(len(stored) * SCANNED_STEPS + index - first)
-    found = [key for key in keys_in(database, stored) if pattern is None or pattern.match(name_of(key))]
+    keyspace = ctx.keyspace
+    stored, labels, slot, position = _scan_page(ctx, database, first, start, limit)
+    keyspace.budget.spend(len(stored) * SCANNED_STEPS + slot - first)
+    name_at = PREFIX_BYTES if database else 0
+    found = list(keys_in(database, stored))
+    if pattern is not None:
+        found = [key for key in found if pattern.match(key, name_at)]
     if type_wanted is not None or keyspace.expiring_count:
-        keyspace.engine.expect_keys(found)
-        located = zip(slots_of_keys(found), found, strict=True)
-        found = [key for each, key in located if _is_wanted(ctx, each, key, type_wanted)]
-    return array([bulk(format_cursor(slot, position)), array([bulk(name_of(key)) for key in found])])
+        label_of = dict(zip(stored, labels, strict=True))
+        if type_wanted is not None:
+            found = [key for key in found if data_type_of(label_of[key]).name.lower() == type_wanted]
+        found = unexpired(keyspace, found, label_of, ctx.now_ms)
+    return array([bulk(format_cursor(slot, position)), bulk_array(found, name_at)])
 
 
-def _scan_starts(keyspace: Keyspace, slot: int, position: int, limit: int) -> Iterator[tuple[int, int]]:
+def _scan_page(ctx: Context, database: int, first: int, start: int, limit: int) -> KeyPage:
+    """Scan the slots in which a database has keys, and return the page with the next cursor's two parts."""
+    keyspace, engine = ctx.keyspace, ctx.keyspace.engine
+
+    def has_keys(slot: int) -> int:
+        return (size := engine.slot_size(slot)) and keyspace.databases.in_slot(database, slot, size)
+
+    span = _scannable(keyspace, first)
+    if not span:
+        return [], [], first, start
+    engine.load_slots(_scan_starts(keyspace, span, start, limit), limit + 1)
+    scanned: Iterable[int] = span
+    if database or keyspace.databases.keys:
+        scanned, start = filter(has_keys, span), start if has_keys(first) else 0
+    skips = Skips() if ctx.allows_long_reads else None
+    stored, labels, slot, position = engine.scan_slots(scanned, start, limit, skips)
+    if position == POSITION_END:
+        slot, position = slot + 1 if len(stored) >= limit else span.stop, 0
+    return stored, labels, slot, position
+
+
+def _scannable(keyspace: Keyspace, first: int) -> range:
+    """Return the consecutive slots from `first` on that are served and not locked.
+
+    A scan that stops at a locked slot waits for the transaction in its next call.
+    """
+    frozen = keyspace.ownership.frozen if keyspace.ownership is not None else ()
+    barred = [slot for slot in chain(frozen, keyspace.transactions.locked) if slot >= first]
+    return range(first, min([_first_unowned(keyspace.slots, first), *barred]))
+
+
+def _first_unowned(owned: Sequence[int], first: int) -> int:
+    """Return the lowest slot from `first` on that is not among the ascending slots `owned`."""
+    at = bisect_left(owned, first)
+    return first + bisect_left(range(len(owned) - at), True, key=lambda nth: owned[at + nth] != first + nth)
+
+
+def _scan_starts(keyspace: Keyspace, span: range, position: int, limit: int) -> Iterator[tuple[int, int]]:
     """Yield the slots that a scan of `limit` keys may read, each with its first position."""
-    for each in islice(keyspace.slots, bisect_left(keyspace.slots, slot), None):
+    missing = limit
+    for each in span:
         if (size := keyspace.engine.slot_size(each)) and position < POSITION_END:
             yield each, position
-            limit -= size * (POSITION_END - position) // POSITION_END
-            if limit <= 0 and not position:
+            missing -= size * (POSITION_END - position) // POSITION_END
+            # The number of keys after a position is an estimate, so it needs a margin.
+            if missing <= (-limit if position else 0):
                 return
         position = 0
-
-
-def _is_wanted(ctx: Context, slot: int, key: bytes, type_wanted: bytes | None) -> bool:
-    record = ctx.keyspace.engine.get(slot, key)
-    assert record is not None
-    if type_wanted is not None and data_type_of(record).name.lower() != type_wanted:
-        return False
-    return is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
 
 
 def slots(ctx: Context, args: list[bytes]) -> Reply:
@@ -128,7 +148,7 @@ def slots(ctx: Context, args: list[bytes]) -> Reply:
     requested = decode_slots(args[2])
     assert ctx.write or handler not in (flushall, flushdb, swapdb), "only entries change keys"
     owned = ctx.keyspace.slots
-    if list(requested) != owned and not set(requested) <= set(owned):
+    if any(_first_unowned(owned, first) <= last for first, last in decode_ranges(args[2])):
         return REFUSED
     ctx.requested_slots = requested
     try:

@@ -22,7 +22,7 @@ from redraft.commands import arguments
 from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
 from redraft.commands.generic.keyspace_commands import format_cursor, parse_cursor
-from redraft.commands.reply import NIL, OK
+from redraft.commands.reply import NIL, OK, array, bulk, bulk_array
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.server.clients.waiting import BlockedOn
@@ -122,7 +122,9 @@ def randomkey(connection: Session, args: list[bytes]) -> Value:
     """
     sizes = _requests(connection, [b"DBSIZE", *args[1:]], write=False)
     requests = _requests(connection, args, write=False)
-    weights = [int(reply[1:-2]) for reply in call_groups(connection, sizes, write=False)]
+    weights = [1]
+    if len(requests) != 1:
+        weights = [int(reply[1:-2]) for reply in call_groups(connection, sizes, write=False)]
     while any(weights):
         (chosen,) = random.choices(range(len(weights)), weights)
         weights[chosen] = 0
@@ -187,13 +189,13 @@ def _scan(
         [reply] = ask_groups(connection, [(group, encode_request(words))], write=False)
         # An error after the first request is left for the next SCAN call.
         if not reply.startswith(b"*2\r\n$"):
-            return [cursor, found] if count_option else Encoded(reply)
+            return _scan_reply(cursor, found) if count_option else Encoded(reply)
         _two, _length, following, names = reply.split(b"\r\n", 3)
         if names != _NO_NAMES:
             found += split_request(names)
         slot = parse_cursor(following)[0]
         if only_slot is not None and (following == b"0" or slot != only_slot):
-            return ["0", [each for each in found if key_slot(each) == only_slot]]
+            return _scan_reply(b"0", [each for each in found if key_slot(each) == only_slot])
         cursor = None if following == b"0" else _skip_unserved(following, group_of_slot, scope)
         missing, is_same_group = _scan_count(options) - len(found), group_of_slot[slot] == group
         if missing <= 0 or (is_same_group and group in asked_twice):
@@ -201,7 +203,11 @@ def _scan(
         if is_same_group:
             asked_twice.add(group)
         count_option = [b"COUNT", b"%d" % missing]
-    return [b"0" if cursor is None else cursor, found]
+    return _scan_reply(b"0" if cursor is None else cursor, found)
+
+
+def _scan_reply(cursor: bytes, keys: list[bytes]) -> Encoded:
+    return Encoded(array([bulk(cursor), bulk_array(keys)]))
 
 
 def _scan_count(options: list[bytes]) -> int:

@@ -40,6 +40,7 @@ from redraft.storage.engine.interface import (
     UNLIMITED,
     Cached,
     Engine,
+    KeyPage,
     Rows,
     Skips,
     pack_position,
@@ -65,6 +66,7 @@ from redraft.storage.engine.store_format import (
     tombstones_in,
 )
 from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.engine.value_record import LABEL_BYTES
 from redraft.storage.stores.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.topology.slots import SLOTS
 
@@ -186,25 +188,31 @@ class DiskEngine(LayeredStore, Engine):
         self.table.write_uncached(slot, KEYS, keys, records)
         self.sizes[slot] += len(keys)
 
-    def scan(
-        self, slot: int, start: int, limit: int, skips: Skips | None = None, /
-    ) -> tuple[list[bytes], int]:
+    def scan_slots(
+        self, slots: Iterable[int], start: int, limit: int, skips: Skips | None = None, /
+    ) -> KeyPage:
         assert limit > 0
         keys: list[bytes] = []
-        position, skips = start, skips or Skips(UNLIMITED)
-        for name, value in self._merged(
-            slot, KEYS, (pack_position(start), None), False, self._names_prefix(slot)
-        ):
-            here = int.from_bytes(name[:POSITION_BYTES], "big")
-            is_full = len(keys) >= limit
-            if here != position and (skips.left <= 0 or (is_full and value is not None)):
-                return keys, here
-            if value is None:
-                skips.left -= 1
-            else:
-                keys.append(name[POSITION_BYTES:])
-            position = position if is_full else here
-        return keys, POSITION_END
+        labels: list[bytes] = []
+        slot, skips = -1, skips or Skips(UNLIMITED)
+        for slot in slots:
+            if self.sizes[slot] and start < POSITION_END:
+                last = pack_position(start)
+                for name, record in self._merged(slot, KEYS, (last, None), False, self._names_prefix(slot)):
+                    is_full = len(keys) >= limit
+                    may_stop = skips.left <= 0 or (is_full and record is not None)
+                    if may_stop and name[:POSITION_BYTES] != last[:POSITION_BYTES]:
+                        return keys, labels, slot, int.from_bytes(name[:POSITION_BYTES], "big")
+                    if record is None:
+                        skips.left -= 1
+                    else:
+                        keys.append(name[POSITION_BYTES:])
+                        labels.append(record[:LABEL_BYTES])
+                    last = last if is_full else name
+                if len(keys) >= limit:
+                    break
+            start = 0
+        return keys, labels, slot, POSITION_END
 
     def is_mostly_deleted(self, slot: int, /) -> bool:
         written = sum(each.rank(slot, KEYS, None) for each in (self._memtable, self._immutable) if each)

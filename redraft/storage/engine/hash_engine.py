@@ -14,19 +14,18 @@ from typing import Final, cast
 from redraft.accel.table import Table
 from redraft.storage.engine.interface import (
     KEYS,
-    POSITION_END,
     UNLIMITED,
     Bounds,
     Chunk,
     Engine,
     ExpiryQueue,
+    KeyPage,
     MemberMap,
     ReadView,
     Rows,
     Skips,
     rank_range,
     scan_name,
-    scan_position,
 )
 from redraft.storage.engine.memtable import key_rank
 from redraft.storage.engine.python_table import PythonTable
@@ -54,17 +53,11 @@ class HashEngine(Engine):
     def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         self.table.write_many(slot, KEYS, keys, records)
 
-    def scan(
-        self, slot: int, start: int, limit: int, _skips: Skips | None = None, /
-    ) -> tuple[list[bytes], int]:
+    def scan_slots(
+        self, slots: Iterable[int], start: int, limit: int, _skips: Skips | None = None, /
+    ) -> KeyPage:
         assert limit > 0
-        first = self.table.position_rank(slot, start)
-        keys = self._keys(slot, first, first + limit)
-        if len(keys) < limit:
-            return keys, POSITION_END
-        end = self.table.position_rank(slot, scan_position(keys[-1]) + 1)
-        keys += self._keys(slot, first + limit, end + 1)
-        return keys, scan_position(keys.pop()) if first + len(keys) > end else POSITION_END
+        return self.table.scan(slots, start, limit)
 
     def _keys(self, slot: int, first: int, end: int) -> list[bytes]:
         return self.table.read(slot, KEYS, first, min(end, UNLIMITED), UNLIMITED, False, False)[0]

@@ -31,6 +31,8 @@ T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
 Bounds = tuple[bytes, bytes | None]
 """A half-open range [low, high) of names.  A `high` of None means that there is no upper bound."""
+KeyPage = tuple[list[bytes], list[bytes], int, int]
+"""Scanned keys, their records' labels, the last slot scanned or -1, and the position to continue it from."""
 
 KEYS: Final = 0
 """The pseudo collection id that stands for the keys of a slot."""
@@ -319,14 +321,21 @@ class Engine(ABC):
         """Store keys that are known to be new, without looking them up or caching them."""
 
     @abstractmethod
+    def scan_slots(
+        self, slots: Iterable[int], start: int, limit: int, skips: Skips | None = None, /
+    ) -> KeyPage:
+        """Scan slots in turn, the first of them from scan position `start` on.
+
+        Returns at least `limit` keys unless the slots end or `skips` runs out first.  Keys with the same
+        position come together.  The position to continue from is POSITION_END at the end of a slot.
+        """
+
     def scan(
         self, slot: int, start: int, limit: int, skips: Skips | None = None, /
     ) -> tuple[list[bytes], int]:
-        """Return the keys of a slot from scan position `start` on, and the position to continue from.
-
-        Returns at least `limit` keys unless the slot ends or `skips` runs out first.  Keys with the same
-        position come together.  The position to continue from is POSITION_END at the end of the slot.
-        """
+        """Return the keys and the position of `scan_slots` for a single slot."""
+        keys, _, _, position = self.scan_slots((slot,), start, limit, skips)
+        return keys, position
 
     def is_mostly_deleted(self, _slot: int, /) -> bool:
         """Return whether finding even a few of a slot's keys takes long, because of the deleted ones."""

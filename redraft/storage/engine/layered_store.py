@@ -19,7 +19,7 @@ from redraft.storage.engine.member_cache import MemberCache
 from redraft.storage.engine.member_loader import MemberLoader
 from redraft.storage.engine.memtable import MISSING, MemtableLayer
 from redraft.storage.engine.python_table import PythonCache, PythonTable
-from redraft.storage.engine.store_format import STATE_KEY, EngineState
+from redraft.storage.engine.store_format import HEAD_LENGTH_BYTES, HEADS, STATE_KEY, EngineState
 from redraft.storage.engine.store_reader import StoreReader
 from redraft.storage.stores.disk_store import DiskStore, StoreView, Write
 
@@ -127,10 +127,12 @@ class LayeredStore:
     ) -> Iterator[Write]:
         """Yield a range of a map merged over all layers, with the value None for deleted names.
 
-        `prefix` selects another part of the store to read, which must contain the same names.
+        `prefix` selects the part of the store to read.  A head yields only the start of its record.
         """
         stored = StoredLayer(self.reader, prefix or self.state.prefix(slot, number))
         ranges = [layer.iterate(*bounds, reverse=reverse) for layer in (*self._layers(slot, number), stored)]
+        if prefix.startswith(HEADS):
+            ranges[-1] = ((name, head and head[HEAD_LENGTH_BYTES:]) for name, head in ranges[-1])
         return self._counted(newest_of(ranges, reverse=reverse)) if len(ranges) > 1 else ranges[0]
 
     def _counted(self, rows: Iterator[Write]) -> Iterator[Write]:

@@ -14,10 +14,10 @@ from typing import Any
 from sortedcontainers import SortedList
 
 from redraft.accel.by_slot import SlotNumbers
-from redraft.storage.engine.interface import KEYS, scan_name, scan_position
+from redraft.storage.engine.interface import KEYS, POSITION_END, KeyPage, scan_name, scan_position
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.store_format import HEADS, WITH_HEADS, WITHOUT_HEADS, head_of, prefix_of
-from redraft.storage.engine.value_record import due_of
+from redraft.storage.engine.value_record import LABEL_BYTES, due_of
 
 Row = tuple[int, bytes, bytes | None]
 """A (sort order, name, value) tuple.  The value is None only in a memtable, for a deleted name."""
@@ -83,6 +83,23 @@ class PythonTable:
                 values.append(value)
                 bytes_max -= len(value or b"")
         return names, values
+
+    def scan(self, slots: Iterable[int], start: int, limit: int) -> KeyPage:
+        keys: list[bytes] = []
+        labels: list[bytes] = []
+        slot = -1
+        for slot in slots:
+            rows = self._rows(slot, KEYS)
+            for at in range(self.position_rank(slot, start), len(rows)):
+                position, key, record = rows[at]
+                if len(keys) >= limit and position != rows[at - 1][0]:
+                    return keys, labels, slot, position
+                keys.append(key)
+                labels.append((record or b"")[:LABEL_BYTES])
+            if len(keys) >= limit:
+                break
+            start = 0
+        return keys, labels, slot, POSITION_END
 
     def used_slots(self) -> list[int]:
         return sorted(slot for slot, maps in self._maps.items() if any(maps.values()))

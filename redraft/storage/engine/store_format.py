@@ -59,6 +59,7 @@ VIEW_BYTES_MAX: Final = 4 << 20
 """The limit on the bytes that a read view returns per call, except that a record is never split."""
 
 HEADS: Final = b"\xffh"
+HEAD_LENGTH_BYTES: Final = 4
 HEADED_BYTES_MIN: Final = 1000
 """The length from which a record gets a separate head.  Shorter records are about as cheap to read whole.
 
@@ -75,7 +76,9 @@ def head_of(record: bytes) -> bytes | None:
         return None
     type_at = BODY_AT if record[0] == EXPIRING else 0
     return (
-        len(record).to_bytes(4, "big") + record[: type_at + 1] if record[type_at] in SELF_CONTAINED else None
+        len(record).to_bytes(HEAD_LENGTH_BYTES, "big") + record[: type_at + 1]
+        if record[type_at] in SELF_CONTAINED
+        else None
     )
 
 

@@ -144,6 +144,10 @@ def with_deadline(body: bytes, deadline_ms: int) -> bytes:
     return b"T" + deadline_ms.to_bytes(DEADLINE_BYTES, "big") + body
 
 
+LABEL_BYTES: Final = BODY_AT + 1
+"""The length of a record's *label*: its first bytes, which tell its type and when it is due to expire."""
+
+
 def body_of(record: bytes) -> bytes:
     """Return a record without its expiry prefix."""
     return record[BODY_AT:] if record[0] == EXPIRING else record

@@ -9,8 +9,18 @@ An entry hides all expired fields of a hash, but removes only some.  Later entri
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from redraft.accel.words import slots_of_keys
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
-from redraft.storage.engine.value_record import HASH, MEMBER_BYTES, has_expired, next_expiry_of
+from redraft.storage.engine.value_record import (
+    HASH,
+    MEMBER_BYTES,
+    has_expired,
+    has_expiring_fields,
+    next_expiry_of,
+    with_deadline,
+)
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 
 
@@ -30,6 +40,23 @@ def is_alive(keyspace: Keyspace, slot: int, key: bytes, record: bytes, now_ms: i
     if has_expired(record, now_ms):
         return False
     return Keyspace.open_expiring_hash(keyspace, slot, key, HASH, record).has_fields_at(now_ms)
+
+
+def unexpired(
+    keyspace: Keyspace, keys: list[bytes], labels: Mapping[bytes, bytes], now_ms: int
+) -> list[bytes]:
+    """Return the keys for which `is_alive` holds, and read only the records whose labels can't tell."""
+    earliest, not_due = with_deadline(b"", 0), with_deadline(b"", now_ms + 1)
+    due = [key for key in keys if earliest <= labels[key] < not_due]
+    if not due:
+        return keys
+    expired = set(due)
+    hashes = [key for key in due if has_expiring_fields(labels[key])]
+    keyspace.engine.expect_keys(hashes)
+    for slot, key in zip(slots_of_keys(hashes), hashes, strict=True):
+        if (record := keyspace.engine.get(slot, key)) and is_alive(keyspace, slot, key, record, now_ms):
+            expired.remove(key)
+    return [key for key in keys if key not in expired]
 
 
 def expire_all(keyspace: Keyspace) -> None:

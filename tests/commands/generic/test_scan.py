@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import re
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,7 @@ from redraft.topology.slots import SLOTS, contiguous_ranges
 from tests.rules import checks, storage_rules
 from tests.support.commands.executors import without_packing
 from tests.support.commands.oracle import execute_one
+from tests.support.storage.engines import ENGINES, write_checkpoint
 
 NOW_MS = 1_700_000_000_000
 
@@ -179,3 +182,31 @@ def test_keys_of_a_slot_are_counted_and_listed() -> None:
         execute_one(ctx, [b"CLUSTER", b"GETKEYSINSLOT", b"1", b"-1"])
         == b"-ERR Invalid slot or number of keys\r\n"
     )
+
+
+@pytest.mark.parametrize("kind", ENGINES)
+def test_scan_filters_without_looking_keys_up(kind: str, tmp_path: Path) -> None:
+    """Types and expiry times come with the keys, from stored records, their heads and the memtable."""
+    with closing(ENGINES[kind](tmp_path)) as engine:
+        ctx = Context(Keyspace(engine, range(SLOTS)))
+        ctx.begin(now_ms=NOW_MS, write=True)
+        kept = []
+        for age in (b"old", b"new"):
+            write_checkpoint(engine)
+            execute_one(ctx, [b"SADD", age, b"member"])
+            for size in (1, 2000):
+                kept.append(b"{%d}%b" % (size, age))
+                execute_one(ctx, [b"SET", kept[-1], b"v" * size, b"PX", b"11"])
+                execute_one(ctx, [b"SET", kept[-1] + b":due", b"v" * size, b"PX", b"10"])
+        ctx.begin(now_ms=NOW_MS + 10, write=False)
+        engine.get = lambda _slot, key: pytest.fail(f"{key!r} was looked up")
+        assert sorted(scan_all([ctx], b"COUNT", b"3")) == sorted([*kept, b"old", b"new"])
+        assert sorted(scan_all([ctx], b"TYPE", b"string")) == sorted(kept)
+        beyond_slot = key_slot(b"old") << CURSOR_POSITION_BITS | 1 << 40
+        assert b"old" not in scan([ctx], beyond_slot)[1]
+
+
+def test_scan_stops_at_a_slot_of_another_group() -> None:
+    ctx = Context(Keyspace(HashEngine(), [0, 1, 2, 4, 7, 8]))
+    stops = [scan([ctx], slot << CURSOR_POSITION_BITS)[0] >> CURSOR_POSITION_BITS for slot in (0, 2, 4, 7)]
+    assert stops == [3, 3, 5, 9]
