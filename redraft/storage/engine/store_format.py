@@ -148,17 +148,14 @@ class DiskReadView:
         keys: list[bytes] = []
         records: list[bytes] = []
         left, bytes_left = keys_max, VIEW_BYTES_MAX
+        map_end, slot, name_at = b"", 0, 0
         for key, value in self._items:
-            version, slot, kind = _PREFIX.unpack_from(key)
-            number, name_at = 0, KEY_AT
-            if kind == b"m":
-                (number,), name_at = _ID.unpack_from(key, _PREFIX.size), _PREFIX.size + _ID.size
-            is_current = version == self._state.version(slot)
-            exists = is_current and not (number and key[:name_at] in self._tombstones)
-            if exists and kind != b"e":
-                if not chunks or chunks[-1].slot != slot or chunks[-1].id != number:
+            if key >= map_end:
+                map_end, slot, number, name_at = self._map_of(key)
+                if name_at:
                     keys, records = [], []
                     chunks.append(Chunk(slot, keys, records, number))
+            if name_at:
                 keys.append(key[name_at:])
                 records.append(value)
                 bytes_left -= len(value)
@@ -166,6 +163,16 @@ class DiskReadView:
             if not left or bytes_left < 0:
                 return chunks or [Chunk(slot, [], [])]
         return chunks
+
+    def _map_of(self, key: bytes) -> tuple[bytes, int, int, int]:
+        """Return the end, slot and id of a stored key's map, and the offset of its names or 0 to skip it."""
+        version, slot, kind = _PREFIX.unpack_from(key)
+        prefix, number, name_at = key[: _PREFIX.size], KEYS, KEY_AT
+        if kind == b"m":
+            (number,), name_at = _ID.unpack_from(key, _PREFIX.size), _PREFIX.size + _ID.size
+            prefix = key[:name_at]
+        is_shown = kind != b"e" and version == self._state.version(slot) and prefix not in self._tombstones
+        return prefix_end(prefix), slot, number, name_at if is_shown else 0
 
     def close(self) -> None:
         self._items = iter(())
