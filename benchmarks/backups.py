@@ -1,7 +1,8 @@
-"""`python -m benchmarks.backups`: backup and restore with a folder, a bucket and an encrypted bucket.
+"""`python -m benchmarks.backups`: backup and restore with a folder and with buckets, and import.
 
 One node holds values that can't be compressed, and a local SeaweedFS serves the bucket.  Each round backs the
-node up to every destination, in rotating order, and restores each backup into a new node.
+node up to every destination, in rotating order, and restores each backup into a new node.  It also imports
+an RDB file with the same keys, which are in no order of slots, as in a file from Redis.
 """
 
 from __future__ import annotations
@@ -13,8 +14,7 @@ import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
-from itertools import product
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,17 +24,25 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.compare import numbers
-from benchmarks.fill import fill_at_once, key, noise
-from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
+from benchmarks.fill import key, noise
+from benchmarks.large_data import Data, wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
 from benchmarks.standby import measure_standby
+from redraft.accel.payload import encode_string
+from redraft.commands.rdb.compact_encodings import write_listpack
+from redraft.commands.rdb.payload import add_footer
 from redraft.storage.archive.locations import delete_files, location_of
+from redraft.tools.transfer.rdb_file import write_rdb
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.values import have_same_value
 from tests.support.cluster.harness import ROOT, Cluster, connect
 from tests.support.object_store import SeaweedFS
 
 FOLDER, BUCKET, ENCRYPTED = DESTINATIONS = ("folder", "bucket", "encrypted bucket")
 CHECKED_KEYS = 1000
+FIELD_BYTES = 60
+EXPIRY_MS = 4_000_000_000_000
 WARM_UP_BYTES = 16 << 20
 
 LAUNCHER = """
@@ -78,25 +86,49 @@ def new_node(parent: Path, engine: str) -> Iterator[Cluster]:
         yield cluster
 
 
-def check_keys(cluster: Cluster, data: Data) -> None:
-    chosen = data.sample(CHECKED_KEYS)
-    expected = [noise(each, data.size) for each in chosen]
+class Keys(Data):
+    """Strings.  If they are mixed, every second key is a hash instead, and every third has an expiry time."""
+
+    def __init__(self, megabytes: int, size: int, *, mixed: bool) -> None:
+        super().__init__(megabytes, size)
+        self._mixed = mixed
+
+    def record(self, number: int) -> KeyRecord:
+        value, type_ = noise(number, self.size), b"\0"
+        if self._mixed and number % 2:
+            fields = ((b"f%d" % at, value[at : at + FIELD_BYTES]) for at in range(0, self.size, FIELD_BYTES))
+            value, type_ = write_listpack([word for field in fields for word in field]), b"\x10"
+        expires_at_ms = EXPIRY_MS + number if self._mixed and not number % 3 else None
+        return KeyRecord(0, key(number), expires_at_ms, add_footer(type_ + encode_string(value)))
+
+
+def check_keys(cluster: Cluster, data: Keys) -> None:
     with connect(cluster.nodes[0].port) as client:
-        if client.dbsize() != data.keys or client.mget(map(key, chosen)) != expected:
-            raise LoadError("The restored keys differ from the original ones.")
+        if client.dbsize() != data.keys:
+            raise LoadError("The number of loaded keys is wrong.")
+        for each in map(data.record, data.sample(CHECKED_KEYS)):
+            has_time = client.pexpiretime(each.key) == (each.expires_at_ms or -1)
+            if not (has_time and have_same_value(each, each._replace(payload=client.dump(each.key)))):
+                raise LoadError("The loaded keys differ from the original ones.")
 
 
-def measure(parent: Path, store: SeaweedFS, data: Data, engine: str, rounds: int) -> Costs:
+def measure(parent: Path, store: SeaweedFS | None, data: Keys, engine: str, rounds: int) -> Costs:
+    """Measure every command.  The first import fills the node that is backed up."""
+    destinations, rdb = DESTINATIONS if store else (FOLDER,), parent / "dump.rdb"
+    with rdb.open("wb") as file:
+        write_rdb(file, map(data.record, range(data.keys)), [])
     identity, identity_file = pyrage.x25519.Identity.generate(), parent / "key.txt"
     identity_file.write_text(str(identity))
     costs: Costs = defaultdict(list)
     with new_node(parent, engine) as source:
-        fill_at_once([source.nodes[0].port] * CONNECTIONS, data.keys, data.size)
-        wait_until_idle(source.nodes[0].process)
         for number in range(rounds):
-            first = number % len(DESTINATIONS)
-            for name in DESTINATIONS[first:] + DESTINATIONS[:first]:
-                place = str(parent / "backup") if name == FOLDER else store.new_url()
+            with new_node(parent, engine) if number else nullcontext(source) as target:
+                costs["import", FOLDER].append(run_command(target, "import", str(rdb)))
+                check_keys(target, data)
+            wait_until_idle(source.nodes[0].process)
+            first = number % len(destinations)
+            for name in destinations[first:] + destinations[:first]:
+                place = store.new_url() if store and name != FOLDER else str(parent / "backup")
                 encrypt = [f"--recipient={identity.to_public()}"] if name == ENCRYPTED else []
                 decrypt = [f"--identity={identity_file}"] if name == ENCRYPTED else []
                 machine.fill_page_cache(source.nodes[0].directory)
@@ -144,6 +176,8 @@ def table_of(rows: dict[str, dict[str, float]]) -> Table:
     "--megabytes", default="200,2000", show_default=True, callback=numbers, help="The data's sizes."
 )
 @click.option("--size", default=1900, show_default=True, help="Bytes of a value.")
+@click.option("--mixed", is_flag=True, help="Make half the keys hashes, and give a third an expiry time.")
+@click.option("--folder-only", is_flag=True, help="Leave out the buckets, which need `weed`.")
 @click.option("--engine", default="rocksdb", show_default=True)
 @click.option("--rounds", type=click.IntRange(min=1), default=3, show_default=True)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
@@ -153,32 +187,38 @@ def main(
     standby: bool,
     megabytes: list[int],
     size: int,
+    mixed: bool,
+    folder_only: bool,
     engine: str,
     rounds: int,
     json_path: Path | None,
     parent: Path | None,
 ) -> None:
-    """Measure backups and restores; this needs `weed` and twelve times the data in free disk space."""
+    """Measure backups, restores and imports; this needs twelve times the data in free disk space."""
     console = machine.console()
     parent = (parent or Path(tempfile.gettempdir())).resolve()
     facts = machine.facts(parent)
     machine.show(console, facts)
     for name in [each for each in os.environ if each.startswith(("AWS_", "REDRAFT_"))]:
         del os.environ[name]  # The user's own endpoint and keys must not apply.
-    parameters = {"megabytes": megabytes, "size": size, "engine": engine}
+    parameters = {"megabytes": megabytes, "size": size, "mixed": mixed, "engine": engine}
     if standby:
         rows = standby_rows(parent, megabytes, size, engine)
         write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows})
         console.print(table_of(rows))
         return
     rows, all_rounds = {}, {}
-    with tempfile.TemporaryDirectory(dir=parent) as directory, SeaweedFS(Path(directory)) as store:
-        os.environ.update(store.environment)
-        location_of(store.new_url()).write_bytes(os.urandom(WARM_UP_BYTES))
+    with (
+        tempfile.TemporaryDirectory(dir=parent) as directory,
+        nullcontext() if folder_only else SeaweedFS(Path(directory)) as store,
+    ):
+        if store:
+            os.environ.update(store.environment)
+            location_of(store.new_url()).write_bytes(os.urandom(WARM_UP_BYTES))
         for each in megabytes:
             with console.status(f"{each} MB"):
-                costs = measure(Path(directory), store, data := Data(each, size), engine, rounds)
-            for command, destination in product(("backup", "restore"), DESTINATIONS):
+                costs = measure(Path(directory), store, data := Keys(each, size, mixed=mixed), engine, rounds)
+            for command, destination in sorted(costs, key=lambda row: row[0]):
                 name = f"{each} MB, {command}, {destination}"
                 rows[name] = figures_of(costs[command, destination], costs[command, FOLDER], data)
                 all_rounds[name] = [cost._asdict() for cost in costs[command, destination]]

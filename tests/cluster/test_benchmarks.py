@@ -211,9 +211,9 @@ def test_benchmarks_search_measures_every_ratio(directory: Path) -> None:
 def test_benchmarks_backups_measure_every_destination(directory: Path) -> None:
     """`python -m benchmarks.backups` runs with little data."""
     out = directory / "backups.json"
-    flags = ["--megabytes", "1", "--rounds", "1", "--json", out, "--dir", directory]
+    flags = ["--megabytes", "1", "--mixed", "--rounds", "1", "--json", out, "--dir", directory]
     command = [sys.executable, "-m", "benchmarks.backups", *flags]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
-    assert [min(figures.values()) > 0 for figures in rows.values()] == [True] * 6
+    assert [min(figures.values()) > 0 for figures in rows.values()] == [True] * 7
