@@ -117,6 +117,10 @@ class PayloadReader:
         """The read position, which lies beyond the end of the data after a truncated read."""
         return self._at
 
+    @offset.setter
+    def offset(self, offset: int) -> None:
+        self._at = offset
+
     @property
     def is_at_end(self) -> bool:
         return self._at == len(self._data)

@@ -120,13 +120,19 @@ def write(ctx: Context, key: bytes) -> bytes:
     stream = Stream.find(ctx, key)
     assert stream is not None
     entries = [(entry_id, split_request(value)) for entry_id, value in stream.entries()]
+    type_, metadata = describe(ctx, stream)
+    return encode(type_, entries, metadata)
+
+
+def describe(ctx: Context, stream: Stream) -> tuple[int, StreamMetadata]:
+    """Return the RDB type that a stream needs, and everything in the stream except its entries."""
     groups = [_described(each, each.all_pending(), each.all_consumers()) for each in groups_of(stream)]
     metadata = StreamMetadata(
         stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, groups, stream.first_id
     )
     if (producers := Producers(ctx, stream)).is_stored:
         metadata.idmp = producers.remembered()
-    return encode(_TYPE_8_8 if metadata.is_newer else _TYPE_7_0, entries, metadata)
+    return _TYPE_8_8 if metadata.is_newer else _TYPE_7_0, metadata
 
 
 def write_part(changes: list[GroupChange], idmp: Remembered | None) -> bytes:

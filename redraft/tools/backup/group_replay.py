@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from redraft.accel.loading import ExpiryRule
 from redraft.accel.payload import encode_string
 from redraft.base.databases import STANDBY_KEY, database_of, name_of
 from redraft.base.long_reply import whole
@@ -19,13 +20,19 @@ from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_clock_offset, decode_header
 from redraft.replica.snapshot_conversion import SnapshotLoader
 from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.interface import Chunk
 from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
 from redraft.storage.keyspace.budget import Budget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.backup.log_footprint import LogFootprint
+from redraft.tools.backup.stored_keys import collection_commands, encode_small_keys
+from redraft.tools.transfer.records import EncodedKeys, KeyRecord, Loadable
 
 _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.TIMELINE, EntryKind.CONFIGURATION)
+READ_KEYS_MAX: Final = 1000
+READ_BYTES_MAX: Final = 256 << 10
+"""The limits on the records that are read from the engine and encoded together."""
 
 
 class GroupReplay:
@@ -43,6 +50,38 @@ class GroupReplay:
         for item in items:
             loader.take(item)
         self.keyspace.engine.finish_load()
+
+    def load_sparsely(
+        self, items: Iterable[Item], log: Iterable[Entry], unix_ms: int
+    ) -> Iterator[EncodedKeys]:
+        """Load a snapshot, but yield the small keys that outlast `unix_ms` and that `log` does not use.
+
+        The keyspace lacks those keys, so it can apply no other entries.  The snapshot's keys must come last.
+        """
+        loader, footprint, served = SnapshotLoader(self.applier), None, set[int]()
+        for item in items:
+            if isinstance(item, Chunk) and not item.id:
+                if footprint is None:
+                    assert loader.header is not None
+                    footprint = LogFootprint(loader.header, self.applier, log)
+                    served = set(self.keyspace.served)
+                if not footprint.is_total and item.slot in served:
+                    yield from self._load_used(item, footprint, unix_ms)
+                    continue
+            loader.take(item)
+        self.keyspace.engine.finish_load()
+
+    def _load_used(self, chunk: Chunk, footprint: LogFootprint, unix_ms: int) -> list[EncodedKeys]:
+        keys, records, used, offset_ms = chunk.keys, chunk.records, [], footprint.clock_offset_ms
+        if footprint.keys and (named := footprint.keys.intersection(keys)):
+            unused = dict(zip(keys, records, strict=True))
+            used = [(key, unused.pop(key)) for key in named]
+            keys, records = list(unused), list(unused.values())
+        rule = ExpiryRule(max(footprint.clock_ms, unix_ms + offset_ms), shift_ms=-offset_ms)
+        encoded, declined = encode_small_keys(keys, records, rule)
+        if rows := used + declined:
+            self.keyspace.load(chunk.slot, *zip(*rows, strict=True))
+        return encoded
 
     def follow(self, entries: Iterator[Entry]) -> None:
         """Set the log entries that later calls to `step` apply."""
@@ -114,22 +153,32 @@ class GroupReplay:
 
     def records(self, slots: Iterable[int], unix_ms: int, only: bytes | None = None) -> Iterator[KeyRecord]:
         """Yield the keys in the given slots that have not expired by `unix_ms`, or just the key `only`."""
+        engine, context = self.keyspace.engine, self._reader()
+        for slot in filter(engine.slot_size, slots):
+            context.slot = slot
+            items = engine.items(slot) if only is None else [(only, engine.get(slot, only))]
+            yield from (_dumped(context, *each) for each in _living(context, items, unix_ms))
+
+    def loadable(self, slots: Iterable[int], unix_ms: int) -> Iterator[Loadable]:
+        """Yield the same keys as `records`, each in the form that is the cheapest to load."""
+        engine, context = self.keyspace.engine, self._reader()
+        rule = ExpiryRule(unix_ms + context.clock_offset_ms, shift_ms=-context.clock_offset_ms)
+        for slot in filter(engine.slot_size, slots):
+            context.slot = slot
+            low: bytes | None = b""
+            while low is not None:
+                rows, low = engine.scan_records(slot, low, READ_KEYS_MAX, READ_BYTES_MAX)
+                keys, records = [key for key, _ in rows], [record for _, record in rows]
+                encoded, declined = encode_small_keys(keys, records, rule)
+                yield from encoded
+                for each in _living(context, declined, unix_ms):
+                    yield collection_commands(context, *each) or _dumped(context, *each)
+
+    def _reader(self) -> Context:
+        """Return a context that sees expired keys, and has no budget to exceed."""
         keyspace, context = self.keyspace, self._context(0, write=False)
         keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
-        for slot in filter(keyspace.engine.slot_size, slots):
-            context.slot = slot
-            items = keyspace.engine.items(slot) if only is None else [(only, keyspace.engine.get(slot, only))]
-            for key, record in items:
-                if record is None or is_stored_upload(slot, key, record) or key == STANDBY_KEY:
-                    continue
-                deadline_ms, body = deadline_of(record), body_of(record)
-                if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:
-                    continue
-                if body[0] in STRINGS:
-                    value = add_footer(b"\0" + encode_string(payload(body)))
-                else:
-                    value = payload_of(context, key, body)
-                yield KeyRecord(database_of(key), name_of(key), deadline_ms, value)
+        return context
 
     def _context(self, now_ms: int, *, write: bool) -> Context:
         applier, context = self.applier, Context(self.keyspace)
@@ -137,3 +186,23 @@ class GroupReplay:
             now_ms=now_ms, write=write, version=applier.semantics, clock_offset_ms=applier.clock_offset_ms
         )
         return context
+
+
+def _living(
+    context: Context, items: Iterable[tuple[bytes, bytes | None]], unix_ms: int
+) -> Iterator[tuple[bytes, bytes, int | None]]:
+    """Yield the key, body and Unix expiry time of each record that clients can see at `unix_ms`."""
+    for key, record in items:
+        if record is None or is_stored_upload(context.slot, key, record) or key == STANDBY_KEY:
+            continue
+        deadline_ms = deadline_of(record)
+        if deadline_ms is None or (deadline_ms := context.to_unix(deadline_ms)) > unix_ms:
+            yield key, body_of(record), deadline_ms
+
+
+def _dumped(context: Context, key: bytes, body: bytes, expires_at_ms: int | None) -> KeyRecord:
+    if body[0] in STRINGS:
+        value = add_footer(b"\0" + encode_string(payload(body)))
+    else:
+        value = payload_of(context, key, body)
+    return KeyRecord(database_of(key), name_of(key), expires_at_ms, value)

@@ -17,8 +17,11 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +40,8 @@ NEWEST_FORMAT: Final = 3
 
 Release 0.3 rejects it, so other backups keep the older format.
 """
+HASHED_FILES_MAX: Final = 4
+"""The number of local files whose checksums are computed at the same time, each on a core."""
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
 KEEP: Final = "rotation.keep"
@@ -166,14 +171,30 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
     if missing := [path for path in checksums if not path.exists()]:
         raise CorruptionError(f"The backup in {missing[0].parent} is damaged: {missing[0]} is missing.")
     done, total = 0, sum(path.stat().st_size for path in checksums)
-    for path in read_ahead(list(checksums)):
-        digest = hashlib.sha256()
-        with path.open("rb") as file:
-            while data := file.read(MIB):
-                digest.update(data)
-                on_progress(done := done + len(data), total)
-        if digest.hexdigest() != checksums[path]:
-            raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+    width = HASHED_FILES_MAX if all(isinstance(path, Path) for path in checksums) else 1
+    with ExitStack() as files, ThreadPoolExecutor(width) as threads:
+        waiting = (
+            files.enter_context(closing(_check_file(path, checksums[path])))
+            for path in read_ahead(list(checksums))
+        )
+        begun: list[Generator[int, None, None]] = []
+        while begun := [*begun, *islice(waiting, width - len(begun))]:
+            # A bucket is read in this thread, so that an interrupt need not wait for a store that is down.
+            sizes = list(threads.map(next, begun) if width > 1 else map(next, begun))
+            begun = [each for each, size in zip(begun, sizes, strict=True) if size]
+            on_progress(done := done + sum(sizes), total)
+
+
+def _check_file(path: Location, checksum: str) -> Generator[int, None, None]:
+    """Hash a file in steps and yield the bytes of each, and then 0 if its checksum is right."""
+    digest = hashlib.sha256()
+    with path.open("rb") as file:
+        while data := file.read(MIB):
+            digest.update(data)
+            yield len(data)
+    if digest.hexdigest() != checksum:
+        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+    yield 0
 
 
 def show_time(unix_ms: int) -> str:

@@ -42,7 +42,7 @@ def check_restorable(state: BackupState, reporter: Reporter) -> int:
     """Dry-run a restore and return the number of keys.  Raises RedraftError if no cluster could accept it."""
     _check_users(state.topology.acl.users)
     with reporter.phase("verify", state.key_count, "keys") as meter:
-        return Rehearsal(Capacity()).run(state.records(), meter.update)
+        return Rehearsal(Capacity()).run(state.loadable(), meter.update)
 
 
 def restore(
@@ -60,7 +60,7 @@ def restore(
     with Client(endpoint) as client:
         rehearsal = Rehearsal(Capacity.of(client, settings))
         with reporter.phase("verify", state.key_count, "keys") as meter:
-            count = rehearsal.run(state.records(), meter.update)
+            count = rehearsal.run(state.loadable(), meter.update)
         check_permissions(client, rehearsal.examples.values())
         if indexes := state.indexes():
             _call(client, "FT._LIST")  # A cluster without search fails here, before anything is deleted.
@@ -71,7 +71,7 @@ def restore(
             check_is_empty(client)
         _configure(client, settings, after_keys=False)
         with _without_eviction(client), reporter.phase("restore", count, "keys") as meter:
-            load_in_parallel(endpoint, state.records(), meter.update)
+            load_in_parallel(endpoint, state.loadable(), meter.update)
         for library in state.libraries():
             _call(client, "FUNCTION", "LOAD", "REPLACE", library)
         for script in state.scripts():

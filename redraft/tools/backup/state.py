@@ -1,17 +1,18 @@
 """The contents of a backup: the state of all groups, opened without a cluster.
 
 Memory use is bounded.  Data that exceeds `MEMORY_BYTES_MAX` is unpacked into temporary files, and a large
-backup is read one group at a time unless the caller accesses `groups`.
+backup is read one group at a time unless the caller accesses `groups`.  `loadable` then unpacks only the keys
+that need an engine.
 """
 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import hiredis
 import msgspec
@@ -21,6 +22,7 @@ from redraft.base.databases import prefix_of
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.files import default_work_directory
 from redraft.base.limits import MIB
+from redraft.raft.entry import Entry
 from redraft.raft.history import Position
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -38,7 +40,7 @@ from redraft.storage.snapshot.format import Decoder
 from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
 from redraft.topology.role import ROLE_KEY, ClusterRole
 from redraft.topology.scripts import LibraryRecord
@@ -51,6 +53,8 @@ ENGINE_MEMORY_FACTOR: Final = 6
 """The maximum memory use of a disk engine, as a multiple of its memtable's size."""
 ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
 _NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
+
+T = TypeVar("T")
 
 
 @contextmanager
@@ -105,13 +109,16 @@ class BackupState:
                 self.add_group(record)
 
     def _load(self, replay: GroupReplay, group: int) -> None:
-        frames = (
-            each
-            for path in read_ahead(self._backup.files(group, "log"))
-            for each in frames_of(path, keys=self._backup.keys)
-        )
         replay.load(self._backup.items(group))
-        replay.follow(chain.from_iterable(map(decode_entries, frames)))
+        self._apply_log(replay, group)
+
+    def _log(self, group: int) -> Iterator[Entry]:
+        for path in read_ahead(self._backup.files(group, "log")):
+            for frame in frames_of(path, keys=self._backup.keys):
+                yield from decode_entries(frame)
+
+    def _apply_log(self, replay: GroupReplay, group: int) -> None:
+        replay.follow(self._log(group))
         while replay.step():
             pass
         if replay.applier.applied_index != self.manifest.indexes[group]:
@@ -221,8 +228,20 @@ class BackupState:
 
     def records(self) -> Iterator[KeyRecord]:
         """Yield all unexpired keys.  Keys of different databases are interleaved."""
-        for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():
-            yield from replay.records(slots, self.unix_ms)
+        return self._keys(self._unpack, GroupReplay.records)
+
+    def loadable(self) -> Iterator[Loadable]:
+        """Yield the same keys as `records`, each in the form that is the cheapest to load."""
+        return self._keys(self._unpack_sparsely, GroupReplay.loadable)
+
+    def _unpack(self, replay: GroupReplay, group: int) -> tuple[()]:
+        replay.load(self._backup.items(group))
+        return ()
+
+    def _unpack_sparsely(self, replay: GroupReplay, group: int) -> Iterable[Loadable]:
+        if not self.manifest.salt:  # A backup in format 1 does not promise that the keys come last.
+            return self._unpack(replay, group)
+        return replay.load_sparsely(self._backup.items(group), self._log(group), self.unix_ms)
 
     def key_finder(self) -> Callable[[int, bytes], bool]:
         """Return a function that tests whether a database contains a key.
@@ -241,11 +260,20 @@ class BackupState:
             replays[slot := key_slot(key)].records([slot], self.unix_ms, only=prefix_of(database) + key), None
         )
 
-    def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
-        """Yield each group with its slots, loading one group at a time.
+    def _keys(
+        self,
+        unpack: Callable[[GroupReplay, int], Iterable[T]],
+        read: Callable[[GroupReplay, list[int], int], Iterable[T]],
+    ) -> Iterator[T]:
+        """Yield each group's keys, loading one group at a time unless all are loaded.
 
-        A group with slots frozen by a migration stays open until their owner is known.
+        `unpack` loads a snapshot and yields the keys that it leaves out, and `read` yields the others.  A
+        group with slots frozen by a migration stays open until their owner is known.
         """
+        if not self._unloaded:
+            for replay, slots in self._slots():
+                yield from read(replay, slots, self.unix_ms)
+            return
         served: list[int] = []
         frozen: list[GroupReplay] = []
         with ExitStack() as kept:
@@ -253,16 +281,18 @@ class BackupState:
                 with ExitStack() as stack:
                     fits = self._extents[record.group_id].memory_bytes <= MEMORY_BYTES_MAX
                     replay = _empty_group(record, self._open_engine(stack, fits=fits, sharers=1))
-                    self._load(replay, record.group_id)
+                    yield from unpack(replay, record.group_id)
+                    self._apply_log(replay, record.group_id)
                     served += (own := sorted(replay.keyspace.served))
-                    yield replay, own
+                    yield from read(replay, own, self.unix_ms)
                     if len(own) != len(replay.keyspace.slots):
                         frozen.append(replay)
                         kept.push(stack.pop_all())
             rests = [sorted(set(each.keyspace.slots).difference(served)) for each in frozen]
             if sorted(chain(served, *rests)) != list(range(SLOTS)):
                 raise CorruptionError(_NOT_EACH_SLOT_ONCE)
-            yield from zip(frozen, rests, strict=True)
+            for replay, rest in zip(frozen, rests, strict=True):
+                yield from read(replay, rest, self.unix_ms)
 
     def libraries(self) -> list[bytes]:
         """Return the source code of each function library."""

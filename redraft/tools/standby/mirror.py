@@ -64,7 +64,7 @@ class Mirror:
             writer.note(checked=None if writer.suspects else position.taken)
         else:
             with self.reporter.phase("Checking", state.key_count, "keys") as meter:
-                Rehearsal(writer.capacity).run(state.records(), meter.update)
+                Rehearsal(writer.capacity).run(state.loadable(), meter.update)
             self.reporter.say(f"Loading {format_size(size)}. The standby serves no reads meanwhile.")
             writer.load(position, path, state.floor_ms)
         path.unlink()

@@ -13,12 +13,12 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
-from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace as replaced
 
 from redraft.accel.crc64 import crc64
+from redraft.accel.loading import ExpiryRule
 from redraft.base.files import default_work_directory
 from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
@@ -30,10 +30,10 @@ from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, li
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands
 from redraft.tools.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, check_unconverted, mapped
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.records import EncodedKeys, Loadable
 from redraft.tools.transfer.replicated_commands import is_json, keys_of, translate
 from redraft.tools.transfer.reporter import Reporter
-from redraft.tools.transfer.suspended_expiry import release_deadlines, suspend_record
+from redraft.tools.transfer.suspended_expiry import release_deadlines, suspended_keys
 from redraft.tools.transfer.target import (
     POSITION_KEY,
     PROGRESS_STEP,
@@ -229,28 +229,33 @@ class _FileImport:
         target.finish()
         self._reporter.say(f"The import is complete ({keys}, function libraries: {len(self._libraries)}).")
 
-    def _records(self, start: int) -> Iterator[KeyRecord]:
+    def _records(self, start: int) -> Iterator[Loadable]:
         """Yield the file's keys, skipping the first `start`.
 
-        Expired keys are kept if commands follow, because a command may have extended their TTL.
+        Expired keys are kept if commands follow, because a command may have extended their TTL.  Otherwise
+        they have no requests, but still count towards the position.
         """
-        now_ms, self._expired = 1000 * time.time(), 0
-        for record in islice(self._base.records() if self._base else (), start, None):
-            if self.command_bytes:
-                yield suspend_record(record)
-            elif record.expires_at_ms is None or record.expires_at_ms > now_ms:
-                yield record
+        now_ms, self._expired = int(1000 * time.time()), 0
+        if self._base is None:
+            return
+        if self.command_bytes:
+            yield from suspended_keys(self._base, start)
+            return
+        for each in self._base.loadable(ExpiryRule(now_ms), start):
+            if isinstance(each, EncodedKeys) or each.expires_at_ms is None or each.expires_at_ms > now_ms:
+                yield each
             else:
                 self._expired += 1
+                yield EncodedKeys(each.database, [b""])
 
     def _load(self, position: Position) -> int:
         def progressed(written: int) -> None:
-            done = position.offset + written + self._expired
+            done = position.offset + written
             self._target.commit(replaced(position, offset=done))
             meter.update(done)
 
         with self._reporter.phase("Loading", self._keys, "keys") as meter:
-            return self._target.load(self._records(position.offset), progressed)
+            return self._target.load_file(self._records(position.offset), progressed) - self._expired
 
     def _replay(self, position: Position) -> None:
         if position.phase is not Phase.REPLAY:

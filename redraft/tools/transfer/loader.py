@@ -7,17 +7,21 @@ failure the whole window is simply written again.  Other clients may see a partl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+from redraft.accel.usage import KeyRanges, count_commands
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
-from redraft.tools.client import Client, Command, Endpoint, T, encode_command
-from redraft.tools.transfer.records import KeyRecord, quoted
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.replica.state.slot_guard import requests_of
+from redraft.tools.client import Client, Endpoint, T, encode_command
+from redraft.tools.transfer.records import EncodedKeys, KeyCommands, Loadable, key_count, quoted
 from redraft.tools.transfer.values import commands_for
 
 WINDOW_KEYS_MAX: Final = 10_000
@@ -27,11 +31,19 @@ PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
 
 A node executes only one read's worth of commands at a time, and a full read takes it off the fast path.
 """
-CONNECTIONS: Final = 16
+CONNECTIONS: Final = 32
 """The number of connections for a parallel load.  Each can write only one pipeline per Raft commit."""
+PARALLEL_SHARE: Final = 8
+"""The factor by which the windows of a parallel load are smaller."""
+UNDER_WAY_BYTES_MAX: Final = 128 * MIB
+"""A parallel load reads no further keys while its unfinished windows exceed this size."""
+
+_COUNTED: Final[KeyRanges] = dict.fromkeys(COMMANDS_BY_NAME, (0, 0, 0))
+
+L = TypeVar("L", bound=Loadable)
 
 
-def load(client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> int:
+def load(client: Client, records: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
     """Write all keys and return their count.  Raises TransferError.
 
     `on_progress` receives the number of leading records that the cluster has acknowledged.  That callback and
@@ -40,44 +52,59 @@ def load(client: Client, records: Iterable[KeyRecord], on_progress: Callable[[in
     written = 0
     for window in windows(records):
         _write_window(client, window)
-        written += len(window)
+        written += sum(map(key_count, window))
         on_progress(written)
     return written
 
 
-def load_in_parallel(
-    endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None]
-) -> int:
-    """Write distinct keys over several connections, in any order, and return their count."""
+def load_in_parallel(endpoint: Endpoint, keys: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
+    """Write distinct keys like `load`, but over several connections and in any order."""
     written = 0
-    under_way: dict[Future[None], tuple[Client, int]] = {}
-    idle: list[Client] = []
-
-    def wait_for_one() -> None:
-        nonlocal written
-        for future in wait(under_way, return_when=FIRST_COMPLETED).done:
-            future.result()
-            client, count = under_way.pop(future)
-            idle.append(client)
-            on_progress(written := written + count)
-
-    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
-        for window in windows(records, share=CONNECTIONS // 4):
-            if len(under_way) == CONNECTIONS:
-                wait_for_one()
-            client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
-            under_way[threads.submit(_write_window, client, window)] = client, len(window)
-        while under_way:
-            wait_for_one()
+    with closing(_write_windows(endpoint, keys)) as acknowledged:
+        while counts := list(islice(acknowledged, PARALLEL_SHARE)):
+            on_progress(written := written + sum(counts))
     return written
 
 
-def _write_window(client: Client, window: list[KeyRecord]) -> None:
+def _write_windows(endpoint: Endpoint, keys: Iterable[Loadable]) -> Generator[int, None, None]:
+    """Write several windows at a time, and yield their key counts in order as they are acknowledged."""
+    under_way: deque[tuple[Future[None], Client, int, int]] = deque()
+    idle: list[Client] = []
+
+    def finish_oldest() -> int:
+        future, client, count, _size = under_way.popleft()
+        future.result()
+        idle.append(client)
+        return count
+
+    def is_full() -> bool:
+        return len(under_way) == CONNECTIONS or sum(size for *_, size in under_way) > UNDER_WAY_BYTES_MAX
+
+    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
+        for window in windows(keys, PARALLEL_SHARE):
+            client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
+            count, size = sum(map(key_count, window)), sum(each.size for each in window)
+            if is_lazy(window[-1]):
+                _write_window(client, window)
+                window.clear()
+            under_way.append((threads.submit(_write_window, client, window), client, count, size))
+            while under_way and (under_way[0][0].done() or is_full()):
+                yield finish_oldest()
+        while under_way:
+            yield finish_oldest()
+
+
+def is_lazy(keys: object) -> bool:
+    """Return whether a key must be used up before its source is read further, which ends its window."""
+    return isinstance(keys, KeyCommands) and keys.is_lazy
+
+
+def _write_window(client: Client, window: Sequence[Loadable]) -> None:
     for database, alike in by_database(window):
         client.retry(partial(_write, client, database, alike))
 
 
-def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]]:
+def by_database(window: Sequence[L]) -> Iterator[tuple[int, list[L]]]:
     """Yield (database, records) for each database in a batch of keys."""
     database_of = attrgetter("database")
     for database, alike in groupby(sorted(window, key=database_of), database_of):
@@ -87,54 +114,67 @@ def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]
 def windows(
     records: Iterable[T],
     share: int = 1,
-    size_of: Callable[[Any], int] = lambda record: len(record.key) + len(record.payload),
+    size_of: Callable[[Any], int] = lambda record: record.size,
 ) -> Iterator[list[T]]:
     """Yield the records in batches of 1/`share` of the usual size, without reading past a batch's end."""
     window: list[T] = []
-    size = 0
+    size = count = 0
     for record in records:
         window.append(record)
         size += size_of(record)
-        if size * share >= WINDOW_BYTES or len(window) * share >= WINDOW_KEYS_MAX:
+        count += len(record.requests) if isinstance(record, EncodedKeys) else 1
+        if size * share >= WINDOW_BYTES or count * share >= WINDOW_KEYS_MAX or is_lazy(record):
             yield window
-            window, size = [], 0
+            window, size, count = [], 0, 0
     if window:
         yield window
 
 
-def _write(client: Client, database: int, records: list[KeyRecord]) -> None:
-    def confirm(owners: list[KeyRecord]) -> None:
-        for record, reply in zip(owners, client.receive(len(owners)), strict=True):
+def _write(client: Client, database: int, keys: list[Loadable]) -> None:
+    def confirm(pipeline: bytes) -> None:
+        for at, reply in enumerate(client.receive(sum(commands_in(pipeline).values()))):
             if isinstance(reply, Exception):
-                client.checked(reply, f"the key {quoted(record.key)} of database {database}")
+                client.checked(reply, f"the key {quoted(key_at(pipeline, at))} of database {database}")
 
     client.select(database)
-    under_way: list[KeyRecord] = []
-    for owners, requests in pipelines(records):
+    under_way = b""
+    for pipeline in pipelines(keys):
         confirm(under_way)
-        client.send(requests)
-        under_way = owners
+        client.send(under_way := pipeline)
     confirm(under_way)
 
 
-def pipelines(
-    records: list[KeyRecord], on_command: Callable[[bytes, Command, int], None] | None = None
-) -> Iterator[tuple[list[KeyRecord], bytes]]:
-    """Yield the pipelines that create keys, as (the record for each command, the encoded commands).
-
-    `on_command` receives each command's key, arguments and encoded size.
-    """
-    owners: list[KeyRecord] = []
-    requests: list[bytes] = []
+def pipelines(keys: Iterable[Loadable]) -> Iterator[bytes]:
+    """Yield the pipelines that create keys."""
+    pipeline: list[bytes] = []
     size = 0
-    for record in records:
-        for words in commands_for(record, checks=False):
-            size += len(request := encode_command(words))
-            if on_command is not None:
-                on_command(record.key, words, len(request))
-            if size > PIPELINE_BYTES and owners:
-                yield owners, b"".join(requests)
-                owners, requests, size = [], [], len(request)
-            owners.append(record)
-            requests.append(request)
-    yield owners, b"".join(requests)
+    for each in keys:
+        for request in _requests(each):
+            if size + len(request) > PIPELINE_BYTES and size:
+                yield b"".join(pipeline)
+                pipeline, size = [], 0
+            pipeline.append(request)
+            size += len(request)
+    if size:
+        yield b"".join(pipeline)
+
+
+def _requests(keys: Loadable) -> Iterable[bytes]:
+    if isinstance(keys, EncodedKeys):
+        return keys.requests
+    commands = keys.commands() if isinstance(keys, KeyCommands) else commands_for(keys, checks=False)
+    return map(encode_command, commands)
+
+
+def commands_in(pipeline: bytes) -> dict[bytes, int]:
+    """Return how often a pipeline has each command, by its name in lower case."""
+    return count_commands(pipeline, _COUNTED)[0]
+
+
+def key_at(pipeline: bytes, position: int) -> bytes:
+    """Return the key of one of a pipeline's commands."""
+    return key_of(next(islice(requests_of(pipeline), position, None)).words)
+
+
+def key_of(words: list[bytes]) -> bytes:
+    return words[COMMANDS_BY_NAME[words[0].lower()].key_positions(words)[0]]

@@ -15,7 +15,7 @@ from redraft.tools.transfer.rdb_file import mapped
 from redraft.tools.transfer.replication import ReplicationLink
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.source import Source, fields_of
-from redraft.tools.transfer.suspended_expiry import release_deadlines, suspend_record
+from redraft.tools.transfer.suspended_expiry import release_deadlines, suspended_keys
 from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
 
 IN_SYNC_SECONDS: Final = 1.0
@@ -40,10 +40,10 @@ class PsyncImport:
             with mapped(file) as data:
                 snapshot = open_rdb(data, "The source's snapshot", target, self._reporter)
                 with phase("Checking", snapshot.keys, "keys") as meter:
-                    target.check_records(map(suspend_record, snapshot.records()), meter.update)
+                    target.check_records(suspended_keys(snapshot), meter.update)
                 target.begin(Position(Phase.SNAPSHOT, self._source.name), snapshot.libraries, flush=True)
                 with phase("Loading", snapshot.keys, "keys") as meter:
-                    target.load(map(suspend_record, snapshot.records()), meter.update)
+                    target.load_file(suspended_keys(snapshot), meter.update)
         position = Position(
             Phase.FOLLOW,
             self._source.name,

@@ -24,9 +24,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import IntEnum
 from operator import xor
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 from redraft.accel.crc64 import crc64
+from redraft.accel.loading import ExpiryRule, encode_rdb_items
 from redraft.accel.payload import encode_length, encode_string
 from redraft.base.limits import MIB
 from redraft.commands.hashes import hash_payload
@@ -45,10 +46,13 @@ from redraft.commands.sorted_sets import sorted_set_payload
 from redraft.commands.streams import stream_payload
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.json_dialects import JsonModule
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.records import EncodedKeys, KeyRecord
 from redraft.tools.transfer.values import TYPES, unsupported
 
 BLOCK_BYTES: Final = MIB
+ENCODED_KEYS_MAX: Final = 256
+ENCODED_BYTES_MAX: Final = MIB // 8
+"""The limits on the keys that C encodes in one call, which are never divided among the loader's windows."""
 
 _HEADER: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
 _HARMLESS_REST: Final = re.compile(rb"([0-9a-f]{40})?\s*")
@@ -89,6 +93,17 @@ class _Opcode(IntEnum):
 _LENGTHS: Final[dict[int, int]] = {_Opcode.IDLE: 1, _Opcode.TABLE_SIZES: 2, _Opcode.SLOT_SIZES: 3}
 
 
+class _SkippedKey(NamedTuple):
+    """A key whose value lies between the offsets `start` and `end`."""
+
+    database: int
+    key: bytes
+    expires_at_ms: int | None
+    type: int
+    start: int
+    end: int
+
+
 class RdbFile:
     """An RDB file whose structure, types and checksum are valid.  The constructor raises TransferError."""
 
@@ -112,9 +127,9 @@ class RdbFile:
         self.checksum = 0
         reader, checked = PayloadReader(data, room=math.inf), 0
         try:
-            for database, *_ in self._walk(reader):
-                self.keys += 1
-                self.last_database = max(self.last_database, database)
+            for found in self._walk(reader, ExpiryRule()):
+                self.keys += len(found.requests) if isinstance(found, EncodedKeys) else 1
+                self.last_database = max(self.last_database, found.database)
                 if reader.offset - checked >= BLOCK_BYTES:
                     checked = self._add_to_checksum(checked, reader.offset)
                     on_progress(checked)
@@ -130,14 +145,33 @@ class RdbFile:
 
     def records(self) -> Iterator[KeyRecord]:
         """Yield all keys in the file, including expired ones."""
-        reader = PayloadReader(self._data, room=math.inf)
-        version = VERSION_VALKEY_9 if self._is_of_valkey else VERSION_7_2
-        for database, key, expires_at_ms, type_, start in self._walk(reader):
-            payload = add_footer(type_.to_bytes() + self._data[start : reader.offset], version)
-            yield KeyRecord(database, key, expires_at_ms, payload)
+        return (each for each in self.loadable(None) if isinstance(each, KeyRecord))
 
-    def _walk(self, reader: PayloadReader) -> Iterator[tuple[int, bytes, int | None, int, int]]:
-        """Yield each key's (database, name, expiry time, type, value offset), after skipping its value."""
+    def loadable(self, rule: ExpiryRule | None, start: int = 0) -> Iterator[KeyRecord | EncodedKeys]:
+        """Yield the keys after the first `start`, in order.  With a rule, those that C takes are encoded."""
+        version = VERSION_VALKEY_9 if self._is_of_valkey else VERSION_7_2
+        for found in self._walk(PayloadReader(self._data, room=math.inf), rule):
+            if isinstance(found, EncodedKeys):
+                if requests := found.requests[start:]:
+                    yield EncodedKeys(found.database, requests)
+                start = max(0, start - len(found.requests))
+            elif start:
+                start -= 1
+            else:
+                payload = add_footer(found.type.to_bytes() + self._data[found.start : found.end], version)
+                yield KeyRecord(found.database, found.key, found.expires_at_ms, payload)
+
+    def _encoded(self, reader: PayloadReader, database: int, rule: ExpiryRule) -> Iterator[EncodedKeys]:
+        """Yield the next keys, up to the first item that C declines."""
+        while True:
+            requests, reader.offset = encode_rdb_items(
+                self._data, reader.offset, ENCODED_KEYS_MAX, ENCODED_BYTES_MAX, rule
+            )
+            if not requests:
+                return
+            yield EncodedKeys(database, requests)
+
+    def _walk(self, reader: PayloadReader, rule: ExpiryRule | None) -> Iterator[_SkippedKey | EncodedKeys]:
         reader.take(_HEADER_BYTES)
         reader.is_of_valkey = self._is_of_valkey
         database, expires_at_ms, libraries = 0, None, []
@@ -148,7 +182,7 @@ class RdbFile:
                     raise self._unless_damaged(unsupported(type_, key))
                 self.has_expiring_fields |= type_ in hash_payload.TIMED_TYPES
                 if _skip_value(type_, reader):
-                    yield database, key, expires_at_ms, kind, start
+                    yield _SkippedKey(database, key, expires_at_ms, kind, start, reader.offset)
                 expires_at_ms = None
             elif kind == _Opcode.EXPIRY_MS:
                 expires_at_ms = reader.fields(_MILLISECONDS)[0]
@@ -160,6 +194,8 @@ class RdbFile:
                 libraries.append(reader.string())
             else:
                 self._read_hint(kind, reader)
+            if rule is not None and expires_at_ms is None:
+                yield from self._encoded(reader, database, rule)
         self.libraries = libraries
 
     def _read_hint(self, kind: int, reader: PayloadReader) -> None:

@@ -1,10 +1,12 @@
-"""The form in which a key is transferred between a cluster and a file or another server."""
+"""The forms in which keys are transferred between a cluster and a file or another server."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from redraft.commands.rdb.payload import FOOTER_BYTES
+from redraft.tools.client import Command
 
 SHOWN_BYTES_MAX: Final = 100
 
@@ -23,6 +25,39 @@ class KeyRecord(NamedTuple):
     def contents(self) -> bytes:
         """The DUMP payload without its trailing version and checksum."""
         return self.payload[:-FOOTER_BYTES]
+
+    @property
+    def size(self) -> int:
+        return len(self.key) + len(self.payload)
+
+
+class EncodedKeys(NamedTuple):
+    """Small keys of one database, as the encoded requests that create each (`redraft.accel.loading`)."""
+
+    database: int
+    requests: list[bytes]
+
+    @property
+    def size(self) -> int:
+        return sum(map(len, self.requests))
+
+
+class KeyCommands(NamedTuple):
+    """A collection, as a function that yields the commands that create it."""
+
+    database: int
+    key: bytes
+    size: int
+    commands: Callable[[], Iterator[Command]]
+    is_lazy: bool
+    """Whether `commands` reads the key's source.  It is then valid only until that yields another key."""
+
+
+Loadable = KeyRecord | EncodedKeys | KeyCommands
+
+
+def key_count(keys: Loadable) -> int:
+    return len(keys.requests) if isinstance(keys, EncodedKeys) else 1
 
 
 def quoted(name: bytes) -> str:

@@ -22,17 +22,31 @@ from redraft.base.long_reply import all_whole
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.budget import EXCEEDED, UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.client import Client, Command, TransferError
-from redraft.tools.transfer.loader import by_database, pipelines, windows
-from redraft.tools.transfer.records import KeyRecord, quoted
+from redraft.tools.transfer.loader import (
+    WINDOW_BYTES,
+    by_database,
+    commands_in,
+    is_lazy,
+    key_at,
+    key_of,
+    pipelines,
+    windows,
+)
+from redraft.tools.transfer.records import EncodedKeys, KeyRecord, Loadable, key_count, quoted
 from redraft.tools.transfer.values import commands_for
 from redraft.topology.slots import SLOTS
 
 EXAMPLE_BYTES_MAX: Final = 1024
 """The length to which arguments are truncated in commands that only test the user's permissions."""
+SCRATCH_BYTES_MAX: Final = 4 * WINDOW_BYTES
+"""The size at which the scratch keyspace is emptied in the middle of a collection that is read lazily."""
+_ALL_SLOTS: Final = list(range(SLOTS))
+_ERROR: Final = ord("-")
 
 
 class Capacity(NamedTuple):
@@ -114,7 +128,7 @@ class Rehearsal:
         self.examples: dict[object, Command] = {}
         """One sample of each command that the load will send, for checking permissions."""
 
-    def run(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> int:
+    def run(self, records: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
         """Dry-run the load and return the key count.
 
         Raises TransferError if the cluster would refuse a key.
@@ -124,7 +138,7 @@ class Rehearsal:
             for database, alike in by_database(window):
                 self._capacity.check_database(database)
                 stored_bytes += self._load(alike, self._capacity.semantics)
-            on_progress(count := count + len(window))
+            on_progress(count := count + sum(map(key_count, window)))
         if stored_bytes > self._capacity.memory_bytes:
             raise TransferError(
                 f"The keys need at least {stored_bytes:,} bytes, but the nodes' maxmemory allows "
@@ -132,45 +146,64 @@ class Rehearsal:
             )
         return count
 
-    def _load(self, records: list[KeyRecord], semantics: int) -> int:
+    def _load(self, keys: list[Loadable], semantics: int) -> int:
         """Load keys into a scratch keyspace, and return their stored size in bytes."""
+        for each in keys:
+            if not isinstance(each, EncodedKeys):  # These never have reserved names.
+                self._capacity.check_words(each.key, (), 0)
+        if len(keys) > 1 and is_lazy(keys[-1]):
+            return self._load(keys[:-1], semantics) + self._load(keys[-1:], semantics)
         with closing(HashEngine()) as engine:
-            ctx = Context(Keyspace(engine, range(SLOTS), (0, 0, 0)))
-            ctx.keyspace.settings = self._capacity.settings
-            for owners, requests in pipelines(records, self._on_command):
-                ctx.begin(
-                    now_ms=int(1000 * time.time()),
-                    write=True,
-                    version=semantics,
-                    memory_bytes_max=self._capacity.request_memory,
-                )
-                replies = execute_batch(ctx, requests, [(len(owners), 2)])
-                for record, reply in zip(owners, all_whole(replies), strict=True):
-                    if reply.startswith(b"-"):
-                        raise self._refusal(record, reply, semantics)
-            return ctx.keyspace.stored_bytes
+            keyspace, dropped_bytes = Keyspace(engine, _ALL_SLOTS, (0, 0, 0)), 0
+            keyspace.settings, ctx = self._capacity.settings, Context(keyspace)
+            for pipeline in pipelines(keys):
+                if keyspace.stored_bytes > SCRATCH_BYTES_MAX and is_lazy(keys[0]) and _creates_key(pipeline):
+                    dropped_bytes += keyspace.data_bytes
+                    keyspace.clear()
+                    while keyspace.lazy_free():
+                        pass
+                for at, reply in enumerate(self._execute(ctx, pipeline, semantics)):
+                    if reply[0] == _ERROR:
+                        raise self._refusal(keys, key_at(pipeline, at), reply, semantics)
+            return dropped_bytes + keyspace.stored_bytes
 
-    def _on_command(self, key: bytes, words: Command, size: int) -> None:
-        self._capacity.check_words(key, words, size)
-        self.examples.setdefault(words[0], words)
+    def _execute(self, ctx: Context, pipeline: bytes, semantics: int) -> list[bytes]:
+        """Check the sizes of a pipeline's commands, take examples of them, and return their replies."""
+        capacity, counts = self._capacity, commands_in(pipeline)
+        may_be_too_long = len(pipeline) > min(capacity.word_bytes, capacity.request_bytes)
+        if may_be_too_long or counts.keys() - self.examples.keys():
+            start = 0
+            for request in requests_of(pipeline):
+                capacity.check_words(key_of(request.words), request.words, request.end - start)
+                self.examples.setdefault(request.words[0].lower(), request.words)
+                start = request.end
+        now_ms, count = int(1000 * time.time()), sum(counts.values())
+        ctx.begin(now_ms=now_ms, write=True, version=semantics, memory_bytes_max=capacity.request_memory)
+        replies = all_whole(execute_batch(ctx, pipeline, [(count, 2)]))
+        assert len(replies) == count
+        return replies
 
-    def _refusal(self, record: KeyRecord, reply: bytes, semantics: int) -> TransferError:
-        """Return the error for a rejected key.
+    def _refusal(self, keys: list[Loadable], key: bytes, reply: bytes, semantics: int) -> TransferError:
+        """Return the error for the rejected one among some keys.
 
         Validating its value may raise a more specific error first.
         """
-        for _ in commands_for(record):
-            pass
+        for record in keys:
+            for _ in commands_for(record) if isinstance(record, KeyRecord) and record.key == key else ():
+                pass
         if EXCEEDED in reply and reply.startswith(b"-OOM"):
-            return TransferError(
-                f"The key {quoted(record.key)} exceeds the request budget: raise request-memory."
-            )
+            return TransferError(f"The key {quoted(key)} exceeds the request budget: raise request-memory.")
         if semantics < NEWEST:
-            self._load([record], NEWEST)
+            self._load(keys, NEWEST)
             return TransferError(
-                f"The key {quoted(record.key)} needs a newer release: complete the upgrade of the cluster."
+                f"The key {quoted(key)} needs a newer release: complete the upgrade of the cluster."
             )
-        return TransferError(f"A cluster would refuse the key {quoted(record.key)}: {quoted(reply[1:-2])}.")
+        return TransferError(f"A cluster would refuse the key {quoted(key)}: {quoted(reply[1:-2])}.")
+
+
+def _creates_key(pipeline: bytes) -> bool:
+    """Return whether a pipeline begins by adding elements, and so works without the earlier pipelines."""
+    return next(requests_of(pipeline)).words[0] in {b"HSET", b"RPUSH", b"SADD", b"XADD", b"ZADD"}
 
 
 def check_permissions(client: Client, commands: Iterable[Command]) -> None:

@@ -8,14 +8,16 @@ through commands like RENAME and SWAPDB, so no list of them is needed.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from typing import Final
 
+from redraft.accel.loading import ExpiryRule
 from redraft.commands.hashes import hash_payload
 from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.rdb.payload import add_footer
 from redraft.tools.client import Client, Command, TransferError
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.rdb_file import RdbFile
+from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.target import Target
 from redraft.tools.transfer.values import field_time_commands, timed_fields
@@ -70,6 +72,12 @@ def suspend_record(record: KeyRecord) -> KeyRecord:
         suspended = [(field, value, at and suspend_field(at)) for field, value, at in fields]
         payload = add_footer(hash_payload.encode(hash_payload.TIMED, suspended))
     return KeyRecord(database, key, None if deadline_ms is None else suspend(deadline_ms), payload)
+
+
+def suspended_keys(file: RdbFile, start: int = 0) -> Iterator[Loadable]:
+    """Yield a file's keys after the first `start`, with all expiry times shifted far into the future."""
+    for each in file.loadable(ExpiryRule(0, _FAR_MS, SUSPENSION_MS), start):
+        yield suspend_record(each) if isinstance(each, KeyRecord) else each
 
 
 def release_deadlines(target: Target, reporter: Reporter, databases: Container[int]) -> None:

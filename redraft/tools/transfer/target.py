@@ -30,8 +30,8 @@ from redraft.tools.client import (
     encode_command,
 )
 from redraft.tools.transfer.indexes import drop_indexes
-from redraft.tools.transfer.loader import load
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.loader import load, load_in_parallel
+from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.values import commands_for
 from redraft.transactions.scripting.programs import dump_libraries
@@ -220,7 +220,7 @@ class Target(PositionKey):
         """Raise unless the cluster has this database."""
         self._capacity.check_database(database)
 
-    def check_records(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> None:
+    def check_records(self, records: Iterable[Loadable], on_progress: Callable[[int], None]) -> None:
         """Dry-run the load of some keys, and raise TransferError if any would be refused."""
         rehearsal = Rehearsal(self._capacity)
         rehearsal.run(map(self._named, records), on_progress)
@@ -230,9 +230,9 @@ class Target(PositionKey):
         """Raise TransferError if a key's name is reserved or its command exceeds a protocol size limit."""
         self._capacity.check_words(key, words, len(encode_command(words)))
 
-    def _named(self, record: KeyRecord) -> KeyRecord:
+    def _named(self, record: Loadable) -> Loadable:
         """Rename or reject a source key whose name collides with the import's position key."""
-        if record.key != POSITION_KEY:
+        if not isinstance(record, KeyRecord) or record.key != POSITION_KEY:
             return record
         if not self.spare_name or is_position(record):
             check_name(record.key)
@@ -320,12 +320,16 @@ class Target(PositionKey):
 
     def load(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None) -> int:
         """Write keys to the cluster, checking after each batch that this process still owns the import."""
+        return load(self.client, map(self._named, records), partial(self._progressed, on_progress))
 
-        def progressed(written: int) -> None:
-            self.check_owner()
-            on_progress(written)
+    def load_file(self, keys: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
+        """Write a file's keys like `load`, but over several connections, which have the client's name."""
+        progressed = partial(self._progressed, on_progress)
+        return load_in_parallel(self.client.endpoint, map(self._named, keys), progressed)
 
-        return load(self.client, map(self._named, records), progressed)
+    def _progressed(self, on_progress: Callable[[int], None], written: int) -> None:
+        self.check_owner()
+        on_progress(written)
 
     def finish(self) -> None:
         """End the import by deleting its position key, or replacing it with the source's key of that name."""

@@ -98,7 +98,7 @@ def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]
         elif (elements := _elements(type_, reader)) is None:
             if checks:
                 _data_type(type_).parse(type_, reader)
-            yield (b"RESTORE", key, 0, add_footer(record.contents, VERSION_7_2), b"REPLACE")
+            yield _restore(key, record.contents)
         else:
             yield (b"DEL", key)
             for part in _parts(elements):
@@ -224,30 +224,39 @@ def _stream_commands(record: KeyRecord) -> Iterator[Command]:
     """
     key = record.key
     type_, reader = _open(record)
-
-    def restore(entries: list[tuple[bytes, list[bytes]]], metadata: stream_payload.StreamMetadata) -> Command:
-        payload = add_footer(stream_payload.encode(type_, entries, metadata), VERSION_7_2)
-        return (b"RESTORE", key, 0, payload, b"REPLACE")
-
     stream_payload.skip_entries(reader)
     found = stream_payload.read_metadata(type_, reader)
-    first, *others = stream_payload.MetadataParts(found).parts
-    if len(record.payload) <= PART_BYTES and not others:
+    if len(record.payload) <= PART_BYTES and len(stream_payload.MetadataParts(found).parts) == 1:
         entries = list(stream_payload.read_entries(_open(record)[1]))
-        yield restore(entries, stream_payload.repaired(found, (entry_id for entry_id, _ in entries)))
+        found = stream_payload.repaired(found, (entry_id for entry_id, _ in entries))
+        yield _restore(key, stream_payload.encode(type_, entries, found))
         return
-    # XSETID can't set an `entries-added` this large, so let the XADDs count up to it.
-    if found.added > INT64_MAX:
-        first.added = max(0, found.added - found.length)
-    yield restore([], first)
-    yield from ((*restore([], part), PART) for part in others)
+    yield from begin_stream(key, type_, found)
     ids = []
     for entry_id, words in stream_payload.read_entries(_open(record)[1]):
         ids.append(entry_id)
         yield (b"XADD", key, format_id(entry_id), *words)
-    found = stream_payload.repaired(found, ids)
+    yield from end_stream(key, stream_payload.repaired(found, ids))
+
+
+def _restore(key: bytes, contents: bytes) -> Command:
+    return (b"RESTORE", key, 0, add_footer(contents, VERSION_7_2), b"REPLACE")
+
+
+def begin_stream(key: bytes, type_: int, found: stream_payload.StreamMetadata) -> Iterator[Command]:
+    """Yield the commands that create a stream with its groups and producers, but without entries."""
+    first, *others = stream_payload.MetadataParts(found).parts
+    # XSETID can't set an `entries-added` this large, so let the XADDs count up to it.
+    if found.added > INT64_MAX:
+        first.added = max(0, found.added - found.length)
+    yield _restore(key, stream_payload.encode(type_, [], first))
+    yield from ((*_restore(key, stream_payload.encode(type_, [], part)), PART) for part in others)
+
+
+def end_stream(key: bytes, found: stream_payload.StreamMetadata) -> Iterator[Command]:
+    """Yield the commands that set a stream's counters after its entries have been added."""
     last, max_deleted = format_id(found.last), format_id(found.max_deleted)
-    added = () if first.added else (b"ENTRIESADDED", found.added)
+    added = () if found.added > INT64_MAX else (b"ENTRIESADDED", found.added)
     yield (b"XSETID", key, last, *added, b"MAXDELETEDID", max_deleted)
     for group in found.groups:
         # Undo the `entries-read` that RESTORE estimated while the stream was empty.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import random
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -89,10 +90,16 @@ def test_a_file_is_resumed_and_overwrites_only_on_request(
 
     with monkeypatch.context() as patch:
         patch.setattr(loader, "WINDOW_KEYS_MAX", 10)
+        patch.setattr(loader, "PARALLEL_SHARE", 2)
+        patch.setattr("redraft.tools.transfer.rdb_file.ENCODED_KEYS_MAX", 1)
         patch.setattr("redraft.cli.client.progress.Progress.update", interrupt)
         assert at(node, "import", file, "--replace") == 130
     assert at(node, "import", file) == 0
-    assert "complete (keys: 20," in capsys.readouterr().out
+    said = re.search(
+        r"after 10 of 60 keys.\n.*keys: (\d+), left out as expired: (\d+)", capsys.readouterr().out
+    )
+    assert said
+    assert sum(map(int, said.groups())) == 50
     assert assert_equal(source, node) == 30
 
 

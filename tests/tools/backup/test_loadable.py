@@ -1,0 +1,101 @@
+"""A backup that is unpacked only in part gives the same keys as one that is unpacked whole."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from redraft.accel.native import NATIVE
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.tools.backup import state, stored_keys
+from redraft.tools.backup.state import open_backup
+from redraft.tools.client import TransferError
+from redraft.tools.transfer import rehearsal
+from redraft.tools.transfer.loader import is_lazy
+from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
+from tests.support import campaign
+from tests.support.transfer.loaded import loaded
+
+KEYS = 300
+SCRIPT = "return redis.call('APPEND', KEYS[1], redis.call('GET', KEYS[2]) or '')"
+
+
+def named_writes(a, b):
+    """Return lists of commands whose effects depend on the keys that they name."""
+    return [
+        [("APPEND", a, "+")], [("DEL", a, b)], [("RENAME", a, b)], [("MSETNX", a, 1, f"new{b}", 2)],
+        [("MOVE", a, 1)], [("COPY", a, b, "DB", 1)], [("PERSIST", a)], [("PEXPIRE", a, 20)],
+        [("EVAL", SCRIPT, 2, a, b)], [("BITOP", "NOT", a, b)],
+        [("WATCH", b), ("MULTI",), ("APPEND", a, "!"), ("MOVE", a, 1), ("EXEC",)],
+    ]  # fmt: skip
+
+
+UNNAMED_WRITES = [
+    ("SWAPDB", 0, 1), ("FLUSHDB",), ("REDRAFT", "SPLIT-GROUP", 1), ("REDRAFT", "MOVE-SLOTS", "0-999", 2),
+    ("SORT", "{s}list", "GET", "{s}*", "STORE", "{s}sorted"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", campaign.seeds(2, 30))
+def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
+    rng, client = random.Random(seed), site.client()
+    for database in (1, 0):
+        client.call("SELECT", database)
+        client.call(
+            "MSET", *(word for key in range(0, KEYS, 1 + database) for word in (key, f"{database}.{key}"))
+        )
+    for words in [("RPUSH", "{s}list", 1), ("SET", "{s}1", "v")]:
+        client.call(*words)
+    for key in rng.sample(range(KEYS), 20):
+        client.call("PEXPIRE", key, rng.choice((rng.randrange(1, 1000), 10**7)))
+    writes = [
+        each for _ in range(4) for at in range(11) for each in named_writes(*rng.sample(range(KEYS), 2))[at]
+    ]
+    if seed % 2:
+        writes.append(UNNAMED_WRITES[seed // 2 % len(UNNAMED_WRITES)])
+
+    def write(_node, words):
+        if words[0] == "BACKUP-INSTANT" and writes:
+            while writes:
+                client.call(*writes.pop(0))
+            site.run(rng.randrange(300))
+
+    site.before_call = write
+    site.back_up()
+    with open_backup(site.backup_dir) as opened:
+        expected = sorted(opened.records())
+    monkeypatch.setattr(state, "MEMORY_BYTES_MAX", 0)
+    unpacked, load = [], Keyspace.load
+    monkeypatch.setattr(Keyspace, "load", lambda *of: (unpacked.extend(of[2]), load(*of)))
+    with open_backup(site.backup_dir) as opened:
+        assert loaded(opened.loadable()) == expected
+    assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+def test_large_collections_are_read_and_rehearsed_in_parts(site, monkeypatch, tmp_path, on_disk):
+    client, many = site.client(), [word for at in range(1100) for word in (at / 7, f"{at:0100}")]
+    writes = [
+        *((verb, verb, *many) for verb in ("HSET", "RPUSH", "SADD", "ZADD")),
+        *(("XADD", "stream", at, "field", "v" * 60_000) for at in range(1, 8)),
+        ("XGROUP", "CREATE", "stream", "g", 0),
+        ("XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "stream", ">"),
+        ("XDEL", "stream", 7), ("PEXPIRE", "ZADD", 10**7),
+    ]  # fmt: skip
+    for words in writes:
+        assert not isinstance(client.call(*map(str, words)), Exception)
+    site.back_up()
+    monkeypatch.setattr(stored_keys, "HELD_BYTES_MAX", 0)
+    monkeypatch.setattr(rehearsal, "SCRATCH_BYTES_MAX", 0)
+    with open_backup(site.backup_dir, tmp_path if on_disk else None) as opened:
+        assert all(map(is_lazy, opened.loadable()))
+        assert loaded(opened.loadable()) == sorted(opened.records())
+        size = sum(each.size for each in opened.loadable())
+        assert Rehearsal(Capacity(memory_bytes=1.01 * size)).run(opened.loadable(), lambda _: None) == 5
+        for limit, text in [
+            ({"memory_bytes": 0.9 * size}, "maxmemory"),
+            ({"word_bytes": 59_999}, "'stream'"),
+        ]:
+            with pytest.raises(TransferError, match=text):
+                Rehearsal(Capacity(**limit)).run(opened.loadable(), lambda _: None)
