@@ -267,3 +267,28 @@ PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t co
     }
     return end_reply(b);
 }
+
+row random_row(const collection *c, reader *at) {
+    batch *b = c->batch;
+    uint64_t size = member_count(c), index;
+    size_t prefix_bytes = c->type == 'z';
+    if (is_packed(c) || size <= b->limits.random_small_members) {
+        index = random_below(b, size);
+    } else {
+        char name[9] = "m"; /* Only a sorted set keeps this prefix. */
+        write_u64(name + prefix_bytes, random_below(b, (uint64_t)1 << 32) << 32);
+        index = member_rank(c->members, (slice){name, prefix_bytes + NAME_HASH_BYTES});
+        index = (index + random_below(b, b->limits.random_window)) % size;
+    }
+    if (!is_packed(c)) return (row){.member = skip(name_of(tree_at(c->members, index).item), prefix_bytes + NAME_HASH_BYTES)};
+    *at = read_rows(c, index, 1);
+    return read_row(at);
+}
+
+PyObject *random_member_reply(batch *b, const value *v) {
+    if (!v->type) return nil_reply(b);
+    if (!load_random(b)) return DECLINED;
+    collection c = open_collection(b, v, v->type);
+    reader at;
+    return bulk_reply(b, random_row(&c, &at).member);
+}

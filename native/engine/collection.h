@@ -98,6 +98,11 @@ PyObject *delete_members(batch *b, const value *v, const slice *members, int cou
  */
 enum { MEMBERS = 1, VALUES = 2 };
 PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t count, int step, int parts);
+/* Choose a member exactly as `pick` in redraft/commands/collections/random_members.py does.  The row may point
+ * into `at`.  Call `load_random` first.
+ */
+row random_row(const collection *c, reader *at);
+PyObject *random_member_reply(batch *b, const value *v);
 
 /* ---- packed ---- */
 

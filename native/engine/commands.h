@@ -33,6 +33,8 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
 #define COMMANDS(ROW)                                           \
     ROW(get, READS, ONE, 0, 0, STRINGS)                         \
     ROW(strlen, READS, ONE, 0, 0, STRINGS)                      \
+    ROW(getrange, READS, ONE, 2, 2, STRINGS)                    \
+    ROW(substr, READS, ONE, 2, 2, STRINGS)                      \
     ROW(set, WRITES, ONE, 1, 5, ANY)                            \
     ROW(setex, WRITES, ONE, 2, 2, ANY)                          \
     ROW(psetex, WRITES, ONE, 2, 2, ANY)                         \
@@ -50,6 +52,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(append, WRITES, ONE, 1, 1, STRINGS)                     \
     ROW(setbit, HEAVY, ONE, 2, 2, STRINGS)                     \
     ROW(getbit, READS, ONE, 1, 1, STRINGS)                      \
+    ROW(bitcount, READS, ONE, 0, 0, STRINGS)                    \
     ROW(pfadd, WRITES, ONE, 0, MANY, STRINGS)                   \
     ROW(del, WRITES, ALL, 0, MANY, ANY)                         \
     ROW(unlink, WRITES, ALL, 0, MANY, ANY)                      \
@@ -75,12 +78,17 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(hgetall, READS, ONE, 0, 0, ALL_HASHES)                  \
     ROW(hkeys, READS, ONE, 0, 0, ALL_HASHES)                    \
     ROW(hvals, READS, ONE, 0, 0, ALL_HASHES)                    \
+    ROW(hrandfield, READS, ONE, 0, 0, HASHES)                   \
     ROW(hsetex, WRITES, ONE, 6, MANY, EXPIRING_HASHES)          \
     ROW(hgetex, HEAVY, ONE, 5, MANY, EXPIRING_HASHES)          \
     ROW(hexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)         \
     ROW(hpexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)        \
     ROW(hexpireat, WRITES, ONE, 4, MANY, EXPIRING_HASHES)       \
     ROW(hpexpireat, WRITES, ONE, 4, MANY, EXPIRING_HASHES)      \
+    ROW(httl, READS, ONE, 3, MANY, EXPIRING_HASHES)             \
+    ROW(hpttl, READS, ONE, 3, MANY, EXPIRING_HASHES)            \
+    ROW(hexpiretime, READS, ONE, 3, MANY, EXPIRING_HASHES)      \
+    ROW(hpexpiretime, READS, ONE, 3, MANY, EXPIRING_HASHES)     \
     ROW(lpush, WRITES, ONE, 1, MANY, LISTS)                     \
     ROW(rpush, WRITES, ONE, 1, MANY, LISTS)                     \
     ROW(lpushx, WRITES, ONE, 1, MANY, LISTS)                    \
@@ -114,6 +122,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(zrem, WRITES, ONE, 1, MANY, SORTED_SETS)                \
     ROW(zremrangebyrank, WRITES, ONE, 2, 2, SORTED_SETS)        \
     ROW(zremrangebyscore, WRITES, ONE, 2, 2, SORTED_SETS)       \
+    ROW(zremrangebylex, WRITES, ONE, 2, 2, SORTED_SETS)         \
     ROW(zpopmin, WRITES, ONE, 0, 1, SORTED_SETS)                \
     ROW(zpopmax, WRITES, ONE, 0, 1, SORTED_SETS)                \
     ROW(bzpopmin, WRITES, BEFORE_TIMEOUT, 1, MANY, SORTED_SETS) \
@@ -128,6 +137,10 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(zrevrange, READS, ONE, 2, 3, SORTED_SETS)               \
     ROW(zrangebyscore, READS, ONE, 2, 6, SORTED_SETS)           \
     ROW(zrevrangebyscore, READS, ONE, 2, 6, SORTED_SETS)        \
+    ROW(zrangebylex, READS, ONE, 2, 5, SORTED_SETS)             \
+    ROW(zrevrangebylex, READS, ONE, 2, 5, SORTED_SETS)          \
+    ROW(zlexcount, READS, ONE, 2, 2, SORTED_SETS)               \
+    ROW(zrandmember, READS, ONE, 0, 0, SORTED_SETS)             \
     ROW(xadd, WRITES, ONE, 3, MANY, STREAMS)                    \
     ROW(xtrim, WRITES, ONE, 2, 5, STREAMS)                      \
     ROW(xdel, WRITES, ONE, 1, MANY, STREAMS)                    \

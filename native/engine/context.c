@@ -96,12 +96,12 @@ bool load_context(batch *b) {
     b->keyspace = PyObject_GetAttr(b->context, names.keyspace);
     if (!b->keyspace || !get_integer(b->context, names.write, &write) ||
         !get_integer(b->context, names.now_ms, &b->now_ms) ||
-        !load_budget(b, b->keyspace) ||
+        !get_integer(b->context, names.clock_offset_ms, &b->clock_offset_ms) || !load_budget(b, b->keyspace) ||
         !(b->guarded = PyObject_GetAttr(b->keyspace, names.guarded))) {
         return false;
     }
     b->may_write = write;
-    return !write || (get_integer(b->context, names.clock_offset_ms, &b->clock_offset_ms) && load_for_writes(b));
+    return !write || load_for_writes(b);
 }
 
 bool load_keyspace(batch *b, PyObject *keyspace) {

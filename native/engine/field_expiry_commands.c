@@ -1,4 +1,4 @@
-/* Commands that give hash fields a future expiry time.  The format is in
+/* Commands that read the expiry times of hash fields, or give them future ones.  The format is in
  * redraft/commands/hashes/expiring_fields.py.
  *
  * C executes them only on a hash that already has expiry times, none of which has passed.  So the number of
@@ -22,10 +22,9 @@ typedef struct {
 static slice times_of(const value *v) { return skip(v->body, v->body.size - TIMES_BYTES); }
 
 /* Parse the arguments from FIELDS on.  Return false to decline. */
-static bool begin_change(change *it, batch *b, const value *v, uint64_t deadline_ms, const slice *args, int count) {
+static bool parse_fields(change *it, batch *b, const value *v, const slice *args, int count) {
     int64_t fields;
-    if (!v->type || b->writes || !deadline_ms || (int64_t)deadline_ms > UNIX_MS_MAX + b->clock_offset_ms) return false;
-    if (!IS_WORD(args[0], "fields") || !parse_integer(args[1], &fields)) return false;
+    if (!v->type || !IS_WORD(args[0], "fields") || !parse_integer(args[1], &fields)) return false;
     if ((count - 2) % it->step || fields != (count - 2) / it->step) return false;
     for (int i = 2; i < count; i += it->step) {
         /* Such a field could be mistaken for an entry of the expiry index. */
@@ -35,6 +34,12 @@ static bool begin_change(change *it, batch *b, const value *v, uint64_t deadline
     it->words = args + 2;
     it->count = count - 2;
     it->base_ms = read_u64(times_of(v).data + TIMES_BYTES - 8) - STAMP_BIAS;
+    return true;
+}
+
+static bool begin_change(change *it, batch *b, const value *v, uint64_t deadline_ms, const slice *args, int count) {
+    if (b->writes || !deadline_ms || (int64_t)deadline_ms > UNIX_MS_MAX + b->clock_offset_ms) return false;
+    if (!parse_fields(it, b, v, args, count)) return false;
     it->stamp = deadline_ms - it->base_ms;
     return true;
 }
@@ -52,12 +57,26 @@ static void save_with_times(const change *it, uint64_t first_stamp) {
 
 /* ---- packed ---- */
 
-/* Set a field's stamp, and add the field to `list`, the fields that expire, if it is not there yet. */
-static void stamp_listed(buffer *list, buffer *stamps, slice field, uint64_t stamp) {
+/* Find the list of a packed hash's fields that expire, and their stamps. */
+static void find_list(slice body, slice *list, slice *stamps) {
+    size_t end = body.size - TIMES_BYTES - 4, at = (uint32_t)read_u64(body.data + end - 4);
+    size_t stamps_at = end - STAMP_BYTES * (size_t)((uint8_t)body.data[at + 1] << 8 | (uint8_t)body.data[at + 2]);
+    *list = (slice){body.data + at, stamps_at - at};
+    *stamps = (slice){body.data + stamps_at, end - stamps_at};
+}
+
+/* Return a field's index in the list, or the list's length if it is not there. */
+static size_t index_in(slice list, slice field) {
     size_t index = 0;
-    for (size_t at = LIST_AT; at < list->size; at += 1 + (uint8_t)list->data[at], index++) {
-        if (equal((slice){list->data + at + 1, (uint8_t)list->data[at]}, field)) break;
+    for (size_t at = LIST_AT; at < list.size; at += 1 + (uint8_t)list.data[at], index++) {
+        if (equal((slice){list.data + at + 1, (uint8_t)list.data[at]}, field)) break;
     }
+    return index;
+}
+
+/* Set a field's stamp, and add the field to the list if it is not there yet. */
+static void stamp_listed(buffer *list, buffer *stamps, slice field, uint64_t stamp) {
+    size_t index = index_in(contents(list), field);
     if (index * STAMP_BYTES == stamps->size) {
         append_byte(list, (char)field.size);
         append(list, field);
@@ -71,12 +90,12 @@ static void stamp_listed(buffer *list, buffer *stamps, slice field, uint64_t sta
 static void save_packed(change *it) {
     collection *c = &it->c;
     batch *b = c->batch;
-    slice body = c->value->body;
-    size_t end = body.size - TIMES_BYTES - 4, at = (uint32_t)read_u64(body.data + end - 4);
-    size_t stamps_at = end - STAMP_BYTES * (size_t)((uint8_t)body.data[at + 1] << 8 | (uint8_t)body.data[at + 2]);
+    slice body = c->value->body, old_list, old_stamps;
+    find_list(body, &old_list, &old_stamps);
+    size_t at = (size_t)(old_list.data - body.data);
     buffer *list = emptied(&b->name), *stamps = emptied(&b->offsets);
-    append(list, (slice){body.data + at, stamps_at - at});
-    append(stamps, (slice){body.data + stamps_at, end - stamps_at});
+    append(list, old_list);
+    append(stamps, old_stamps);
     for (int i = 0; i < it->count; i += it->step) {
         if (find_member(c, it->words[i], NULL)) stamp_listed(list, stamps, it->words[i], it->stamp);
     }
@@ -186,3 +205,35 @@ COMMAND(hpexpire) { return expire_fields(b, v, args, count, 1, true); }
 COMMAND(hexpireat) { return expire_fields(b, v, args, count, 1000, false); }
 
 COMMAND(hpexpireat) { return expire_fields(b, v, args, count, 1, false); }
+
+/* Return the bytes of a field's stamp, or NULL if it has no expiry time. */
+static const char *find_stamp(const collection *c, slice field) {
+    if (!is_packed(c)) {
+        const item *it = member_find(c->members, index_name(c->batch, 'f', 0, field));
+        return it ? value_of(it).data : NULL;
+    }
+    slice list, stamps;
+    find_list(c->value->body, &list, &stamps);
+    size_t at = index_in(list, field) * STAMP_BYTES;
+    return at < stamps.size ? stamps.data + at : NULL;
+}
+
+static PyObject *times_reply(batch *b, const value *v, const slice *args, int count, int64_t unit_ms, int64_t since_ms) {
+    change it = {.step = 1};
+    if (since_ms > b->now_ms || !parse_fields(&it, b, v, args, count)) return DECLINED;
+    buffer *out = begin_reply(b, '*', (uint64_t)it.count);
+    for (int i = 0; i < it.count; i++) {
+        const char *stamp = find_stamp(&it.c, it.words[i]);
+        if (stamp) append_line(out, ':', ((int64_t)(read_u64(stamp) + it.base_ms) - since_ms + unit_ms - 1) / unit_ms);
+        else append_line(out, ':', find_member(&it.c, it.words[i], NULL) ? -1 : -2);
+    }
+    return end_reply(b);
+}
+
+COMMAND(httl) { return times_reply(b, v, args, count, 1000, b->now_ms); }
+
+COMMAND(hpttl) { return times_reply(b, v, args, count, 1, b->now_ms); }
+
+COMMAND(hexpiretime) { return times_reply(b, v, args, count, 1000, b->clock_offset_ms); }
+
+COMMAND(hpexpiretime) { return times_reply(b, v, args, count, 1, b->clock_offset_ms); }

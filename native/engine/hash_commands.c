@@ -117,3 +117,5 @@ COMMAND(hgetall) { return read_all(b, v, '%', MEMBERS | VALUES); }
 COMMAND(hkeys) { return read_all(b, v, '*', MEMBERS); }
 
 COMMAND(hvals) { return read_all(b, v, '*', VALUES); }
+
+COMMAND(hrandfield) { return random_member_reply(b, v); }

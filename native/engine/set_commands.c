@@ -75,22 +75,12 @@ COMMAND(sadd) {
 
 COMMAND(srem) { return delete_members(b, v, args, count); }
 
-/* Choose a random member's index exactly as `pick` in redraft/commands/collections/random_members.py does. */
-static uint64_t random_index(const collection *c) {
-    batch *b = c->batch;
-    if (is_packed(c) || c->header.size <= b->limits.random_small_members) return random_below(b, c->header.size);
-    char hash[8];
-    write_u64(hash, random_below(b, (uint64_t)1 << 32) << 32);
-    size_t rank = member_rank(c->members, (slice){hash, NAME_HASH_BYTES});
-    return (rank + random_below(b, b->limits.random_window)) % c->header.size;
-}
-
 COMMAND(spop) {
     if (!v->type) return nil_reply(b);
     if (!load_random(b)) return DECLINED;
     collection c = open_collection(b, v, 'S');
-    reader at = read_rows(&c, random_index(&c), 1);
-    row r = read_row(&at);
+    reader at;
+    row r = random_row(&c, &at);
     PyObject *reply = bulk_reply(b, r.member);
     if (is_packed(&c)) delete_row(&c, r);
     else delete_member(&c, hashed_name(b, LITERAL(""), r.member));
@@ -98,13 +88,7 @@ COMMAND(spop) {
     return reply;
 }
 
-COMMAND(srandmember) {
-    if (!v->type) return nil_reply(b);
-    if (!load_random(b)) return DECLINED;
-    collection c = open_collection(b, v, 'S');
-    reader at = read_rows(&c, random_index(&c), 1);
-    return bulk_reply(b, read_row(&at).member);
-}
+COMMAND(srandmember) { return random_member_reply(b, v); }
 
 COMMAND(sismember) {
     collection c = open_collection(b, v, 'S');

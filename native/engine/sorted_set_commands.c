@@ -1,5 +1,5 @@
 /* Sorted set commands (redraft/commands/sorted_sets/sorted_set.py).  A sorted set is either packed ('Z') or a
- * tree that indexes each member both by name and by score ('z').  Lexicographic ranges are left to Python.
+ * tree that indexes each member both by name and by score ('z').
  */
 #include "collection.h"
 #include "commands.h"
@@ -233,6 +233,8 @@ COMMAND(zrank) { return rank_reply(b, v, args[0], false); }
 
 COMMAND(zrevrank) { return rank_reply(b, v, args[0], true); }
 
+COMMAND(zrandmember) { return random_member_reply(b, v); }
+
 /* ---- ranges ---- */
 
 /* A range of consecutive ranks. */
@@ -255,6 +257,29 @@ static bool parse_scores(const collection *c, slice low, slice high, range *r) {
     r->first = rank_of(c, from, LITERAL(""), &(row){0});
     r->count = from < to ? rank_of(c, to, LITERAL(""), &(row){0}) - r->first : 0;
     return true;
+}
+
+/* Parse a lexicographic bound into the rank that starts, or with `is_upper` ends, a half-open range. */
+static bool parse_name(const collection *c, uint64_t number, slice text, bool is_upper, uint64_t *rank) {
+    if (equal(text, LITERAL("-")) || equal(text, LITERAL("+"))) {
+        *rank = text.data[0] == '+' ? member_count(c) : 0;
+        return true;
+    }
+    if (!text.size || (text.data[0] != '(' && text.data[0] != '[')) return false;
+    *rank = rank_of(c, number, skip(text, 1), &(row){0});
+    *rank += (text.data[0] == '[') == is_upper && find_score(c, skip(text, 1), &(score){0});
+    return true;
+}
+
+/* Parse a lexicographic range.  Decline an empty one, and a set whose first and last scores differ. */
+static bool parse_names(const collection *c, slice low, slice high, range *r) {
+    if (!member_count(c) || !spend(c->batch, 2)) return false;
+    reader first = read_rows(c, 0, 1), last = read_rows(c, member_count(c) - 1, 1);
+    uint64_t number = read_row(&first).number, end;
+    if (number != read_row(&last).number) return false;
+    if (!parse_name(c, number, low, false, &r->first) || !parse_name(c, number, high, true, &end)) return false;
+    r->count = end - r->first;
+    return r->first < end;
 }
 
 /* Return the part of a range that LIMIT selects, counting from the end if `is_reverse`. */
@@ -282,13 +307,17 @@ static bool make_scored_reply(const collection *c, range r, bool is_reverse) {
     return add_scored(c, r, is_reverse, is_nested);
 }
 
-enum { BY_SCORE = 1, REVERSE = 2, ANY_ORDER = 4 /* ZRANGE accepts BYSCORE and REV as options. */ };
+enum { BY_SCORE = 1, REVERSE = 2, BY_NAME = 4, ANY_ORDER = 8 /* ZRANGE accepts the others as options. */ };
+
+static int order_option(slice word) {
+    return IS_WORD(word, "byscore") * BY_SCORE | IS_WORD(word, "bylex") * BY_NAME | IS_WORD(word, "rev") * REVERSE;
+}
 
 static PyObject *read_range(batch *b, const value *v, const slice *args, int count, int order) {
     int64_t offset = 0, limit = -1;
     bool with_scores = false;
     for (int i = 2; i < count; i++) {
-        int option = order & ANY_ORDER ? IS_WORD(args[i], "byscore") * BY_SCORE | IS_WORD(args[i], "rev") * REVERSE : 0;
+        int option = order & ANY_ORDER ? order_option(args[i]) : 0;
         if (option && !(order & option)) order |= option;
         else if (IS_WORD(args[i], "withscores")) with_scores = true;
         else if (!IS_WORD(args[i], "limit") || (i += 2) >= count) return DECLINED;
@@ -297,8 +326,9 @@ static PyObject *read_range(batch *b, const value *v, const slice *args, int cou
     collection c = open_collection(b, v, 'Z');
     bool is_reverse = order & REVERSE;
     range r;
-    if (order & BY_SCORE) {
-        if (!parse_scores(&c, args[is_reverse], args[!is_reverse], &r)) return DECLINED;
+    if (order & BY_NAME && (order & BY_SCORE || with_scores)) return DECLINED;
+    if (order & (BY_SCORE | BY_NAME)) {
+        if (!(order & BY_NAME ? parse_names : parse_scores)(&c, args[is_reverse], args[!is_reverse], &r)) return DECLINED;
         r = limited(r, (uint64_t)offset, (uint64_t)limit, is_reverse);
     } else {
         if (limit != -1 || !parse_ranks(&c, args, &r.first, &r.count)) return DECLINED;
@@ -315,6 +345,16 @@ COMMAND(zrevrange) { return read_range(b, v, args, count, REVERSE); }
 COMMAND(zrangebyscore) { return read_range(b, v, args, count, BY_SCORE); }
 
 COMMAND(zrevrangebyscore) { return read_range(b, v, args, count, BY_SCORE | REVERSE); }
+
+COMMAND(zrangebylex) { return read_range(b, v, args, count, BY_NAME); }
+
+COMMAND(zrevrangebylex) { return read_range(b, v, args, count, BY_NAME | REVERSE); }
+
+COMMAND(zlexcount) {
+    collection c = open_collection(b, v, 'Z');
+    range r;
+    return parse_names(&c, args[0], args[1], &r) ? integer_reply(b, (int64_t)r.count) : DECLINED;
+}
 
 COMMAND(zcount) {
     collection c = open_collection(b, v, 'Z');
@@ -354,6 +394,12 @@ COMMAND(zremrangebyscore) {
     collection c = open_collection(b, v, 'Z');
     range r;
     return parse_scores(&c, args[0], args[1], &r) ? remove_range(&c, r) : DECLINED;
+}
+
+COMMAND(zremrangebylex) {
+    collection c = open_collection(b, v, 'Z');
+    range r;
+    return parse_names(&c, args[0], args[1], &r) ? remove_range(&c, r) : DECLINED;
 }
 
 static PyObject *pop(batch *b, const value *v, const slice *args, int count, bool highest) {

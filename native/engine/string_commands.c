@@ -22,6 +22,18 @@ COMMAND(get) {
 
 COMMAND(strlen) { return integer_reply(b, v->type ? (int64_t)string_of(v).size : 0); }
 
+COMMAND(getrange) {
+    slice string = v->type ? string_of(v) : LITERAL("");
+    int64_t first, last, size = (int64_t)string.size;
+    if (!parse_integer(args[0], &first) || !parse_integer(args[1], &last)) return DECLINED;
+    if (first < 0) first += size;
+    last = last < 0 ? last + size : Py_MIN(last, size - 1);
+    if (first < 0 || first > last || (uint64_t)(last - first) >= b->limits.read_bytes) return DECLINED;
+    return bulk_reply(b, (slice){string.data + first, (size_t)(last - first + 1)});
+}
+
+COMMAND(substr) { return getrange_command(b, v, args, count); }
+
 uint64_t parse_deadline(const batch *b, slice option, slice time) {
     if (IS_WORD(option, "ex") || IS_WORD(option, "exat")) return future_deadline(b, time, 1000, option.size == 2);
     return IS_WORD(option, "px") || IS_WORD(option, "pxat") ? future_deadline(b, time, 1, option.size == 2) : 0;
@@ -173,6 +185,14 @@ COMMAND(getbit) {
     char mask;
     if (!parse_bit_offset(args[0], &at, &mask)) return DECLINED;
     return integer_reply(b, at < string.size && string.data[at] & mask);
+}
+
+COMMAND(bitcount) {
+    slice rest = v->type ? string_of(v) : LITERAL("");
+    int64_t ones = 0;
+    for (; rest.size >= 8; rest = skip(rest, 8)) ones += __builtin_popcountll(read_u64(rest.data));
+    for (size_t at = 0; at < rest.size; at++) ones += __builtin_popcount((uint8_t)rest.data[at]);
+    return integer_reply(b, ones);
 }
 
 COMMAND(setbit) {

@@ -1,4 +1,4 @@
-/* The module redraft.accel._words, which splits requests into Python objects and encodes reply values.
+/* The module redraft.accel._words, which splits requests and records into strings, and encodes strings.
  * Specification: redraft/accel/words.py and doubles.py.
  */
 #include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
@@ -46,6 +46,54 @@ static PyObject *encode_bulks(PyObject *Py_UNUSED(module), PyObject *args) {
     return finish_bytes(&out);
 }
 
+static PyObject *join_three(slice first, slice second, slice third) {
+    PyObject *joined = new_bytes((slice){NULL, first.size + second.size + third.size});
+    char *out = PyBytes_AsString(joined);
+    memcpy(out, first.data, first.size);
+    memcpy(out + first.size, second.data, second.size);
+    memcpy(out + first.size + second.size, third.data, third.size);
+    return joined;
+}
+
+static PyObject *split_packed(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *body_object, *prefix_object;
+    Py_ssize_t at, count, fixed;
+    slice rest, prefix;
+    if (!PyArg_ParseTuple(args, "SnnnS", &body_object, &at, &count, &fixed, &prefix_object)) return NULL;
+    if (!view_bytes(body_object, &rest) || !view_bytes(prefix_object, &prefix)) return NULL;
+    rest = skip(rest, least((size_t)at, rest.size));
+    PyObject *entries = PyList_New(Py_MAX(count, 0));
+    for (Py_ssize_t i = 0; entries && i < count; i++) {
+        if ((size_t)fixed >= rest.size) {
+            Py_DECREF(entries);
+            return PyErr_Format(PyExc_IndexError, "too few entries");
+        }
+        slice number = {rest.data, (size_t)fixed}, string = skip(rest, number.size + 1);
+        string.size = least(string.size, (uint8_t)rest.data[fixed]);
+        PyList_SetItem(entries, i, join_three(prefix, number, string));
+        rest = skip(rest, number.size + 1 + string.size);
+    }
+    return entries;
+}
+
+static PyObject *hashed_names(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *members, *prefix_object = NULL;
+    slice member, prefix = LITERAL("");
+    if (!PyArg_ParseTuple(args, "O|S", &members, &prefix_object)) return NULL;
+    if (prefix_object && !view_bytes(prefix_object, &prefix)) return NULL;
+    PyObject *list = PySequence_List(members);
+    for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
+        if (!view_bytes(PyList_GetItem(list, i), &member)) {
+            Py_DECREF(list);
+            return NULL;
+        }
+        char hash[8];
+        write_u64(hash, crc32_of(member));
+        PyList_SetItem(list, i, join_three(prefix, (slice){hash + 4, 4}, member));
+    }
+    return list;
+}
+
 static PyObject *double_text(PyObject *Py_UNUSED(module), PyObject *args) {
     char room[DOUBLE_BYTES_MAX];
     double number;
@@ -86,6 +134,8 @@ static PyObject *encode_scored(PyObject *Py_UNUSED(module), PyObject *args) {
 static PyMethodDef functions[] = {
     {"encode_scored", encode_scored, METH_VARARGS, NULL},
     {"encode_bulks", encode_bulks, METH_VARARGS, NULL},
+    {"split_packed", split_packed, METH_VARARGS, NULL},
+    {"hashed_names", hashed_names, METH_VARARGS, NULL},
     {"double_text", double_text, METH_VARARGS, NULL},
     {"split_single", split_single, METH_O, NULL},
     {"key_slot", key_slot, METH_O, NULL},

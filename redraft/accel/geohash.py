@@ -26,6 +26,7 @@ SIZE_MAX_M: Final = 1e9
 _MERCATOR_M: Final = 20037726.37
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _HASH_CHARACTERS: Final = 11
+_SPREAD_BYTES: Final = tuple(int(f"{byte:b}", 4) for byte in range(256))
 
 
 class Area(NamedTuple):
@@ -52,15 +53,13 @@ class Cell(NamedTuple):
 
 def _spread(number: int) -> int:
     """Move each bit of a 32-bit integer from position i to position 2i."""
-    for shift, mask in (
-        (16, 0x0000FFFF0000FFFF),
-        (8, 0x00FF00FF00FF00FF),
-        (4, 0x0F0F0F0F0F0F0F0F),
-        (2, 0x3333333333333333),
-        (1, 0x5555555555555555),
-    ):
-        number = (number | number << shift) & mask
-    return number
+    table = _SPREAD_BYTES
+    return (
+        table[number & 255]
+        | table[number >> 8 & 255] << 16
+        | table[number >> 16 & 255] << 32
+        | table[number >> 24] << 48
+    )
 
 
 def _gather(number: int) -> int:
@@ -78,22 +77,18 @@ def _gather(number: int) -> int:
 
 
 def cell_of(longitude: float, latitude: float, step: int = STEPS, latitude_max: float = LATITUDE_MAX) -> Cell:
-    size = 1 << step
-    x = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * size)
-    y = int((latitude + latitude_max) / (2 * latitude_max) * size)
-    return Cell(_spread(y & 0xFFFFFFFF) | _spread(x & 0xFFFFFFFF) << 1, step)
+    x, y = _index(longitude, LONGITUDE_MAX, step), _index(latitude, latitude_max, step)
+    return Cell(_spread(y) | _spread(x) << 1, step)
 
 
-def area_of(cell: Cell) -> Area:
-    size = 1 << cell.step
-    x, y = _gather(cell.bits >> 1), _gather(cell.bits)
-    width, height = 2 * LONGITUDE_MAX, 2 * LATITUDE_MAX
-    return Area(
-        -LONGITUDE_MAX + x / size * width,
-        -LATITUDE_MAX + y / size * height,
-        -LONGITUDE_MAX + (x + 1) / size * width,
-        -LATITUDE_MAX + (y + 1) / size * height,
-    )
+def _index(coordinate: float, bound: float, step: int) -> int:
+    """Return the column or row of a coordinate, on an axis from `-bound` to `bound`."""
+    return int((coordinate + bound) / (2 * bound) * (1 << step)) & 0xFFFFFFFF
+
+
+def _edge(index: int, bound: float, step: int) -> float:
+    """Return the lowest coordinate of a column or row."""
+    return -bound + index / (1 << step) * (2 * bound)
 
 
 def position_of(score: int) -> tuple[float, float]:
@@ -102,7 +97,7 @@ def position_of(score: int) -> tuple[float, float]:
 
 
 def _center(index: int, bound: float) -> float:
-    """Return the midpoint of a finest-grained cell along one axis, rounded as in `area_of`."""
+    """Return the midpoint of a finest-grained cell along one axis, rounded as in `_edge`."""
     low = -bound + index / (1 << STEPS) * (2 * bound)
     high = -bound + (index + 1) / (1 << STEPS) * (2 * bound)
     return min(bound, (low + high) / 2)
@@ -224,13 +219,6 @@ def _steps(radius: float, latitude: float) -> int:
     return max(1, min(STEPS, step))
 
 
-def _neighbor(cell: Cell, dx: int, dy: int) -> Cell:
-    """Return an adjacent cell; the map wraps around at its edges."""
-    size = 1 << cell.step
-    x, y = _gather(cell.bits >> 1) + dx, _gather(cell.bits) + dy
-    return Cell(_spread(y % size) | _spread(x % size) << 1, cell.step)
-
-
 _OFFSETS: Final = ((0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
 """The (x, y) offsets of a geohash cell and its neighbors, in the order that Redis searches them."""
 
@@ -244,38 +232,42 @@ def cells_around(shape: Shape) -> list[Cell]:
         radius = sqrt((width / 2) ** 2 + (height / 2) ** 2)
     longitude, latitude = shape.longitude, shape.latitude
     step = _steps(radius, latitude)
-    center = cell_of(longitude, latitude, step)
     bounds = _bounds(longitude, latitude, width, height)
-    if step > 1 and _too_fine(center, bounds):
+    across = _Axis(longitude, bounds.west, bounds.east, LONGITUDE_MAX)
+    upward = _Axis(latitude, bounds.south, bounds.north, LATITUDE_MAX)
+    if step > 1 and (across.is_too_fine(step) or upward.is_too_fine(step)):
         step -= 1
-        center = cell_of(longitude, latitude, step)
-    area = area_of(center)
-    cells: list[Cell] = []
-    for dx, dy in _OFFSETS:
-        if step >= 2 and (
-            (dy < 0 and area.south < bounds.south)
-            or (dy > 0 and area.north > bounds.north)
-            or (dx < 0 and area.west < bounds.west)
-            or (dx > 0 and area.east > bounds.east)
-        ):
-            continue
-        cell = _neighbor(center, dx, dy) if dx or dy else center
-        if not cells or cell != cells[-1]:
-            cells.append(cell)
+    columns, rows = across.neighbors(step), upward.neighbors(step)
+    cells = [cell_of(longitude, latitude, step)]
+    for dx, dy in _OFFSETS[1:]:
+        if dx in columns and dy in rows and (bits := rows[dy] | columns[dx] << 1) != cells[-1].bits:
+            cells.append(Cell(bits, step))
     return cells
 
 
-def _too_fine(center: Cell, bounds: Area) -> bool:
-    """Return whether a cell and its neighbors fail to cover the bounds.
+class _Axis(NamedTuple):
+    """A shape's center and extent on an axis from `-bound` to `bound`, which wraps around."""
 
-    As in Redis, a neighbor that wraps around the edge of the map counts as a failure.
-    """
-    return (
-        area_of(_neighbor(center, 0, 1)).north < bounds.north
-        or area_of(_neighbor(center, 0, -1)).south > bounds.south
-        or area_of(_neighbor(center, 1, 0)).east < bounds.east
-        or area_of(_neighbor(center, -1, 0)).west > bounds.west
-    )
+    center: float
+    low: float
+    high: float
+    bound: float
+
+    def is_too_fine(self, step: int) -> bool:
+        """Return whether the center's cell and its neighbors fail to cover the extent, by Redis's test."""
+        center, low, high, bound = self
+        index, size = _index(center, bound, step), 1 << step
+        return (
+            _edge((index + 1) % size + 1, bound, step) < high or _edge((index - 1) % size, bound, step) > low
+        )
+
+    def neighbors(self, step: int) -> dict[int, int]:
+        """Map those of the offsets -1, 0 and 1 that the extent reaches to their spread column or row."""
+        center, low, high, bound = self
+        index, size = _index(center, bound, step), 1 << step
+        first = 0 if step >= 2 and _edge(index, bound, step) < low else -1
+        last = 0 if step >= 2 and _edge(index + 1, bound, step) > high else 1
+        return {offset: _spread((index + offset) % size) for offset in range(first, last + 1)}
 
 
 def _bounds(longitude: float, latitude: float, width: float, height: float) -> Area:

@@ -1,10 +1,11 @@
-"""Splits requests into words and encodes bulk strings; the `_python` functions specify `native/words/`."""
+"""Splits, hashes and encodes many strings at once; the `_python` functions specify `native/words/`."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import cycle
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from redraft.accel.native import NATIVE
 from redraft.accel.scan import scan_args
@@ -27,15 +28,35 @@ def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> b
     return b"".join([b"$%d\r\n%b\r\n" % (len(string), string) for string in strings])
 
 
+def split_packed_python(body: bytes, at: int, count: int, fixed: int, prefix: bytes, /) -> list[bytes]:
+    """Decode `count` entries from offset `at`, each of `fixed` bytes, a length byte and a string.
+
+    Each result has `prefix` in front, and lacks the length byte.
+    """
+    entries = []
+    for _ in range(count):
+        length_at = at + fixed
+        end = length_at + 1 + body[length_at]
+        entries.append(prefix + body[at:length_at] + body[length_at + 1 : end])
+        at = end
+    return entries
+
+
+def hashed_names_python(members: Iterable[bytes], prefix: bytes = b"", /) -> list[bytes]:
+    """Return each member with `prefix` and its CRC-32 in front."""
+    return [prefix + crc32(member).to_bytes(4, "big") + member for member in members]
+
+
 if TYPE_CHECKING or NATIVE is None:
+    hashed_names, split_packed = hashed_names_python, split_packed_python
     encode_bulks = encode_bulks_python
     split_request, slots_of_keys = split_request_python, slots_of_keys_python
 else:
-    from redraft.accel._words import encode_bulks, slots_of_keys, split_single
+    from redraft.accel._words import encode_bulks, hashed_names, slots_of_keys, split_packed, split_single
 
     def split_request(data: bytes) -> list[bytes]:
         """Return a request's words, falling back to Python unless `data` is exactly one request."""
         return split_single(data) or split_request_python(data)
 
 
-__all__ = ["encode_bulks", "slots_of_keys", "split_request"]
+__all__ = ["encode_bulks", "hashed_names", "slots_of_keys", "split_packed", "split_request"]

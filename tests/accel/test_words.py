@@ -38,6 +38,17 @@ def test_slots_are_alike(keys: list[bytes]) -> None:
     assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys) == list(map(key_slot, keys))
 
 
+@given(WORDS, st.sampled_from([0, 8]), st.binary(max_size=1))
+def test_members_are_unpacked_and_hashed_alike(members: list[bytes], fixed: int, prefix: bytes) -> None:
+    number = bytes(range(fixed))
+    body = b"abc" + b"".join(number + bytes([len(each)]) + each for each in members)
+    for split in (words.split_packed, words.split_packed_python):
+        assert split(body, 3, len(members), fixed, prefix) == [prefix + number + each for each in members]
+        with pytest.raises(IndexError):
+            split(body, 3, len(members) + 1, fixed, prefix)
+    assert words.hashed_names(iter(members), prefix) == words.hashed_names_python(members, prefix)
+
+
 def test_text_is_no_word() -> None:
     """C raises the error instead of reading it."""
     with pytest.raises(TypeError):

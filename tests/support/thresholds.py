@@ -30,7 +30,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
         "WRITE_SLICE_BYTES": 300,
     },
     "base.long_reply": {"JOINED_BYTES": 20},
-    "commands.collections.collection": {"TOGETHER_MIN": 2},
+    "commands.collections.collection": {"TOGETHER_MIN": 2, "SEARCHES_PER_DECODING": 0},
     "commands.collections.packed": {"PACKED_MEMBERS_MAX": 2},
     "commands.collections.random_members": {"SMALL_MAX": 2, "WINDOW": 2},
     "commands.generic.key_listing": {"KEYS_PER_SLOT": 2},

@@ -139,7 +139,7 @@ def _common(values: list[int]) -> int:
     """Return the slot or group that all keys share, NO_KEY for an empty list, or SEVERAL if they differ."""
     if not values:
         return NO_KEY
-    return values[0] if all(value == values[0] for value in values) else SEVERAL
+    return values[0] if values.count(values[0]) == len(values) else SEVERAL
 
 
 class Scanner:

@@ -57,6 +57,8 @@ TOGETHER_MIN: Final = 32
 
 DECODED_PER_SEARCH: Final = 4
 """One search of a packed collection costs about as much as decoding this many members."""
+SEARCHES_PER_DECODING: Final = 4
+"""The fixed cost of decoding a packed collection, measured in searches."""
 
 Columns = tuple[list[bytes], list[bytes]]
 """The names of some members, and their values."""
@@ -192,7 +194,8 @@ class Collection:
         members = self.size if members is None else members
         if at_once and members > 1 and not self.packed:
             self.hold(members)
-        self._keyspace.budget.visit(members, 0 if self.packed else self.member_bytes)
+        budget = self._keyspace.budget
+        budget.visit(members, self.member_bytes if budget.counts_bytes and not self.packed else 0)
 
     def hold(self, members: int, besides: int = 0) -> None:
         """Check that the request's memory budget covers `members` average members plus `besides` bytes."""
@@ -234,6 +237,10 @@ class Collection:
         """Decode `count` packed members from `index`, with their values in the unpacked format."""
         raise NotImplementedError
 
+    def packed_names(self) -> list[bytes]:
+        """Decode all packed members without their values."""
+        return self.packed_columns(0, self.size)[0]
+
     def has_packed(self, member: bytes) -> bool:
         return find_entry(self.packed, member) != 0
 
@@ -241,11 +248,11 @@ class Collection:
         """Return, for each of the members, whether the packed collection contains it."""
         if not self.is_cheaper_to_decode(len(members)):
             return list(map(self.has_packed, members))
-        return list(map(frozenset(self.packed_columns(0, self.size)[0]).__contains__, members))
+        return list(map(frozenset(self.packed_names()).__contains__, members))
 
     def is_cheaper_to_decode(self, searches: int) -> bool:
         """Return whether decoding the whole packed collection is cheaper than `searches` searches."""
-        return searches >= TOGETHER_MIN and searches * DECODED_PER_SEARCH > self.size
+        return (searches - SEARCHES_PER_DECODING) * DECODED_PER_SEARCH > self.size
 
     def candidates(self, members: list[bytes]) -> list[bytes]:
         """Return the members to search the packed body for, dropping absent and repeated ones if many."""

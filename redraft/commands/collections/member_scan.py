@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import compress
 from typing import Final, NamedTuple
 
 from redraft.accel.glob import compile_pattern
 from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
-from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
+from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, Columns
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.newer_options import NewerOptions, options_from
-from redraft.commands.reply import array, bulk
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
+from redraft.commands.reply import array, bulk, bulk_array, bulk_mapping
+from redraft.storage.keyspace.budget import BYTES_PER_STEP, UNLIMITED
 
 SCAN_COUNT_MAX: Final = 10_000
 """The cap on a scan's COUNT option.  COUNT is only a hint, so later calls can return the rest."""
@@ -32,8 +33,8 @@ _DEFAULT_COUNT: Final = 10
 _NAMES_ONLY: Final = {b"novalues": b"HSCAN", b"noscores": b"ZSCAN"}
 NAMES_ONLY_OPTIONS: Final = NewerOptions(b" ".join(_NAMES_ONLY), options_from(3, b"match count"))
 
-MemberReply = Callable[[Collection, bytes, bytes], tuple[bytes, ...]]
-"""A function of (collection, member, value) that returns the reply elements for one scanned member."""
+Shown = Callable[[Collection, list[bytes], list[bytes]], Columns]
+"""A function of (collection, members, stored values) that returns the members and values to show."""
 
 
 class ScanOptions(NamedTuple):
@@ -49,7 +50,7 @@ def scan_members(
     ctx: Context,
     args: list[bytes],
     value_type: int,
-    member_reply: MemberReply,
+    shown: Shown,
     collection_type: type[Collection],
     own_option: bytes = b"",
 ) -> bytes:
@@ -59,23 +60,26 @@ def scan_members(
     if collection is None:
         return array([bulk(b"0"), array([])])
     pattern, limit, _, names_only = scan_options(ctx, args[3:], own_option)
-    rows: list[tuple[bytes, bytes]] = []
+    names: list[bytes] = []
+    values: list[bytes] = []
     next_hash = _HASHES_END
     if collection.packed:
-        rows = list(zip(*collection.packed_columns(0, collection.size), strict=True))
+        names, values = collection.packed_columns(0, collection.size)
     elif hash_ < _HASHES_END:
         count = min(limit, collection.member_count)
         collection.hold(count)
         ctx.keyspace.budget.spend(count * collection.member_bytes // BYTES_PER_STEP)
         end_hash = _end_of_step(collection, hash_, limit) if ctx.allows_long_reads else _HASHES_END
-        hashed, next_hash = _read_rows(collection, hash_, end_hash, limit)
-        rows = [(name[collection.name_at :], value) for name, value in hashed]
-    ctx.keyspace.budget.spend(len(rows) * SCANNED_STEPS)
-    replies: list[bytes] = []
-    for name, value in rows:
-        if pattern is None or pattern.match(name):
-            replies += member_reply(collection, name, value)[: 1 if names_only else None]
-    return array([bulk(b"%d" % (next_hash % _HASHES_END)), array(replies)])
+        (hashed, values), next_hash = _read_page(collection, hash_, end_hash, limit)
+        name_at = collection.name_at
+        names = [name[name_at:] for name in hashed]
+    ctx.keyspace.budget.spend(len(names) * SCANNED_STEPS)
+    if pattern is not None:
+        matches = list(map(pattern.match, names))
+        names, values = list(compress(names, matches)), list(compress(values, matches))
+    names, values = shown(collection, names, values)
+    page = bulk_mapping(2, names, values) if values and not names_only else bulk_array(names)
+    return array([bulk(b"%d" % (next_hash % _HASHES_END)), page])
 
 
 def _end_of_step(collection: Collection, hash_: int, limit: int) -> int:
@@ -85,25 +89,25 @@ def _end_of_step(collection: Collection, hash_: int, limit: int) -> int:
     return _HASHES_END if name is None or (end is not None and name >= end) else _hash_after(collection, name)
 
 
-def _read_rows(
-    collection: Collection, hash_: int, end_hash: int, limit: int
-) -> tuple[list[tuple[bytes, bytes]], int]:
+def _read_page(collection: Collection, hash_: int, end_hash: int, limit: int) -> tuple[Columns, int]:
     """Return `limit` members with hashes in [hash_, end_hash), and the hash to continue from.
 
     Further members that have the same hash as the last member are included too.
     """
     members, prefix = collection.members, collection.prefix
     end = collection.end if end_hash == _HASHES_END else _lower_bound(prefix, end_hash)
-    rows = members.range(_lower_bound(prefix, hash_), end, limit=limit)
-    if len(rows) < limit:
-        return rows, end_hash
-    last = rows[-1][0]
-    next_hash = _hash_after(collection, last)
-    if next_hash == end_hash:
-        return rows + members.range(last + b"\0", end), end_hash
-    low = _lower_bound(prefix, next_hash)
-    rows += members.range(last + b"\0", low)
-    return rows, next_hash if members.range(low, end, limit=1) else end_hash
+    wanted = min(limit, UNLIMITED) + 1
+    while True:
+        names, values = members.columns(_lower_bound(prefix, hash_), end, limit=wanted)
+        if len(names) <= limit:
+            return (names, values), end_hash
+        last = names[limit - 1][: collection.name_at]
+        for at in range(limit, len(names)):
+            if not names[at].startswith(last):
+                return (names[:at], values[:at]), _hash_after(collection, last)
+        if len(names) < wanted:
+            return (names, values), end_hash
+        wanted += wanted - limit
 
 
 def _hash_after(collection: Collection, name: bytes) -> int:

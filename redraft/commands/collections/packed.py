@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from redraft.accel.packed_search import entry_offset
+from redraft.accel.packed_search import ENTRIES_AT, entry_offset
+from redraft.accel.words import split_packed
 from redraft.storage.engine.value_record import (
     HASH,
     LIST,
@@ -56,10 +57,4 @@ def string_at(body: bytes, at: int) -> bytes:
 
 def unpack_strings(body: bytes, index: int, count: int) -> list[bytes]:
     """Decode `count` strings of a packed body, starting at entry `index`."""
-    at = entry_offset(body, index)
-    strings = []
-    for _ in range(count):
-        begin = at + 1
-        at = begin + body[at]
-        strings.append(body[begin:at])
-    return strings
+    return split_packed(body, entry_offset(body, index) if index else ENTRIES_AT, count, 0, b"")

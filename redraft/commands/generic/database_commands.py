@@ -50,7 +50,8 @@ def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes
 def slots_with_keys(ctx: Context, database: int) -> Iterator[tuple[int, int]]:
     """Yield (slot, key count), in order, for each of the command's slots in which a database has keys."""
     size_of, counts = ctx.keyspace.engine.slot_size, ctx.keyspace.databases
-    sizes = ((slot, size) for slot in ctx.covered_slots if (size := size_of(slot)))
+    slots = ctx.covered_slots
+    sizes = filter(itemgetter(1), zip(slots, map(size_of, slots), strict=True))
     if not database and not counts.keys:
         return sizes
     return ((slot, count) for slot, size in sizes if (count := counts.in_slot(database, slot, size)))

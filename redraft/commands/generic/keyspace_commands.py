@@ -39,7 +39,7 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END, KeyPage, Skips
+from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, Skips
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
@@ -166,8 +166,11 @@ def keys(ctx: Context, args: list[bytes]) -> Reply:
         listed = [slot for slot, _ in slots_with_keys(ctx, database)]
         return long_read(ctx, list_keys(ctx.keyspace, listed, database, args[1]))
     names: list[bytes] = []
-    for slot, _ in slots_with_keys(ctx, database):
-        names += _stored_keys(ctx, database, slot)
+    if ctx.write or ctx.keyspace.databases.keys:
+        for slot, _ in slots_with_keys(ctx, database):
+            names += _stored_keys(ctx, database, slot)
+    elif not database:
+        names += keys_in(0, ctx.keyspace.engine.scan_slots(ctx.covered_slots, 0, UNLIMITED)[0])
     if database:
         names = [key[PREFIX_BYTES:] for key in names]
     return bulk_array(names if args[1] == b"*" else matching_texts(args[1], names))
@@ -204,7 +207,7 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
             key = next(islice(_stored_keys(ctx, database, slot), chosen, None), None)
             if key is not None:
                 return bulk(name_of(key))
-        chosen = max(0, chosen - size)
+        chosen = chosen - size if chosen > size else 0
     return NIL[ctx.proto]  # The only keys are unfinished uploads.
 
 

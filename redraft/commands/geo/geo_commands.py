@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import compress
 from typing import Final, NamedTuple
@@ -33,6 +33,7 @@ from redraft.commands.sorted_sets.scores import score_argument as parsed_number
 from redraft.commands.sorted_sets.scores import sortable
 from redraft.commands.sorted_sets.sorted_set import (
     SCORE_PREFIX,
+    Rows,
     SortedSet,
     find,
     member_names,
@@ -228,23 +229,28 @@ def _find_matches(ctx: Context, found: SortedSet | None, search: GeoSearch) -> M
 def _search_cells(found: SortedSet, search: GeoSearch, cells: list[Cell], measure: Measure) -> Matches:
     """Return the members inside a shape, in cell order.  With ANY, stop after `count` matches."""
     matches = Matches([], [], [])
-    limit = ANY_BATCH_SIZE if search.any else None
+    for rows in _rows_in(found, cells, ANY_BATCH_SIZE if search.any else None):
+        scores = scores_of(rows)
+        meters = measure(scores)
+        inside = [number >= 0 for number in meters]
+        matches.names.extend(compress(members_of(rows), inside))
+        matches.scores.extend(compress(scores, inside))
+        matches.distances.extend(compress(meters, inside))
+        if search.any and len(matches.names) >= search.count:
+            return matches.at(range(search.count))
+    return matches
+
+
+def _rows_in(found: SortedSet, cells: list[Cell], limit: int | None) -> Iterator[Rows]:
+    """Yield the score index entries of cells in batches, none of which is empty."""
     for cell in cells:
-        low, high = (SCORE_PREFIX + sortable(float(score)) for score in cell.scores)
-        while True:
-            rows = found.rows_between(low, high, limit=limit)
-            scores = scores_of(rows)
-            meters = measure(scores)
-            inside = [number >= 0 for number in meters]
-            matches.names.extend(compress(members_of(rows), inside))
-            matches.scores.extend(compress(scores, inside))
-            matches.distances.extend(compress(meters, inside))
-            if search.any and len(matches.names) >= search.count:
-                return matches.at(range(search.count))
+        first, end = cell.scores
+        low, high = SCORE_PREFIX + sortable(first), SCORE_PREFIX + sortable(end)
+        while (rows := found.rows_between(low, high, limit=limit))[0]:
+            yield rows
             if limit is None or len(rows[0]) < limit:
                 break
             low = rows[0][-1] + b"\0"
-    return matches
 
 
 def _matches_reply(ctx: Context, search: GeoSearch, matches: Matches) -> bytes:

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Final, cast
 
 from redraft.accel.packed_search import find_entry
+from redraft.accel.words import hashed_names
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     TOGETHER_MIN,
@@ -84,7 +85,7 @@ class Fields(Collection):
             return list(map(dict(zip(*self.packed_columns(0, self.size), strict=True)).get, fields))
         if self.packed:
             return list(map(self.get, fields))
-        return self.members.get_many(list(map(hashed_name, fields)))
+        return self.members.get_many(hashed_names(fields))
 
     def columns(self) -> tuple[list[bytes], list[bytes], int]:
         """Return all stored field names, their values, and the length of the names' hash prefix."""
@@ -132,7 +133,7 @@ class Fields(Collection):
                 self.pack(PACKED_HASH, len(merged), pack_strings(chain.from_iterable(merged.items())))
                 return self.size - before
             self._convert()
-        self.put_many(dict(zip(map(hashed_name, fields), values, strict=True)))
+        self.put_many(dict(zip(hashed_names(fields), values, strict=True)))
         if not self._is_compact(self.size, longest):
             self.flags |= LARGE
         return self.size - before
@@ -140,7 +141,7 @@ class Fields(Collection):
     def remove_many(self, fields: list[bytes]) -> int:
         """Remove fields, which may be missing or repeated; return how many existed."""
         if not self.packed:
-            return self.discard_many(list(map(hashed_name, fields)))
+            return self.discard_many(hashed_names(fields))
         before = self.size
         for field in self.candidates(fields):
             if at := find_entry(self.packed, field):
@@ -157,7 +158,7 @@ class Fields(Collection):
 
     def _convert(self) -> None:
         fields, values = self.packed_columns(0, self.size)
-        self.unpack(list(map(hashed_name, fields)), values)
+        self.unpack(hashed_names(fields), values)
 
 
 def find_hash(ctx: Context, key: bytes) -> Fields | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import compress
 from typing import Final
 
 from redraft.base.limits import LONG_READ_MEMBERS
@@ -11,7 +12,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
-from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
+from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, Columns
 from redraft.commands.collections.long_read import (
     count_range,
     long_read,
@@ -218,9 +219,12 @@ def hscan(ctx: Context, args: list[bytes]) -> bytes:
     return scan_members(ctx, args, HASH, _scanned, Fields, b"novalues")
 
 
-def _scanned(collection: Collection, field: bytes, value: bytes) -> tuple[bytes, ...]:
+def _scanned(collection: Collection, fields: list[bytes], values: list[bytes]) -> Columns:
     assert isinstance(collection, Fields)
-    return () if collection.hidden and collection.get(field) is None else (bulk(field), bulk(value))
+    if not collection.hidden:
+        return fields, values
+    are_live = [collection.get(field) is not None for field in fields]
+    return list(compress(fields, are_live)), list(compress(values, are_live))
 
 
 def hrandfield(ctx: Context, args: list[bytes]) -> bytes:

@@ -13,6 +13,7 @@ from itertools import takewhile
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, NUMBER_BYTES, entry_rank, find_entry
+from redraft.accel.words import hashed_names
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import (
@@ -59,12 +60,12 @@ class Members(Collection):
         """Return, for each of the members, whether the set contains it."""
         if self.packed:
             return self.has_many_packed(members)
-        return [value is not None for value in self.members.get_many(list(map(hashed_name, members)))]
+        return [value is not None for value in self.members.get_many(hashed_names(members))]
 
     def names(self) -> tuple[list[bytes], int]:
         """Return the stored names of all members, and the length of their hash prefix."""
         if self.packed:
-            return self.packed_columns(0, self.size)[0], 0
+            return self.packed_names(), 0
         return self.members.names(), NAME_HASH_BYTES
 
     def has_packed(self, member: bytes) -> bool:
@@ -104,7 +105,7 @@ class Members(Collection):
             self._convert()
         if self.packed or len(members) < TOGETHER_MIN:
             return sum(map(self.add, members))
-        names = list(dict.fromkeys(map(hashed_name, members)))
+        names = list(dict.fromkeys(hashed_names(members)))
         held = self.members.get_many(names)
         new = [name for name, value in zip(names, held, strict=True) if value is None]
         for size, name in enumerate(new, self.size + 1):
@@ -117,7 +118,7 @@ class Members(Collection):
     def remove_many(self, members: list[bytes]) -> int:
         """Remove members, which may be missing or repeated; return how many existed."""
         if not self.packed:
-            return self.discard_many(list(map(hashed_name, members)))
+            return self.discard_many(hashed_names(members))
         before = self.size
         for member in self.candidates(members):
             if (entry := self._entry_of(member)) is not None:
@@ -188,7 +189,7 @@ class Members(Collection):
         self.flags = flags
         if self.packed:
             members, values = self.packed_columns(0, self.size)
-            self.unpack(list(map(hashed_name, members)), values)
+            self.unpack(hashed_names(members), values)
 
 
 def find_set(ctx: Context, key: bytes) -> Members | None:

@@ -123,7 +123,7 @@ def smembers(ctx: Context, args: list[bytes]) -> Reply:
 
 def sscan(ctx: Context, args: list[bytes]) -> bytes:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
-    return scan_members(ctx, args, SET, lambda _found, name, _value: (bulk(name),), Members)
+    return scan_members(ctx, args, SET, lambda _found, names, _values: (names, []), Members)
 
 
 def srandmember(ctx: Context, args: list[bytes]) -> bytes:

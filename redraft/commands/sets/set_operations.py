@@ -13,9 +13,10 @@ from itertools import compress, repeat
 from operator import attrgetter, is_not, not_
 from typing import Final, NamedTuple
 
+from redraft.accel.words import hashed_names
 from redraft.base.long_reply import Reply
 from redraft.commands import arguments, semantics
-from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, hashed_name
+from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.long_read import Slices, long_read, name_pieces, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
@@ -33,7 +34,7 @@ Combine = Callable[[list[Collection | None]], list[bytes]]
 def names_of(collection: Collection) -> list[bytes]:
     """Return all members of a set or sorted set, each prefixed with its hash."""
     if collection.packed:
-        return list(map(hashed_name, collection.packed_columns(0, collection.size)[0]))
+        return hashed_names(collection.packed_names())
     return _names(collection, collection.prefix, None)
 
 

@@ -19,6 +19,7 @@ from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
 from redraft.accel.sorted_sets import score_names
+from redraft.accel.words import hashed_names, split_packed
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     Collection,
@@ -254,19 +255,16 @@ class SortedSet(Collection):
         rows = self._packed_rows(index, count)
         return members_of(rows), pack_many(scores_of(rows))
 
+    def packed_names(self) -> list[bytes]:
+        return members_of(self._packed_rows(0, self.size))
+
     def _packed_ranks(self, low: bytes, high: bytes | None) -> tuple[int, int]:
         first = entry_rank(self.packed, low[len(SCORE_PREFIX) :]) if low != SCORE_PREFIX else 0
         return first, entry_rank(self.packed, high[len(SCORE_PREFIX) :]) if high is not None else self.size
 
     def _packed_rows(self, index: int, count: int) -> Rows:
-        body, names = self.packed, []
-        at = entry_offset(body, index) if index and count else ENTRIES_AT
-        for _ in range(count):
-            length_at = at + SCORE_BYTES
-            end = length_at + 1 + body[length_at]
-            names.append(SCORE_PREFIX + body[at:length_at] + body[length_at + 1 : end])
-            at = end
-        return names, [b""] * count
+        at = entry_offset(self.packed, index) if index and count else ENTRIES_AT
+        return split_packed(self.packed, at, count, SCORE_BYTES, SCORE_PREFIX), [b""] * count
 
 
 def _entry(score: bytes, member: bytes) -> bytes:
@@ -292,7 +290,7 @@ def open_(ctx: Context, key: bytes) -> SortedSet:
 
 def member_names(members: Iterable[bytes]) -> list[bytes]:
     """Return each member's key in the member index of a sorted set."""
-    return [MEMBER_PREFIX + hashed_name(member) for member in members]
+    return hashed_names(members, MEMBER_PREFIX)
 
 
 def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[float]) -> None:

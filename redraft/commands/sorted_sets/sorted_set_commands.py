@@ -13,12 +13,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.accel.doubles import encode_scored
+from redraft.accel.doubles import double_text, encode_scored
 from redraft.base.databases import name_of
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.collections.collection import TOGETHER_MIN, Collection, hashed_name
+from redraft.commands.collections.collection import TOGETHER_MIN, Collection, Columns, hashed_name
 from redraft.commands.collections.long_read import count_range
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import count_and_option, pick, pick_many
@@ -34,12 +34,11 @@ from redraft.commands.reply import (
     array,
     bulk,
     bulk_array,
-    double,
     integer,
 )
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
-from redraft.commands.sorted_sets.scores import unpack, unpack_many
+from redraft.commands.sorted_sets.scores import unpack_many
 from redraft.commands.sorted_sets.sorted_set import (
     LARGE,
     MEMBER_AT,
@@ -319,15 +318,18 @@ def zrandmember(ctx: Context, args: list[bytes]) -> bytes:
 
 def zscan(ctx: Context, args: list[bytes]) -> bytes:
     """ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]."""
-    return scan_members(ctx, args, ZSET, partial(_scan_reply, ctx), SortedSet, b"noscores")
+    return scan_members(ctx, args, ZSET, partial(_scanned, ctx), SortedSet, b"noscores")
 
 
-def _scan_reply(ctx: Context, zset: Collection, member: bytes, packed: bytes) -> tuple[bytes, bytes]:
-    """Return ZSCAN's replies for a member; as in Redis, a compact set writes integral scores as integers."""
-    score = unpack(packed)
-    if not zset.flags & LARGE and abs(score) <= _INTEGER_MAX and score == int(score):
-        return bulk(member), bulk(b"%d" % int(score))
-    return bulk(member), double(2, score, shortest=ctx.shortest_doubles)
+def _scanned(ctx: Context, zset: Collection, members: list[bytes], packed: list[bytes]) -> Columns:
+    """Format the scores for ZSCAN.  As in Redis, a compact set writes integral scores as integers."""
+    is_compact, shortest = not zset.flags & LARGE, ctx.shortest_doubles
+    return members, [
+        b"%d" % score
+        if is_compact and abs(score) <= _INTEGER_MAX and score.is_integer()
+        else double_text(score, shortest)
+        for score in unpack_many(packed)
+    ]
 
 
 def bzpop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:

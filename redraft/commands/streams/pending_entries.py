@@ -77,12 +77,13 @@ def _is_idle(ctx: Context, pending: PendingEntry, idle_ms: int) -> bool:
 
 
 def _pending_reply(ctx: Context, pending: PendingEntry) -> bytes:
-    return array([
+    idle_ms = -1 if pending.is_released else max(0, ctx.now_ms - pending.delivered_ms)
+    return b"*4\r\n%b%b:%d\r\n:%d\r\n" % (
         id_reply(pending.id),
         bulk(pending.consumer),
-        integer(-1 if pending.is_released else max(0, ctx.now_ms - pending.delivered_ms)),
-        integer(pending.deliveries),
-    ])  # fmt: skip
+        idle_ms,
+        pending.deliveries,
+    )
 
 
 def _summary(ctx: Context, group: ConsumerGroup) -> bytes:

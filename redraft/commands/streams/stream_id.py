@@ -38,7 +38,7 @@ def format_id(entry_id: bytes) -> bytes:
 
 
 def id_reply(entry_id: bytes) -> bytes:
-    return bulk(format_id(entry_id))
+    return bulk(b"%d-%d" % unpack(entry_id))
 
 
 def next_id(entry_id: bytes) -> bytes | None:

@@ -7,7 +7,10 @@ all of them, even if OVERFLOW FAIL then prevents some.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from functools import cache
+from typing import Final
+
+from msgspec import Struct
 
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
@@ -28,7 +31,7 @@ _WORDS: Final = {b"get": 3, b"set": 4, b"incrby": 4, b"overflow": 2}
 _WIDTH_MAX: Final = {b"i": 64, b"u": 63}
 
 
-class Field(NamedTuple):
+class Field(Struct, frozen=True):
     """The type of a BITFIELD integer: its signedness and its width in bits."""
 
     signed: bool
@@ -48,7 +51,7 @@ class Field(NamedTuple):
         return min(max(number, low), low + (1 << self.width) - 1)
 
 
-class _Operation(NamedTuple):
+class _Operation(Struct, frozen=True):
     """One GET, SET or INCRBY operation of a BITFIELD request."""
 
     name: bytes
@@ -74,7 +77,9 @@ class _Operation(NamedTuple):
         return nearest if nearest == new or self.overflow == b"sat" else None
 
 
+@cache
 def _field(text: bytes) -> Field:
+    """Parse a type.  Only the 127 valid ones are cached, because any other raises CommandError."""
     width = arguments.in_range(text[1:], _BAD_TYPE, 1, _WIDTH_MAX.get(text[:1], 0))
     return Field(text[:1] == b"i", width)
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 import re
 from contextlib import closing
+from itertools import product
 from pathlib import Path
+from zlib import crc32
 
 import pytest
 
@@ -13,6 +15,7 @@ from redraft.accel.scan import key_slot
 from redraft.commands.collections import member_scan
 from redraft.commands.context import Context
 from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
+from redraft.commands.reply import array, bulk, bulk_array
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, contiguous_ranges
@@ -210,3 +213,15 @@ def test_scan_stops_at_a_slot_of_another_group() -> None:
     ctx = Context(Keyspace(HashEngine(), [0, 1, 2, 4, 7, 8]))
     stops = [scan([ctx], slot << CURSOR_POSITION_BITS)[0] >> CURSOR_POSITION_BITS for slot in (0, 2, 4, 7)]
     assert stops == [3, 3, 5, 9]
+
+
+@pytest.mark.parametrize("others", [0, 20])
+def test_members_with_one_hash_are_on_one_page(others: int) -> None:
+    """Both words have the same CRC-32, and so have all their pairs."""
+    (ctx,) = cluster(1)
+    ctx.keyspace.settings = ctx.keyspace.settings._replace(set_max_listpack_entries=0)
+    alike = sorted(map(b"".join, product((b"plumless", b"buckeroo"), repeat=2)))
+    execute_one(ctx, [b"SADD", b"s", *alike, *(b"%d" % number for number in range(others))])
+    start = crc32(alike[0])
+    reply = execute_one(ctx, [b"SSCAN", b"s", b"%d" % start, b"COUNT", b"1"])
+    assert reply == array([bulk(b"%d" % (start + 1 if others else 0)), bulk_array(alike)])

@@ -22,6 +22,8 @@ def test_commands_in_c_store_what_their_handlers_do(seed: int) -> None:
         HPEXPIRE <key> <ms> FIELDS <fields> | HEXPIREAT <key> <ms> FIELDS <fields> | PEXPIRE <key> 90
         HEXPIRE <key> <ms> FIELDS <fields> | HPEXPIREAT <key> <ms> FIELDS <fields> | HSET <key> <f> <v>
         HSETEX <key> <time> FIELDS <pairs>; HGETALL <key>; HLEN <key>; HMGET <key> <f> <f>; HVALS <key>
+        HTTL <key> FIELDS <fields>; HPTTL <key> FIELDS <fields>
+        HEXPIRETIME <key> FIELDS <fields>; HPEXPIRETIME <key> FIELDS <fields>
     """
     pools = {
         "f": "|".join([*FIELDS, "{}"]),
@@ -53,6 +55,14 @@ def test_commands_in_c_store_what_their_handlers_do(seed: int) -> None:
     check_counts(contexts[0].keyspace)
 
 
+def test_a_read_in_c_converts_expiry_times_to_unix_time() -> None:
+    ctx = new_context()
+    ctx.begin(now_ms=1000, write=True, clock_offset_ms=300)
+    executed(ctx, requests_of("HSETEX a PXAT 5000 FIELDS 1 f v"), 2)
+    ctx.begin(now_ms=1000, write=False, clock_offset_ms=300)
+    assert executed(ctx, requests_of("HPEXPIRETIME a FIELDS 1 f"), 2) == [b"*1\r\n:5000\r\n"]
+
+
 def test_hsetex_with_a_time_in_the_past_stores_no_members() -> None:
     ctx = new_context()
     ctx.begin(now_ms=5, write=True)
@@ -63,11 +73,12 @@ def test_hsetex_with_a_time_in_the_past_stores_no_members() -> None:
 @pytest.mark.parametrize("value", ["v", LONG])
 def test_c_takes_the_newer_commands_only_for_a_hash_with_deadlines(value: str) -> None:
     """No older release has such a hash, so its entries never reach them."""
-    writes = requests_of("""
+    newer = requests_of("""
         HSETEX a EX 9 FIELDS 1 g 1 | HGETEX a PX 9 FIELDS 1 g | HEXPIRE a 9 FIELDS 1 g
         HPEXPIRE a 9 FIELDS 1 g | HEXPIREAT a 9 FIELDS 1 g | HPEXPIREAT a 9 FIELDS 1 g
+        HTTL a FIELDS 1 g | HPTTL a FIELDS 1 g | HEXPIRETIME a FIELDS 1 g | HPEXPIRETIME a FIELDS 1 g
     """)
-    assert {words[0].lower().decode() for words in writes} == names_in_c(of_expiring_hashes=True)
+    assert {words[0].lower().decode() for words in newer} == names_in_c(of_expiring_hashes=True)
     ctx = new_context()
     ctx.begin(now_ms=1, write=True)
 
@@ -79,7 +90,7 @@ def test_c_takes_the_newer_commands_only_for_a_hash_with_deadlines(value: str) -
 
     for request in requests_of(f"SET other 1 | HSET a f {value}"):
         executed(ctx, [request], 2)
-        assert all(declined(writes))
+        assert all(declined(newer))
     executed(ctx, requests_of("HEXPIRE a 9 FIELDS 1 f"), 2)
-    assert not any(declined(writes + requests_of("HGET a f | HGETALL a | HLEN a")))
+    assert not any(declined(newer + requests_of("HGET a f | HGETALL a | HLEN a")))
     assert all(declined(requests_of("HSET a f 1 | HDEL a f | DEL a | SET a 1 | TTL a | PERSIST a")))

@@ -30,21 +30,26 @@ from tests.support.storage.python_engines import PythonHashEngine
 
 COMMANDS_IN_C = Path(__file__).parents[3] / "native" / "engine" / "commands.h"
 
-# In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, I the ID of an
-# entry and T a Unix time.  "/" separates choices, in which "_" is a space.  What follows "|" may be repeated.
+# In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, L one of names,
+# I the ID of an entry and T a Unix time.  "/" separates choices, in which "_" is a space.  What follows "|"
+# may be repeated.
 READS = {
-    "string": ("GET K", "MGET | K", "EXISTS | K", "STRLEN K", "GETBIT K N/77"),
+    "string": ("GET/STRLEN/BITCOUNT K", "MGET | K", "EXISTS | K", "GETBIT K N/77", "GETRANGE/SUBSTR K N N"),
     "sketch": ("PFCOUNT K", "GETBIT K M"),
-    "hash": ("HGET/HEXISTS K M", "HMGET K | M", "HGETALL/HKEYS/HVALS/HLEN K"),
+    "hash": ("HGET/HEXISTS K M", "HMGET K | M", "HGETALL/HKEYS/HVALS/HLEN/HRANDFIELD K"),
     "list": (
         "LLEN K", "LRANGE K N_N/0_-1", "LINDEX K N",
         "LPOS K M RANK_N/ COUNT_N/COUNT_0/ MAXLEN_N/MAXLEN_1500//",
     ),
     "set": ("SISMEMBER K M", "SMISMEMBER K | M", "SRANDMEMBER/SCARD/SMEMBERS K"),
     "zset": (
-        "ZSCORE/ZRANK/ZREVRANK K M", "ZMSCORE K | M", "ZCARD K", "ZCOUNT K B B",
+        "ZSCORE/ZRANK/ZREVRANK K M", "ZMSCORE K | M", "ZCARD/ZRANDMEMBER K", "ZCOUNT K B B",
         "ZRANGE/ZREVRANGE K N N WITHSCORES/", "ZRANGE K N_N/B_B BYSCORE/ REV/ LIMIT_N_N/ WITHSCORES/",
         "ZRANGEBYSCORE/ZREVRANGEBYSCORE K B B WITHSCORES/ LIMIT_N_N/",
+    ),
+    "names": (
+        "ZLEXCOUNT K L L", "ZRANGEBYLEX/ZREVRANGEBYLEX K L L LIMIT_N_N/ WITHSCORES///",
+        "ZRANGE K L L BYLEX BYSCORE/// REV/ LIMIT_N_N/", "ZRANDMEMBER K",
     ),
     "stream": (
         "XRANGE/XREVRANGE K I/-/+ I/-/+ COUNT_N/", "XLEN K",
@@ -76,6 +81,7 @@ WRITES = {
         "ZINCRBY K S M", "ZREM K | M", "ZPOPMIN/ZPOPMAX K N/", "BZPOPMIN/BZPOPMAX K K/ N",
         "ZREMRANGEBYRANK_K_N_N/ZREMRANGEBYSCORE_K_B_B",
     ),
+    "names": ("ZADD K | 0 M", "ZADD K | 0 M", "ZADD K 0/0/0/0/0/-0/1 M", "ZREMRANGEBYLEX K L L"),
     "stream": (
         "XADD K * | M V", "XADD K */I M V", f"XADD K NOMKSTREAM// {TRIM} * M V", f"XTRIM K {TRIM}",
         "XDEL K | I", "XGROUP CREATE_K_g/CREATE_K_h/SETID_K_g 0/$/I", "XACK K g/h | I",
@@ -167,6 +173,9 @@ class Commands:
             return rng.choice(ODD_SCORES) if odd else b"%.1f" % (rng.randint(-20, 20) / 10)
         if part == "B":
             return rng.choice((b"", b"(")) + self._word(rng.choice(("S", "S", "N", "-inf", "+inf")), kind)
+        if part == "L":
+            bracket = rng.choice((b"(", b"(", b"[", b"[", b"-", b"+"))
+            return bracket + self._word("M", kind) if odd or bracket in b"([" else bracket
         if part == "T":
             return rng.choice(ODD_NUMBERS) if odd else b"%d" % (self.now_ms + rng.randint(-5, 20))
         if part == "I":
