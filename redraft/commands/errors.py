@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from redraft.accel import scan
+from redraft.base.denial import Denial
 
 PREVIEW_BYTES_MAX: Final = 128
 """The maximum number of bytes of a client's arguments that an error message quotes."""
@@ -35,6 +36,7 @@ SAME_OBJECTS: Final = b"ERR source and destination objects are the same"
 NO_SUCH_KEY: Final = b"ERR no such key"
 TOO_LONG: Final = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 OVER_MEMORY: Final = b"OOM command not allowed when used memory > 'maxmemory'."
+FULL_INDEXES: Final = b"OOM command not allowed while the search indexes fill their share of 'memory_budget'."
 LOADING: Final = b"LOADING The standby is loading the data of its source"
 ROLE_CHANGED: Final = b"TRYAGAIN The cluster's role has changed meanwhile. Not executed"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
@@ -147,6 +149,11 @@ def invalid_expire_time(name: bytes) -> bytes:
 def moved(slot: int, address: str) -> bytes:
     """Return the MOVED error that redirects a cluster client to the node that serves a slot."""
     return b"MOVED %d %b" % (slot, address.encode())
+
+
+def denied(denial: Denial) -> bytes:
+    """Return the error for a command that a denial refuses."""
+    return OVER_MEMORY if denial is True else FULL_INDEXES
 
 
 def exec_aborted(reason: bytes) -> bytes:

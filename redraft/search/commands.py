@@ -283,9 +283,7 @@ class Search:
         except CommandError as failure:
             if not failure.reply.startswith(b"-OOM The index does not fit"):
                 raise
-            # A temporary index lists the keys.  It has only the fields that decide which keys are covered.
-            fields = tuple(filter(None, map(definition.field, sorted(filter_inputs(definition)))))
-            temporary = replace(definition, id=-definition.id, fields=fields)
+            temporary = replace(definition, id=-definition.id)  # See `Definition.keeps_values`.
             select = partial(self.groups.select, temporary, everything, QUERY_TIMEOUT_MS_MAX)
             found = select()
         for _ in range(2 * found.total // LISTED_KEYS + 1):

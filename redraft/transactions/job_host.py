@@ -8,7 +8,7 @@ from typing import Any, Final
 from redraft.base.denial import Denial
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
-from redraft.commands.errors import KEYS_KEPT_LOCKED, OVER_MEMORY
+from redraft.commands.errors import KEYS_KEPT_LOCKED, denied
 from redraft.node.runtime.scheduler import pause_if_due
 from redraft.transactions.delegation import DeclinedError
 from redraft.transactions.outcomes import (
@@ -47,7 +47,7 @@ class Host:
 
     def _run_commands(self, commands: Sequence[Any], watched: Sequence[WatchedKey]) -> Outcome:
         if self._denial and any(_is_denied(self._denial, each) for each in commands):
-            return Failed(error(OVER_MEMORY))
+            return Failed(error(denied(self._denial)))
         if watched and self._workspace.has_changed(watched):
             return WatchedKeyChanged()
         replies = []

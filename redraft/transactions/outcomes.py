@@ -7,7 +7,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from redraft.base.resp import error
-from redraft.commands.errors import OVER_MEMORY, exec_aborted
+from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, exec_aborted
 from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.keyspace.budget import EXCEEDED
 
@@ -53,8 +53,8 @@ Then = Callable[[Outcome], None]
 
 
 def lacks_room(reply: bytes) -> bool:
-    """Return whether an error means that nothing ran because of `maxmemory` or the request budget."""
-    return reply == error(OVER_MEMORY) or EXCEEDED in reply
+    """Return whether an error means that nothing ran because of a memory limit or the request budget."""
+    return reply in {error(OVER_MEMORY), error(FULL_INDEXES)} or EXCEEDED in reply
 
 
 def reply_to_failed_exec(outcome: Outcome, proto: int) -> bytes:

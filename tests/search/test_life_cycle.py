@@ -286,7 +286,9 @@ def test_full_index_of_a_follower_refuses_only_writes_that_add_documents(monkeyp
                 for words in ["MULTI"], ["SET", second, 1], ["HSET", key, "n", 1]:
                     client.call(*words)
                 replies.append(client.call("EXEC"))
-            assert ["OOM" in str(each) for each in replies] == [is_refused] * 4
+            assert ["OOM command not allowed while the search" in str(each) for each in replies] == [
+                is_refused
+            ] * 4
             assert client.call("EXISTS", "a", "b") == (0 if is_refused else 2)
         assert site.client(3).call(*SEARCH) == expected
         assert not site.cluster.nodes[3].health.search_peers
@@ -317,15 +319,43 @@ def test_build_that_cannot_fit_is_given_up_but_can_be_inspected_and_dropped(monk
         assert client.call("DBSIZE") == 0
 
 
-def test_dropping_an_index_that_cannot_fit_deletes_only_what_its_filter_covers(monkeypatch):
+def test_dropping_an_index_that_cannot_fit_deletes_only_its_documents(monkeypatch):
     monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 5000)
     with ServedCluster(size=1, groups=1) as site:
         client = site.client()
         for key, n in ("kept", 1), ("covered", 9):
             client.call("HSET", key, "n", n, "size", 10 - n, "t", " ".join(map(str, range(500))))
-        client.call(
-            "FT.CREATE", "i", "FILTER", "@size>5", "SCHEMA", "n", "AS", "size", "NUMERIC", "t", "TEXT"
-        )
+        client.call("HSET", "misfit", "n", 9, "year", "unknown")
+        schema = "n", "AS", "size", "NUMERIC", "t", "TEXT", "year", "NUMERIC"
+        client.call("FT.CREATE", "i", "FILTER", "@size>5", "SCHEMA", *schema)
         assert "does not fit" in str(client.call(*SEARCH))
         assert client.call("FT.DROPINDEX", "i", "DD") == "OK"
-        assert client.call("KEYS", "*") == ["kept"]
+        assert sorted(client.call("KEYS", "*")) == ["kept", "misfit"]
+
+
+def test_no_replica_returns_or_deletes_a_document_that_does_not_fit_an_added_field(held):
+    with ServedCluster(groups=1) as site:
+        client, _ = fill(site)
+        for key in "d:1", "d:9":
+            client.call("HSET", key, "c", "word")
+        site.run(100)
+        held.update((1, 2, 3))
+        client.call("FT.ALTER", "i", "SCHEMA", "ADD", "c", "NUMERIC")
+        for node in 1, 2, 3:
+            assert site.client(node).call("FT.SEARCH", "i", "@n:[1 2]", "NOCONTENT") == [1, "d:2"]
+        assert client.call("FT.DROPINDEX", "i", "DD") == "OK"
+        assert sorted(client.call("KEYS", "*")) == ["d:1", "d:9"]
+
+
+def test_text_index_fits_into_the_memory_that_release_0_4_needed(monkeypatch):
+    needed_by_0_4 = 45266
+    monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", needed_by_0_4)
+    with ServedCluster(size=1, groups=1) as site:
+        client = site.client()
+        client.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "SORTABLE")
+        client.call("HSET", "a", "t", " ".join(map(str, range(500))))
+        site.run(600)
+        assert int(client.info("memory_budget_indexes")) > 1.1 * needed_by_0_4
+        assert client.call("HSET", "b", "t", "more words") == 1
+        site.run(600)
+        assert str(client.call("HSET", "c", "t", "word")).startswith("OOM")

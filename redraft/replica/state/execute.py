@@ -32,9 +32,9 @@ from redraft.commands.context import Context
 from redraft.commands.costs import PLAIN
 from redraft.commands.errors import (
     INTERNAL_ERROR,
-    OVER_MEMORY,
     TRANSACTION_REPLIES_TOO_LARGE,
     WRITE_REPLY_DROPPED,
+    denied,
     exec_aborted,
     unknown_command,
     unknown_subcommand,
@@ -174,7 +174,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         assert handler is not None, f"{command.name!r} is executed by the node, not by a group"
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.is_denied(ctx.deny_oom, words):
-            return error(OVER_MEMORY)
+            return error(denied(ctx.deny_oom))
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
         if ctx.semantics < semantics.RELEASE_0_5:
@@ -259,7 +259,7 @@ def _transaction(ctx: Context, words: list[bytes]) -> Reply:
     if ctx.deny_oom and any(
         _is_denied(ctx.deny_oom, requests) for _, _, requests in transaction.segments_of(words)
     ):
-        raise CommandError(exec_aborted(OVER_MEMORY))
+        raise CommandError(exec_aborted(denied(ctx.deny_oom)))
     requests = [segment[2] for segment in transaction.segments_of(words)]
     return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
 

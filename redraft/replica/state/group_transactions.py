@@ -75,7 +75,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
-from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.errors import denied
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
@@ -227,7 +227,7 @@ def _vote(
     if ctx.deny_oom and any(
         is_denied(ctx.deny_oom, each) for each in chain.from_iterable(map(_REQUESTS, branches))
     ):
-        return error(OVER_MEMORY)
+        return error(denied(ctx.deny_oom))
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])

@@ -16,7 +16,7 @@ from redraft.search.model.selection import Selection
 def extends(new: Definition, old: Definition) -> bool:
     """Return whether a later definition differs from an earlier one only by appended fields."""
     shortened = replace(new, id=old.id, aliases=old.aliases, fields=new.fields[: len(old.fields)])
-    is_longer = new.id > old.id and len(new.fields) > len(old.fields)
+    is_longer = old.keeps_values and new.id > old.id and len(new.fields) > len(old.fields)
     return is_longer and shortened == old and filter_inputs(new) == filter_inputs(old)
 
 

@@ -31,7 +31,7 @@ from redraft.search.cluster.live_index import APPLY_DELAY_MS_MAX, REPLACED
 from redraft.search.cluster.messages import GroupReply, GroupRequest, decode_selection
 from redraft.search.cluster.pages import ranks_in
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
-from redraft.search.index.documents import load_values
+from redraft.search.index.documents import load_values, read_document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.model.limits import SELECTIONS_MAX, SLOW_SELECTIONS_MAX
 from redraft.search.model.schema import Definition
@@ -127,7 +127,10 @@ class GroupQuery:
                 defer(changes.close)
             elif not self._reload(changes):
                 continue
+            may_have_misfits = self._live.added_fields and self._selection.tags_of is None
             found = self._run_selection()
+            if may_have_misfits:
+                self._check_fit(found.hits)
             if (hits := self._load_hits(found.hits, changes)) is not None:
                 self._loaded.clear()  # This makes room for the encoded reply.
                 self._indexes.query_memory.require(self._hits_bytes + self._loaded_bytes)
@@ -137,6 +140,21 @@ class GroupQuery:
                     hits,
                     loaded_bytes=self._hits_bytes + self._loaded_bytes,
                 )
+
+    def _check_fit(self, hits: list[Hit]) -> None:
+        """Have the query repeated without the hits that don't fit a field which FT.ALTER has added."""
+        live, misfits = self._live, []
+        for hit in hits:
+            if live.read(self._is_misfit, hit.key):
+                misfits.append(hit.key)
+            self._pause()
+        if misfits:
+            live.watch.on_keys(misfits)
+            raise CommandError(REPLACED)
+
+    def _is_misfit(self, key: bytes) -> bool:
+        document = read_document(self._live.context(), self._live.definition, key)
+        return document is not None and bool(document.failure)
 
     def _expect_hits(self, count: int) -> None:
         self._hits_bytes = count * VALUE_BYTES

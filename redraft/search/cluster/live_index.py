@@ -119,6 +119,8 @@ class LiveIndex:
         """The queries that are matching, except those that have moved to `slow_queries`."""
         self.slow_queries: set[object] = set()
         self.memory_bytes = 0
+        self.limited_bytes = 0
+        """The part of `memory_bytes` that counts toward the indexes' limit."""
         self._backlog = Backlog(self.watch, definition.prefixes, self.wanted.notify)
         self.used_ms = self.closed_ms = self._sheds_from_ms = -inf
         self.size_ratio = inf
@@ -484,7 +486,9 @@ class LiveIndex:
 
     def _count_memory(self) -> None:
         before = self.memory_bytes
-        self.memory_bytes = self.index.memory_bytes + self.deadlines.memory_bytes + self._backlog.memory_bytes
+        kept_bytes = self.index.memory_bytes + self.deadlines.memory_bytes
+        self.memory_bytes = kept_bytes + self._backlog.memory_bytes
+        self.limited_bytes = max(0, kept_bytes - self.index.exempt_bytes)
         self._node.memory.indexes_bytes += self.memory_bytes - before
         self._resized()
         if self.failure:

@@ -173,11 +173,8 @@ class ReplicaIndexes:
         A standby, or a cluster that still works as release 0.4, can't refuse writes.  It drops any index.
         """
         node, memory = self.node, self.node.memory
-        limit, can_refuse = (
-            memory.indexes_bytes_max,
-            node.semantics >= RELEASE_0_5 and not node.role.is_standby,
-        )
-        while memory.indexes_bytes > limit * (BUILD_ROOM if can_refuse else 1):
+        can_refuse = node.semantics >= RELEASE_0_5 and not node.role.is_standby
+        while self._exceed_limit(BUILD_ROOM if can_refuse else 1, lambda live: not live.failure):
             kept = [live for live in self._all() if live.memory_bytes and not live.failure]
             live = max(kept, key=lambda each: (not each.is_complete, each.memory_bytes))
             # RENAME and SWAPDB can grow even a full index, until the kernel would end the node.
@@ -186,12 +183,14 @@ class ReplicaIndexes:
             log.warning("dropping the index %r at this node: raise memory_budget", live.definition.name)
             live.size_ratio = live.memory_bytes / max(1, live.progress * live.replica.stored_bytes)
             live.close(NO_ROOM % node.node_id)
-        complete = (
-            (live.memory_bytes for live in self._all() if live.is_complete)
-            if memory.indexes_bytes > limit
-            else ()
-        )
-        node.index_health.set_full(sum(complete) > limit)
+        node.index_health.set_full(self._exceed_limit(1, lambda live: live.is_complete))
+
+    def _exceed_limit(self, factor: float, counts: Callable[[LiveIndex], bool]) -> bool:
+        """Return whether some of the indexes together exceed a multiple of the memory limit."""
+        limit = factor * self.node.memory.indexes_bytes_max
+        if self.node.memory.indexes_bytes <= limit:
+            return False
+        return sum(live.limited_bytes for live in self._all() if counts(live)) > limit
 
     def _may_retry(self, live: LiveIndex) -> bool:
         room = self.node.memory.indexes_bytes_max - self.node.memory.indexes_bytes

@@ -26,7 +26,7 @@ from redraft.raft.history import ORIGIN, Position
 from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.index.chunks import Chunks
 
-FORMAT: Final = f"1 {__version__} {sys.implementation.cache_tag} {sys.byteorder}"
+FORMAT: Final = f"2 {__version__} {sys.implementation.cache_tag} {sys.byteorder}"
 BLOCK_BYTES: Final = 1 << 20
 PATIENCE_MS: Final = 500.0
 """How long a save waits for an up-to-date index, and how long it may keep queries waiting."""

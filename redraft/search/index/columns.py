@@ -82,7 +82,8 @@ class Column:
         cell: Any = texts[0] if len(texts) == 1 else texts
         if isinstance(cell, str) and len(cell) in COMPRESSED_CHARACTERS and not self.field.is_sortable:
             # The compressor's result keeps the allocation for the worst case, which a copy doesn't.
-            cell = bytes(memoryview(_compress(cell.encode(errors="surrogatepass"))))
+            packed = bytes(memoryview(_compress(cell.encode(errors="surrogatepass"))))
+            cell = min(packed, cell, key=getsizeof)
         self._tuple_bytes += _size_of_texts(cell) - _size_of_texts(self.cells[row])
         self.cells[row] = cell
 

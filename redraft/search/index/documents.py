@@ -70,6 +70,8 @@ def read_document(ctx: Context, definition: Definition, key: bytes) -> Document 
         return Document([], failure=str(failure))
     except CommandError:
         return Document([], failure="The indexed fields are too large together")
+    if not definition.keeps_values:
+        return Document([])
     return Document(values, definition.score if score is None or abs(score) > 1e38 else score)
 
 

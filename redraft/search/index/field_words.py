@@ -82,12 +82,16 @@ class FieldWords:
         self._frequent: dict[str, int] = {}
         self._borrowed = BitMap()
         """The numbers of the terms whose bitmaps a twin may also have."""
-        self._bytes = 0
+        self._bytes = self._cells_bytes = 0
 
     @property
     def memory_bytes(self) -> int:
-        tables = TERM_BYTES * len(self.terms) + FREQUENT_WORD_BYTES * len(self._frequent)
-        return self.numbers.memory_bytes + tables + 9 * len(self.cells) + self._bytes
+        return self.numbers.memory_bytes + 9 * len(self.cells) + self._bytes + self.positions_bytes
+
+    @property
+    def positions_bytes(self) -> int:
+        """The part of the memory that numbers the words and keeps their sequences."""
+        return TERM_BYTES * len(self.terms) + FREQUENT_WORD_BYTES * len(self._frequent) + self._cells_bytes
 
     def irange(self, minimum: str) -> Iterator[str]:
         return self.numbers.irange(minimum)
@@ -116,7 +120,7 @@ class FieldWords:
                 yield numbers
         if units:
             self.cells[row] = units.tobytes() + EMPTY_CELL
-            self._bytes += getsizeof(self.cells[row])
+            self._cells_bytes += getsizeof(self.cells[row])
 
     def remove(self, row: int, pause: Callable[[], None]) -> Iterator[list[int]]:
         """Yield the same numbers as `add` did, and then empty the row."""
@@ -132,7 +136,7 @@ class FieldWords:
             self._unpost(row, posted[at : at + BLOCK_ROWS])
             pause()
         self.cells[row] = EMPTY_CELL
-        self._bytes -= getsizeof(cell)
+        self._cells_bytes -= getsizeof(cell)
 
     def _number_of(self, word: str) -> int:
         """Return the number of a word that isn't known to be frequent, and add the word if it is new."""
@@ -213,7 +217,7 @@ class FieldWords:
         for block in blocks(rows, lambda: None):
             for row in block:
                 if self.cells[row] != EMPTY_CELL:
-                    self._bytes -= getsizeof(self.cells[row])
+                    self._cells_bytes -= getsizeof(self.cells[row])
                     self.cells[row] = EMPTY_CELL
             yield
         for are_stems in False, True:  # A stem must outlive the words that refer to it.
@@ -242,8 +246,8 @@ class FieldWords:
         self._bytes += bitmaps_bytes(kept, len(self.cells))
 
     def dump(self) -> Chunks:
-        yield self.stems.tobytes(), self._free.serialize(), self._bytes
-        kibibytes_per_row = self._bytes // max(1, len(self.cells)) >> 10
+        yield self.stems.tobytes(), self._free.serialize(), self._bytes, self._cells_bytes
+        kibibytes_per_row = self._cells_bytes // max(1, len(self.cells)) >> 10
         yield from dump_list(self.cells, 1 + CHUNK_ITEMS // (1 + kibibytes_per_row))
         yield from self.numbers.dump()
         for page in self.numbers.pages:
@@ -251,7 +255,7 @@ class FieldWords:
             yield [rows if type(rows) is int else rows.serialize() for rows in postings]
 
     def load(self, chunks: Chunks) -> None:
-        stems, free, self._bytes = next(chunks)
+        stems, free, self._bytes, self._cells_bytes = next(chunks)
         self.stems, self._free = array("I", stems), BitMap.deserialize(free)
         self.terms[:] = self.postings[:] = [None] * len(self.stems)
         for cells in until_end(chunks):

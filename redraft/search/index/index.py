@@ -90,6 +90,12 @@ class Index:
         keys = ROW_BYTES * len(self.keys) + self.by_key.memory_bytes
         return max(0, columns + keys + self.texts.memory_bytes - self._given_away_bytes)
 
+    @property
+    def exempt_bytes(self) -> int:
+        """The memory that may exceed the indexes' limit, so that what fitted in release 0.4 still fits."""
+        positions = sum(words.positions_bytes for words in self.texts.fields.values())
+        return positions + self._slots.itemsize * len(self._slots)
+
     def figures(self) -> Figures:
         """Return this index's statistics for FT.INFO."""
         failures = len(self._failed - self.hidden - self._filtered)

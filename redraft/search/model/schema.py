@@ -79,5 +79,10 @@ class Definition(Struct, frozen=True, omit_defaults=True):
     filter: bytes | None = None
     """The expression that must be true of a document for the index to cover it."""
 
+    @property
+    def keeps_values(self) -> bool:
+        """False for a negated id, which asks for a temporary index that only lists the documents' keys."""
+        return self.id >= 0
+
     def field(self, name: bytes) -> Field | None:
         return next((field for field in self.fields if field.name == name), None)

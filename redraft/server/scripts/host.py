@@ -17,7 +17,7 @@ from redraft.base.limits import AUDIT_ENTRY_BYTES, SCRIPT_BATCH_BYTES, SCRIPT_SL
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
-from redraft.commands.errors import OVER_MEMORY, READ_ONLY
+from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, READ_ONLY
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
@@ -272,7 +272,7 @@ class ScriptHost(Host):
             if self._deny_oom is True:
                 return OVER_MEMORY
             if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
-                raise AbortError(error(OVER_MEMORY))
+                raise AbortError(error(FULL_INDEXES))
         if name in _STREAM_READS and block_timeout_ms(words) is not None:
             return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)

@@ -51,7 +51,8 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         client.config_set("maxmemory-policy", "volatile-ttl")
         client.set("c", 3, ex=1000)
         with client_of(old.nodes[0].port) as node:
-            node.call_all([("FT.CREATE", "index", "SCHEMA", "t", "TEXT"), ("FT.ALIASADD", "alias", "index")])
+            node.call("FT.CREATE", "index", "FILTER", "@n>1", "SCHEMA", "t", "TEXT", "at", "GEO")
+            node.call("FT.ALIASADD", "alias", "index")
         for key in ("packed", "large"):
             newer.execute_command("HPERSIST", key, "FIELDS", 1, "b")
             newer.execute_command("HEXPIRE", key, 2000, "FIELDS", 1, "c")
@@ -80,6 +81,9 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         assert (code, "Restored 7 keys" in text) == (0, True), text
         with client_of(new.nodes[0].port) as node:
             assert node.call("FT.INFO", "alias")[1] == b"index"
+            node.call_all([("HSET", n, "n", n, "at", "10,60") for n in "12"])
+            assert node.call("FT.SEARCH", "alias", "@at:[10 60 1 km]", "NOCONTENT") == [1, b"2"]
+            node.call("DEL", "1", "2")
         with new.client(0, db=3) as newer:
             assert {key: newer.dump(key) for key in dumps} == dumps
         assert (client.mget("a", "b", "c"), client.pexpiretime("c")) == ([b"1", b"2", b"3"], deadline)

@@ -58,6 +58,7 @@ def test_definitions_follow_but_not_the_followers_user(sites, pair):
     )
     sites.follow(*pair)
     source.do("ACL DELUSER gone|ACL SETUSER app on >b +get ~a*|ACL SETUSER default -hset|FT.DROPINDEX j")
+    source.do("FT.CREATE k FILTER @n>1 SCHEMA at GEO|HMSET x n 1 at 9,9|HMSET y n 2 at 9,9|HMSET z n 2 at no")
     source.do("FT.ALIASDEL a|FT.ALIASADD b i|FT.ALTER i SCHEMA ADD n NUMERIC")
     _, sha = source.tool.call_all([("FUNCTION", "LOAD", LIBRARY), ("SCRIPT", "LOAD", "return 1")])
     questions = [
@@ -66,6 +67,7 @@ def test_definitions_follow_but_not_the_followers_user(sites, pair):
         "FT._LIST",
         "FT.SEARCH a *",
         "FT.SEARCH b *",
+        "FT.SEARCH k *",
         "FUNCTION LIST",
         f"SCRIPT EXISTS {sha.decode()}",
     ]
