@@ -128,7 +128,9 @@ def test_halves_of_a_split_take_updates_and_splits_while_they_shed_rows(seed):
         assert index.by_key.memory_bytes == len(index.columns[b"v"].blocks) == 0
 
 
-def test_hidden_rows_affect_no_answer_until_they_are_shown():
+@pytest.mark.parametrize("block_rows", [1, 1000])
+def test_hidden_rows_affect_no_answer_until_they_are_shown(monkeypatch, block_rows):
+    monkeypatch.setattr("redraft.search.index.index.BLOCK_ROWS", block_rows)
     index = built(documents(1))
     index.hide(LOW.complement())
     index.update(documents(2), no_pause)

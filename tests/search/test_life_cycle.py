@@ -359,3 +359,16 @@ def test_text_index_fits_into_the_memory_that_release_0_4_needed(monkeypatch):
         assert client.call("HSET", "b", "t", "more words") == 1
         site.run(600)
         assert str(client.call("HSET", "c", "t", "word")).startswith("OOM")
+
+
+def test_child_of_a_split_builds_its_index_if_the_parent_loses_its_own(monkeypatch):
+    def fail(*_):
+        raise MemoryError
+
+    with ServedCluster(size=1, groups=1) as site:
+        client, expected = fill(site)
+        monkeypatch.setattr(live_index.Index, "split_off", fail)
+        monkeypatch.setattr(replica_indexes, "RETRY_MS", 100)
+        client.call("REDRAFT", "SPLIT-GROUP", 1)
+        site.run(1000)
+        assert client.call(*SEARCH) == expected

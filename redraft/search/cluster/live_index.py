@@ -50,6 +50,7 @@ NEARLY_FULL: Final = 0.9
 BUILD_ROOM: Final = 1.5
 """The multiple of the memory limit that a build may reach, so that a full index can be built again."""
 DEFERRED_BATCH_MS: Final = 10.0
+POLL_MS_PER_BUILD: Final = 4.0
 SHED_DELAY_MS: Final = 1000.0
 """How long the halves of a split keep each other's rows, so that the split itself ends sooner."""
 IMPORTED_KEYS_MAX: Final = 32
@@ -65,9 +66,9 @@ log = logging.getLogger("redraft.search")
 class _Bequest(Struct):
     """The rows that a split's child awaits from its parent's index."""
 
-    parent: LiveIndex
     slots: SlotSet
-    parts: Event[tuple[Index, Deadlines, BitMap, tuple[Field, ...]]] = field(default_factory=Event)
+    parts: Event[tuple[Index, Deadlines, BitMap, tuple[Field, ...]] | None] = field(default_factory=Event)
+    """None means that the parent's index was closed first."""
 
 
 class LiveIndex:
@@ -202,6 +203,8 @@ class LiveIndex:
             self._backlog.close()
             self._node.memory.indexes_bytes -= self.memory_bytes
             self._start_over()
+            while self._bequests:
+                self._bequests.pop().parts.set(None)
 
     def _start_over(self) -> None:
         self.epoch += 1
@@ -264,7 +267,7 @@ class LiveIndex:
             wait(self.wanted, 0)
 
     def _has_deferred(self) -> bool:
-        if self.index.retired and (self.index.given_away or self.index.reclaimable(1)):
+        if self.index.retired and (self._may_shed(DEFERRED_BATCH_MS) or self.index.reclaimable(1)):
             return True
         return self._has_deferred_keys()
 
@@ -275,8 +278,8 @@ class LiveIndex:
             may_import=self._has_room(NEARLY_FULL), may_extend=self._has_room(BUILD_ROOM)
         )
 
-    def _may_shed(self) -> bool:
-        return bool(self.index.given_away) and self._node.now_ms() >= self._sheds_from_ms
+    def _may_shed(self, within_ms: float = 0) -> bool:
+        return bool(self.index.given_away) and self._node.now_ms() + within_ms >= self._sheds_from_ms
 
     def _shed(self) -> None:
         self.index.shed(self._slices.is_over)
@@ -300,7 +303,7 @@ class LiveIndex:
         return self.is_in_use() or self._keys.budget.available > 0
 
     def _may_go_on(self) -> bool:
-        if self.index.given_away and not self._has_deferred_keys():
+        if self._may_shed(DEFERRED_BATCH_MS) and not self._has_deferred_keys():
             return self._may_shed()
         return self._may_build()
 
@@ -333,7 +336,7 @@ class LiveIndex:
         self._slices.pause()
 
     def _bequeath(self, child: LiveIndex) -> _Bequest:
-        bequest = _Bequest(self, SlotSet(child._keyspace.slots))
+        bequest = _Bequest(child._keys.inherited_slots)
         self._pass_on_backlog(child, bequest.slots)
         self._bequests.append(bequest)
         self._sheds_from_ms = child._sheds_from_ms = self._node.now_ms() + SHED_DELAY_MS
@@ -344,7 +347,7 @@ class LiveIndex:
         """Tell a split's child which of the rows that it will get are not up to date."""
         backlog = self._backlog
         is_scanning = self._is_building or self.watch.slots or backlog.scans
-        if is_scanning or backlog.suspect & self.index.rows_in(slots):
+        if is_scanning or (backlog.suspect and backlog.suspect & self.index.rows_in(slots)):
             child.watch.slots.update(slots)
         else:
             unread = self._batch, backlog.listed, self.watch.keys, self.watch.imported, self._unreadable
@@ -360,14 +363,13 @@ class LiveIndex:
         self._backlog.suspect -= rows
         self.unsaved_keys += len(rows)
         self._count_memory()
-        bequest.parts.set((index, deadlines, incomplete, self.added_fields))
+        self._bequests.pop(0).parts.set((index, deadlines, incomplete, self.added_fields))
 
     def _inherit(self, bequest: _Bequest) -> None:
-        wait_until(lambda: bequest.parts.is_set or not bequest.parent.is_open(), changed=bequest.parts)
-        if not bequest.parts.is_set:
+        if (parts := bequest.parts.result()) is None:
             self._keys.scan(self._backlog)
             return
-        self.index, self.deadlines, self._backlog.incomplete, self.added_fields = bequest.parts.value
+        self.index, self.deadlines, self._backlog.incomplete, self.added_fields = parts
         self.unsaved_keys, self._is_building = len(self.index), bool(self.watch.slots)
         self._count_memory()
 
@@ -378,7 +380,7 @@ class LiveIndex:
         backlog = self._backlog
         while True:
             if self._bequests:
-                self._hand_over(self._bequests.pop(0))
+                self._hand_over(self._bequests[0])
             elif self.index.definition is not self.definition:
                 self._add_fields()
             elif self._served is not self._keys.served:
@@ -398,8 +400,14 @@ class LiveIndex:
             self.added_fields = ()
 
     def _wait_for_work(self) -> None:
-        self._keys.awaited_ms = max(self._keys.awaited_ms, self.used_ms)
-        wait(self.wanted, 0)
+        """Wait for the scan or the pacer.  The more builds wait, the more rarely each of them looks."""
+        keys = self._keys
+        keys.awaited_ms = max(keys.awaited_ms, self.used_ms)
+        keys.waiting_builds += 1
+        try:
+            wait(self.wanted, POLL_MS_PER_BUILD * (keys.waiting_builds - 1))
+        finally:
+            keys.waiting_builds -= 1
 
     def _add_fields(self) -> None:
         self.added_fields += self.definition.fields[len(self.index.definition.fields) :]

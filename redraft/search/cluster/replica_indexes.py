@@ -31,6 +31,9 @@ ROOM_FACTOR: Final = 1.25
 """A dropped index is rebuilt early once the free memory exceeds its estimated size by this factor."""
 OPENED_MAX: Final = 128
 """The most index builds that one periodic review starts.  A query starts the build that it needs at once."""
+REST_MS_PER_INDEX: Final = 0.3
+REST_MS_MAX: Final = 2000.0
+"""A review visits every index, so a node with many rests longer before the next one."""
 SAVE_MS: Final = 120_000.0
 """The least time between two rounds of saving.  It differs among nodes, so that they rarely save together."""
 UNSAVED_KEYS_MIN: Final = 100
@@ -53,7 +56,7 @@ class ReplicaIndexes:
         self._keys: dict[int, ReplicaKeys] = {}
         self._latest: dict[tuple[int, bytes], LiveIndex] = {}
         """Maps (group, name) to the index with the highest id."""
-        self._saved_ms = node.now_ms()
+        self._saved_ms = self._rests_until_ms = node.now_ms()
         self.saver = SingleTask(node.scheduler, self._save_changed)
         node.divisions.on_divided = self._divide
 
@@ -119,6 +122,8 @@ class ReplicaIndexes:
 
     def review(self) -> None:
         """Open, close and save indexes as definitions, replicas and memory require.  Call periodically."""
+        if self.node.now_ms() < self._rests_until_ms:
+            return
         definitions, replicas = {each.id: each for each in self._stored()}, self._indexed_replicas()
         named = {each.name: each for each in definitions.values()}
         for live in self._all():
@@ -137,6 +142,8 @@ class ReplicaIndexes:
         )
         for group, index_id in islice(missing, OPENED_MAX):
             self.open(replicas[group], index_id, partial(definitions.__getitem__, index_id))
+        if next(missing, None) is None:
+            self._rests_until_ms = self.node.now_ms() + min(REST_MS_MAX, REST_MS_PER_INDEX * len(self.live))
         if self.node.now_ms() > self._saved_ms + SAVE_MS * (1 + self.node.node_id % 7 / 7):
             self.saver.start(UNSAVED_PART_MIN)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import Final, TypeVar
 
@@ -45,6 +45,7 @@ class ReplicaKeys:
         self.budget = node.pacer.budget(pins_log=False, is_capped=False)
         self.awaited_ms = -inf
         """The time at which a query last waited for a scan."""
+        self.waiting_builds = 0
         self._served = self._keyspace.foreign, ranges_of(self._keyspace.served)
         self._askers: dict[Backlog, None] = {}
         self._slots: SlotSet | None = SlotSet()
@@ -61,6 +62,11 @@ class ReplicaKeys:
         if self._served[0] is not self._keyspace.foreign:
             self._served = self._keyspace.foreign, ranges_of(self._keyspace.served)
         return self._served[1]
+
+    @cached_property
+    def inherited_slots(self) -> SlotSet:
+        """The slots of a replica that has just been split off."""
+        return SlotSet(self._keyspace.slots)
 
     def read(self, function: Callable[..., _Result], *arguments: object) -> _Result:
         """Call a function that reads keys, retrying after cache misses on a disk engine.

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from redraft import __version__
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.scheduler import Cancelled, wait_until
+from redraft.node.runtime.scheduler import Cancelled, sleep, wait_until
 from redraft.raft.history import ORIGIN, Position
 from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.index.chunks import Chunks
@@ -48,7 +48,9 @@ def _header_of(live: LiveIndex, position: Position) -> _Header:
 
 def save(node: NodeApi, live: LiveIndex, pause: Callable[[], None]) -> None:
     """Save an index unless its rows or slots are changing.  This may cancel the calling task."""
-    wait_until(lambda: not live.index.given_away)
+    while live.index.given_away:
+        live.resume()
+        sleep()
     if not wait_until(live.is_fresh, PATIENCE_MS, changed=live.available):
         return
     position, ownership = live.replica.applier.history.end, live.replica.ownership

@@ -10,7 +10,7 @@ numbers in a pinned row keep their meaning.  A row's cell lists its words' numbe
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from sys import getsizeof
 from typing import Any, Final
@@ -163,7 +163,7 @@ class FieldWords:
         self.numbers.add(term, number)
         return number
 
-    def _post(self, row: int, numbers: Collection[int]) -> None:
+    def _post(self, row: int, numbers: set[int] | BitMap) -> None:
         self._own(numbers)
         postings, bitmaps = self.postings, []
         for number in numbers:
@@ -178,7 +178,7 @@ class FieldWords:
         for rows in bitmaps:
             rows.add(row)
 
-    def _unpost(self, row: int, numbers: Collection[int]) -> None:
+    def _unpost(self, row: int, numbers: set[int] | BitMap) -> None:
         self._own(numbers)
         postings, bitmaps = self.postings, []
         for number in numbers:
@@ -207,7 +207,7 @@ class FieldWords:
         other._free, other._borrowed, other._frequent = self._free.copy(), self._borrowed.copy(), {}
         return other
 
-    def _own(self, numbers: Collection[int]) -> None:
+    def _own(self, numbers: set[int] | BitMap) -> None:
         for number in self._borrowed and self._borrowed & BitMap(numbers):
             self._borrowed.remove(number)
             if isinstance(rows := self.postings[number], BitMap):

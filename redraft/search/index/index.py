@@ -15,7 +15,7 @@ queries and updates may run.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain, islice
 from typing import Any, Final
@@ -229,10 +229,10 @@ class Index:
         """The rows that have a key, even if it is hidden or failed to index."""
         return self.rows | self.hidden | self._failed
 
-    def rows_in(self, slots: Iterable[int]) -> BitMap:
+    def rows_in(self, slots: SlotSet) -> BitMap:
         """Return the used rows whose keys are in `slots`."""
-        if not self.keys:
-            return BitMap()
+        if len(self.keys) <= BLOCK_ROWS:  # A table of all slots would cost more than the rows.
+            return BitMap(row for row in self.used_rows if self._slots[row] in slots)
         is_wanted = np.zeros(SLOTS, bool)
         is_wanted[np.fromiter(slots, np.intp)] = True
         rows = np.flatnonzero(is_wanted[np.asarray(self._slots)]).astype(np.uint32)
