@@ -9,17 +9,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
+from threading import Event
 from typing import Any, Final, TypeVar
+
+import hiredis
 
 from redraft.accel.usage import KeyRanges, count_commands
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.replica.state.slot_guard import requests_of
 from redraft.tools.client import Client, Endpoint, T, encode_command
 from redraft.tools.transfer.records import EncodedKeys, KeyCommands, Loadable, key_count, quoted
 from redraft.tools.transfer.values import commands_for
@@ -70,6 +72,7 @@ def _write_windows(endpoint: Endpoint, keys: Iterable[Loadable]) -> Generator[in
     """Write several windows at a time, and yield their key counts in order as they are acknowledged."""
     under_way: deque[tuple[Future[None], Client, int, int]] = deque()
     idle: list[Client] = []
+    abandoned = Event()
 
     def finish_oldest() -> int:
         future, client, count, _size = under_way.popleft()
@@ -80,14 +83,16 @@ def _write_windows(endpoint: Endpoint, keys: Iterable[Loadable]) -> Generator[in
     def is_full() -> bool:
         return len(under_way) == CONNECTIONS or sum(size for *_, size in under_way) > UNDER_WAY_BYTES_MAX
 
-    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
+    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads, ExitStack() as ending:
+        ending.callback(abandoned.set)  # An error or an interrupt must not wait for other windows' retries.
         for window in windows(keys, PARALLEL_SHARE):
             client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
             count, size = sum(map(key_count, window)), sum(each.size for each in window)
             if is_lazy(window[-1]):
                 _write_window(client, window)
                 window.clear()
-            under_way.append((threads.submit(_write_window, client, window), client, count, size))
+            future = threads.submit(_write_window, client, window, abandoned)
+            under_way.append((future, client, count, size))
             while under_way and (under_way[0][0].done() or is_full()):
                 yield finish_oldest()
         while under_way:
@@ -99,9 +104,14 @@ def is_lazy(keys: object) -> bool:
     return isinstance(keys, KeyCommands) and keys.is_lazy
 
 
-def _write_window(client: Client, window: Sequence[Loadable]) -> None:
+def _write_window(client: Client, window: Sequence[Loadable], abandoned: Event | None = None) -> None:
+    def attempt(database: int, keys: list[Loadable]) -> None:
+        if abandoned is not None and abandoned.is_set():
+            raise CancelledError
+        _write(client, database, keys)
+
     for database, alike in by_database(window):
-        client.retry(partial(_write, client, database, alike))
+        client.retry(partial(attempt, database, alike))
 
 
 def by_database(window: Sequence[L]) -> Iterator[tuple[int, list[L]]]:
@@ -173,7 +183,14 @@ def commands_in(pipeline: bytes) -> dict[bytes, int]:
 
 def key_at(pipeline: bytes, position: int) -> bytes:
     """Return the key of one of a pipeline's commands."""
-    return key_of(next(islice(requests_of(pipeline), position, None)).words)
+    return key_of(next(islice(words_in(pipeline), position, None)))
+
+
+def words_in(pipeline: bytes) -> Iterator[list[bytes]]:
+    """Parse a pipeline without the nodes' scanner, whose buffers only one thread may use."""
+    reader = hiredis.Reader()
+    reader.feed(pipeline)
+    return iter(reader.gets, False)
 
 
 def key_of(words: list[bytes]) -> bytes:
