@@ -47,10 +47,10 @@ def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes
     return keys_in(database, map(itemgetter(0), keyspace.engine.items(slot)))
 
 
-def slots_with_keys(ctx: Context, database: int) -> Iterator[tuple[int, int]]:
+def slots_with_keys(ctx: Context, database: int, skipped: int = 0) -> Iterator[tuple[int, int]]:
     """Yield (slot, key count), in order, for each of the command's slots in which a database has keys."""
     size_of, counts = ctx.keyspace.engine.slot_size, ctx.keyspace.databases
-    slots = ctx.covered_slots
+    slots = ctx.covered_slots[skipped:] if skipped else ctx.covered_slots
     sizes = filter(itemgetter(1), zip(slots, map(size_of, slots), strict=True))
     if not database and not counts.keys:
         return sizes

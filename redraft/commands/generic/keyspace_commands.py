@@ -46,6 +46,8 @@ from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
 
 CURSOR_POSITION_BITS: Final = 48
 """The lower bits of a cursor are the position in the slot, the upper bits the slot."""
+COUNTED_SLOTS: Final = 128
+"""The number of slots whose keys RANDOMKEY counts at once, if all keys are in database 0."""
 
 COMMITS: Final = b"commits"
 SLOT_STATS: Final = b"slot-stats"
@@ -193,8 +195,8 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
     count = _count(ctx, database)
     if not count:
         return NIL[ctx.proto]
-    chosen = ctx.random.below(count)
-    for slot, size in chain(slots_with_keys(ctx, database), slots_with_keys(ctx, database)):
+    skipped, chosen = _skip_slots(ctx, ctx.random.below(count))
+    for slot, size in chain(slots_with_keys(ctx, database, skipped), slots_with_keys(ctx, database)):
         if chosen < size:
             if ctx.allows_long_reads and ctx.keyspace.engine.is_mostly_deleted(slot):
                 return long_read(ctx, nth_key(ctx.keyspace, slot, database, chosen))
@@ -207,8 +209,18 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
             key = next(islice(_stored_keys(ctx, database, slot), chosen, None), None)
             if key is not None:
                 return bulk(name_of(key))
-        chosen = chosen - size if chosen > size else 0
+        chosen = max(0, chosen - size)
     return NIL[ctx.proto]  # The only keys are unfinished uploads.
+
+
+def _skip_slots(ctx: Context, nth: int) -> tuple[int, int]:
+    """Return a number of covered slots that all precede the `nth` key, and that key's index in the rest."""
+    keyspace, covered, skipped = ctx.keyspace, ctx.covered_slots, 0
+    while skipped < len(covered) and not keyspace.databases.keys:
+        if (count := keyspace.count(covered[skipped : skipped + COUNTED_SLOTS])) > nth:
+            break
+        skipped, nth = skipped + COUNTED_SLOTS, nth - count
+    return skipped, nth
 
 
 def _keys_near(ctx: Context, slot: int) -> list[bytes]:

@@ -16,6 +16,7 @@ from redraft.commands.collections import member_scan
 from redraft.commands.context import Context
 from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
 from redraft.commands.reply import array, bulk, bulk_array
+from redraft.commands.splitmix import SplitMix64
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, contiguous_ranges
@@ -225,3 +226,13 @@ def test_members_with_one_hash_are_on_one_page(others: int) -> None:
     start = crc32(alike[0])
     reply = execute_one(ctx, [b"SSCAN", b"s", b"%d" % start, b"COUNT", b"1"])
     assert reply == array([bulk(b"%d" % (start + 1 if others else 0)), bulk_array(alike)])
+
+
+def test_randomkey_chooses_by_rank_over_all_slots() -> None:
+    """Log entries depend on the choice, so skipping slots must not shift it."""
+    (ctx,) = contexts = cluster(1)
+    names = sorted((b"%d" % number for number in range(200)), key=lambda name: (key_slot(name), name))
+    fill(contexts, names)
+    for seed in range(50):
+        ctx.begin(now_ms=NOW_MS, write=True, seed=seed)
+        assert execute_one(ctx, [b"RANDOMKEY"]) == bulk(names[SplitMix64(seed).below(len(names))])
