@@ -23,10 +23,8 @@ class Case(Protocol):
 class Results:
     """Rates per case and system, one per round; `base` is the system whose rate is 1."""
 
-    def __init__(self, base: str, *substitutes: str) -> None:
-        """One of the `substitutes` is the base of a case that `base` can't run."""
+    def __init__(self, base: str) -> None:
         self.base = base
-        self._bases = (base, *substitutes)
         self.rates: defaultdict[Case, dict[str, list[Rate]]] = defaultdict(dict)
 
     def add(self, case: Case, system: str, rate: Rate) -> None:
@@ -39,9 +37,6 @@ class Results:
             seen.update(dict.fromkeys(by_system))
         return list(seen)
 
-    def _base_of(self, case: Case) -> str:
-        return next((system for system in self._bases if system in self.rates[case]), self.base)
-
     def median(self, case: Case, system: str) -> float | None:
         rates = self.rates[case].get(system)
         return statistics.median(rate.rps for rate in rates) if rates else None
@@ -49,7 +44,7 @@ class Results:
     def ratio(self, case: Case, system: str) -> float | None:
         """Median over the rounds of the ratio within a round: what disturbs a round disturbs both."""
         rates = self.rates[case]
-        pairs = list(zip(rates.get(system, []), rates.get(self._base_of(case), []), strict=False))
+        pairs = list(zip(rates.get(system, []), rates.get(self.base, []), strict=False))
         return statistics.median(ours.rps / theirs.rps for ours, theirs in pairs) if pairs else None
 
     def ratios(self, system: str) -> list[float]:
@@ -72,16 +67,16 @@ class Results:
 
     def ratio_table(self, title: str) -> Table:
         """The base's rate and the other systems' ratios, then their geometric mean and the lowest."""
-        others = [system for system in self.systems if system not in self._bases]
+        others = [system for system in self.systems if system != self.base]
         table = Table(title=title, title_justify="left", header_style="bold")
         table.add_column("")
-        for heading in (" or ".join(self._bases), *others):
+        for heading in (self.base, *others):
             table.add_column(heading, justify="right")
         for case in self.rates:
             ratios = (
                 f"{self.ratio(case, system):.2f} ±{self.spread(case, system) / 2:4.0%}" for system in others
             )
-            table.add_row(str(case), f"{_short(self.median(case, self._base_of(case)) or 0)}/s", *ratios)
+            table.add_row(str(case), f"{_short(self.median(case, self.base) or 0)}/s", *ratios)
         table.add_section()
         for name, summary in (("geometric mean", statistics.geometric_mean), ("lowest", min)):
             table.add_row(name, "", *(f"{summary(self.ratios(each)):.2f}" for each in others), style="bold")

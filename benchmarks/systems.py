@@ -146,7 +146,7 @@ class Redis(SpeaksRedis):
     def _answers(self) -> bool:
         assert self._process is not None
         self._process.check()
-        with connect(self._port) as client:
+        with connect(self._port, host=HOST) as client:
             return bool(client.ping())
 
     @property

@@ -5,16 +5,21 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from contextlib import ExitStack
 from functools import partial
 from itertools import permutations
 from pathlib import Path
 
 import pytest
 
+from benchmarks import commands
+from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
 from benchmarks.first_write import first_write
-from benchmarks.load import WRITTEN_BYTES_MAX, Case, Rate, Route, divided_load, redis_requests
+from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
+from redraft.commands.table.all_commands import COMMANDS
+from tests.support import redis_server
 from tests.support.cluster.harness import ROOT
 
 CASE = Case("set", 50, 16, 64)
@@ -29,15 +34,6 @@ def test_benchmarks_take_the_median_of_ratios_within_rounds() -> None:
     assert results.ratio(CASE, "redraft leader") == 0.45
     assert results.median(CASE, "redraft leader") == 40.0
     assert results.ratio(CASE, "never measured") is None
-
-
-def test_benchmarks_take_another_peer_where_the_first_lacks_a_command() -> None:
-    """But only there."""
-    results, other = Results(PEER, "Kvrocks"), Case("json.get", 50, 1, 64)
-    for case, peers in ((CASE, {PEER: 100.0, "Kvrocks": 1.0}), (other, {"Kvrocks": 20.0})):
-        for system, rps in {DEFAULT: 10.0, **peers}.items():
-            results.add(case, system, Rate(rps, 1, 2, 1000))
-    assert results.ratios(DEFAULT) == [0.1, 0.5]
 
 
 def test_new_node_takes_less_than_10_mb(tmp_path: Path) -> None:
@@ -122,29 +118,39 @@ def test_benchmarks_follower_reads_tells_who_served(directory: Path) -> None:
     assert min(served["replicas alone"]) < 0.01
 
 
+def test_every_command_is_measured_or_left_out_for_a_reason() -> None:
+    measured = {commands.command_of(row) for row in ROWS}
+    excused = " ".join(LEFT_OUT.values()).split()
+    known = set()
+    for parent in COMMANDS:
+        for command in parent.subcommands or [parent]:
+            names = {command.name.decode(), parent.name.decode(), f"@{parent.group}"}
+            assert (command in measured) == names.isdisjoint(excused), command.name
+            known |= names
+    assert known >= set(excused)
+
+
+@pytest.mark.parametrize(
+    ("call", "complaint"), [("GET KEY", "WRONGTYPE"), ("LPOP KEY", "emptied"), ("LPOS KEY #", "no data")]
+)
+def test_a_call_without_data_is_not_measured(directory: Path, call: str, complaint: str) -> None:
+    redis_server.program()
+    with ExitStack() as stack:
+        server = commands.Server(commands.installed_peers(directory)[0], stack)
+        with pytest.raises(LoadError, match=complaint):
+            server.measure(Row(call, Sample("short list", "RPUSH KEY <# >", 10, keys=1)), 1, 100)
+
+
 @pytest.mark.campaign
-def test_benchmarks_executor_measures_every_engine(directory: Path) -> None:
-    """`python -m benchmarks.executor`, as short as it goes: a figure for each command and engine."""
-    out = directory / "executor.json"
-    flags = [
-        "--rounds",
-        "1",
-        "--requests",
-        "200",
-        "--sizes",
-        "3",
-        "--json",
-        str(out),
-        "--dir",
-        str(directory),
-    ]
-    command = [sys.executable, "-m", "benchmarks.executor", *flags]
+def test_benchmarks_commands_measures_every_engine(directory: Path) -> None:
+    out, engines = directory / "commands.json", ["hash", "btree", "rocksdb"]
+    flags = ["--only", "^(ZPOPMIN|HSCAN) ", "--json", str(out), "--dir", str(directory)]
+    command = [sys.executable, "-m", "benchmarks.commands", *flags, *(f"--engine={each}" for each in engines)]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     results = json.loads(out.read_text())["results"]
-    assert {row["engine"] for row in results} == {"hash", "btree", "rocksdb"}
-    assert {"SET", "ZPOPMIN", "LRANGE_600", "MSET of 10"} <= {row["command"] for row in results}
-    assert all(row["execute_us"] > 0 for row in results)
+    assert [list(row["ours_us"]) for row in results] == [engines] * 4
+    assert all(min(row["peer_us"], *row["ours_us"].values()) > 0 for row in results)
 
 
 @pytest.mark.campaign
