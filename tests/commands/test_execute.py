@@ -76,11 +76,11 @@ def test_execute_undoes_a_handler_that_raises(ctx: Context, monkeypatch: pytest.
     ask(ctx, "MSET {t}a 1 {t}c 3")
     ask(ctx, "EXPIRE {t}c 100")
     rows = dict(execute._PLAIN)
-    bitcount = next(number for number, row in rows.items() if row.name == b"bitcount")
-    monkeypatch.setitem(execute._PLAIN, bitcount, dataclasses.replace(rows[bitcount], handler=broken))
+    pfcount = next(number for number, row in rows.items() if row.name == b"pfcount")
+    monkeypatch.setitem(execute._PLAIN, pfcount, dataclasses.replace(rows[pfcount], handler=broken))
     data = (
         encode_request([b"SET", b"x", b"1"])
-        + encode_request([b"BITCOUNT", b"{t}a"])
+        + encode_request([b"PFCOUNT", b"{t}a"])
         + encode_request([b"GET", b"x"])
     )
     assert execute_batch(ctx, data, [(3, 2)]) == [b"+OK\r\n", b"-ERR internal error\r\n", b"$1\r\n1\r\n"]
@@ -160,7 +160,7 @@ def test_execute_propagates_memory_errors(ctx: Context, monkeypatch: pytest.Monk
     monkeypatch.setattr(string_commands, "bulk", starved)
     ask(ctx, "INCR a")
     with pytest.raises(MemoryError):
-        ask(ctx, "GETRANGE a 0 -1")
+        ask(ctx, "GETRANGE a -9 -1")  # C declines a range that starts before the string.
 
 
 def test_execute_refuses_denyoom_commands_over_the_limit(ctx: Context) -> None:
