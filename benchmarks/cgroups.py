@@ -26,7 +26,7 @@ class MemoryLimits:
     """A context manager that removes its cgroups; their processes must have ended by then."""
 
     def __init__(self, limit_bytes: int, parent: Path | None) -> None:
-        self._limit_bytes = limit_bytes
+        self.limit_bytes = limit_bytes
         self._parent = parent or own_cgroup()
         self._made: list[Path] = []
 
@@ -37,16 +37,16 @@ class MemoryLimits:
         for path in self._made:
             path.rmdir()
 
-    def launcher(self, number: int) -> list[str]:
+    def launcher(self, _node: int = 0) -> list[str]:
         """Return the words that make a command run in a new cgroup; none if the limit is 0."""
-        if not self._limit_bytes:
+        if not self.limit_bytes:
             return []
-        path = self._parent / f"redraft-{os.getpid()}-{number}"
+        path = self._parent / f"redraft-{os.getpid()}-{len(self._made)}"
         try:
             path.mkdir()
             self._made.append(path)
             version_1 = path / "memory.limit_in_bytes"
-            (version_1 if version_1.exists() else path / "memory.max").write_text(str(self._limit_bytes))
+            (version_1 if version_1.exists() else path / "memory.max").write_text(str(self.limit_bytes))
         except OSError as error:
             raise click.ClickException(
                 f"Can't limit memory in {path}: {error.strerror}. Try root, --cgroup or --memory 0."

@@ -36,14 +36,16 @@ def noise(number: int, size: int) -> bytes:
     return _NOISE[at : at + size]
 
 
-def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: bool = False) -> None:
+def fill_redis(
+    port: int, count: int, size: int, first: int = 0, *, is_random: bool = False, host: str = HOST
+) -> None:
     """SET keys `first`..`first + count` to values of `size` bytes, in pipelines of a thousand.
 
     A random value is the `noise` of its key's number.  A pipeline is sorted by slots, so that it changes
     between a cluster's groups only a few times.
     """
     plain = b"x" * size
-    with socket.create_connection((HOST, port), TIMEOUT_S) as connection:
+    with socket.create_connection((host, port), TIMEOUT_S) as connection:
         for batch in _batches(count, BATCH):
             connection.sendall(
                 b"".join(
@@ -60,12 +62,12 @@ def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: b
                 left -= len(received)
 
 
-def fill_at_once(ports: Sequence[int], count: int, size: int) -> None:
+def fill_at_once(ports: Sequence[int], count: int, size: int, host: str = HOST) -> None:
     """SET the first `count` keys to random values, over one connection to each of these ports."""
     bounds = [count * number // len(ports) for number in range(len(ports) + 1)]
     with ThreadPoolExecutor(len(ports)) as pool:
         shares = [
-            pool.submit(fill_redis, port, high - low, size, low, is_random=True)
+            pool.submit(fill_redis, port, high - low, size, low, is_random=True, host=host)
             for port, (low, high) in zip(ports, pairwise(bounds), strict=True)
         ]
         for share in shares:

@@ -1,55 +1,52 @@
-"""`python -m benchmarks.large_data`: the engine `rocksdb` with more data than cache, beside Kvrocks.
+"""`python -m benchmarks.large_data`: one `rocksdb` node with far more data than memory, beside Kvrocks.
 
-For each size, one server is filled with values that can't be compressed, read, restarted without its page
-cache, and copied to a second one.  Then redraft's two nodes split their group, migrate slots, and delete
-everything.  Each function here measures one thing, and returns its rows of the table.
+The node is loaded with `benchmarks.dataset`, overwritten, killed, read, scanned, backed up and copied to a
+new replica.  A new node gets the backup, is compared with the dataset, and has half of its keys deleted.
+Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
 """
 
 from __future__ import annotations
 
 import random
-import socket
-import statistics
+import shutil
+import subprocess
+import sys
 import tempfile
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import click
-import hiredis
 import redis
 from rich.table import Table
 
 from benchmarks import machine
+from benchmarks.cgroups import MemoryLimits
 from benchmarks.compare import numbers
-from benchmarks.fill import fill_at_once, key, noise
+from benchmarks.dataset import SORTED_SET, STREAM, TIMEOUT_S, Dataset, send_all
+from benchmarks.fill import key
 from benchmarks.load import HOST, LoadError
 from benchmarks.resize import ask
 from benchmarks.results import write_json
-from benchmarks.systems import Kvrocks, settings_of_checkout
-from redraft.accel.scan import key_slot
+from benchmarks.systems import Kvrocks
 from tests.support import resources
-from tests.support.cluster.harness import Cluster, connect
+from tests.support.cluster.harness import ROOT, Cluster, connect, redraft_command
 from tests.support.cluster.processes import Process
-from tests.support.cluster.wait import DeadlineError, wait_until
+from tests.support.cluster.wait import wait_until
 
-Rows = dict[str, float]
+Rows = dict[str, dict[str, float]]
 
 CONNECTIONS = 4
-PIPELINE = 64
-GET_PIPELINES = 200
-"""For each connection."""
-COLD_KEYS = 3000
-COLD_ROUNDS = 5
-SPLIT_SLOTS = range(14336, 16384)
-WRITTEN_KEYS = 40_000
-LATE_S = 600.0
-FREEING_S = 60.0
-"""After this long, the time to free disk space counts as infinite."""
-FREED = 0.1
-"""Disk space is free when this part of it is left."""
+SAMPLED_KEYS = 300_000
+"""The number of random keys that are read, and of those that are overwritten."""
+PIPELINE = 32
+PAGE = 1000
+PROBE_S = 0.05
+LATE_S = 3600.0
 IDLE_CORES = 0.1
 """A server that uses less than this has finished its compactions."""
 
@@ -81,212 +78,215 @@ def wait_until_idle(process: Process) -> None:
     wait_until(is_idle, timeout_s=LATE_S, what=f"{process.name} is idle", poll_s=1.0)
 
 
-def seconds_until(condition: Callable[[], bool], what: str, timeout_s: float = LATE_S) -> float:
-    began = time.monotonic()
-    wait_until(condition, timeout_s=timeout_s, what=what, poll_s=0.05, expected=(redis.RedisError,))
-    return time.monotonic() - began
+def expect(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise LoadError(f"{what}: found {found}, but expected {expected}.")
 
 
-def fill(process: Process, port: int, data: Data) -> Rows:
-    """Write all keys.  The compactions that this causes count too."""
-    before = cpu_s(process)
-    fill_at_once([port] * CONNECTIONS, data.keys, data.size)
-    wait_until_idle(process)
-    return {
-        "CPU for a new key, us": (cpu_s(process) - before) / data.keys * 1e6,
-        "bytes written per byte": machine.written_bytes(process.pid) / data.bytes,
-    }
+class Server:
+    """The steps that are the same for both systems.  Each adds a row to `rows`."""
 
+    def __init__(self, process: Process, port: int, directory: Path, data: Dataset, rows: Rows) -> None:
+        self._process, self._port, self._directory = process, port, directory
+        self._data, self._rows = data, rows
+        self.client = partial(connect, port, timeout_s=TIMEOUT_S, protocol=2)
 
-def read_uniformly(process: Process, port: int, directory: Path, data: Data) -> Rows:
-    """GET random keys: with all files in the page cache, and beginning with none."""
+    @contextmanager
+    def step(self, name: str, keys: int, *, is_probed: bool = True) -> Iterator[None]:
+        """Measure a block.  Its CPU time includes the compactions that follow, but its duration doesn't."""
+        process, ended = self._process, threading.Event()
+        began, used_s = time.monotonic(), cpu_s(process) if process.running else 0
+        with ThreadPoolExecutor(1) as pool:
+            probe = pool.submit(self._longest_wait_s, ended) if is_probed else None
+            try:
+                yield
+            finally:
+                ended.set()
+        took_s = time.monotonic() - began
+        wait_until_idle(process)
+        row = self._rows[name] = {
+            "s": took_s,
+            "keys/s": keys / took_s,
+            "CPU us/key": (cpu_s(process) - used_s) / keys * 1e6,
+            "peak MB": machine.peak_resident_bytes(process.pid) / 1e6,
+            "disk GB": machine.disk_bytes(self._directory) / 1e9,
+        }
+        if probe is not None:
+            row["longest wait, s"] = probe.result()
+        click.echo(f"{name}: " + "; ".join(f"{figure:,.2f} {unit}" for unit, figure in row.items()), err=True)
 
-    def read() -> None:
-        with (
-            socket.create_connection((HOST, port), LATE_S) as connection,
-            connection.makefile("rb") as replies,
-        ):
-            for _ in range(GET_PIPELINES):
-                chosen = data.sample(PIPELINE)
-                connection.sendall(b"".join(hiredis.pack_command((b"GET", key(each))) for each in chosen))
-                for each in chosen:
-                    if replies.readline()[:1] != b"$" or replies.read(data.size + 2)[:-2] != noise(
-                        each, data.size
-                    ):
-                        raise LoadError(f"{key(each)!r} has a wrong value.")
-
-    def cpu_us(prepare: Callable[[Path], None]) -> float:
-        prepare(directory)
-        before = cpu_s(process)
-        with ThreadPoolExecutor(CONNECTIONS) as pool:
-            for reader in [pool.submit(read) for _ in range(CONNECTIONS)]:
-                reader.result()
-        return (cpu_s(process) - before) / (CONNECTIONS * GET_PIPELINES * PIPELINE) * 1e6
-
-    return {
-        "CPU for a GET from the page cache, us": cpu_us(machine.fill_page_cache),
-        "CPU for a GET from the disk, us": cpu_us(machine.drop_page_cache),
-        "peak memory so far, MB": machine.peak_resident_bytes(process.pid) / 1e6,
-    }
-
-
-def read_cold(port: int, directory: Path, data: Data) -> Rows:
-    """MGET keys from the disk, while another client reads one key again and again."""
-    times, waits = [], []
-    for _ in range(COLD_ROUNDS):
-        # New connections each time: two may happen to share one of Kvrocks's threads.
-        with connect(port) as other, connect(port) as client, ThreadPoolExecutor(1) as pool:
-            other.get(key(0))
-            machine.drop_page_cache(directory)
-            began, longest = time.monotonic(), 0.0
-            values = pool.submit(client.mget, [key(each) for each in data.sample(COLD_KEYS)])
-            while not values.done():
+    def _longest_wait_s(self, ended: threading.Event) -> float:
+        longest_s = 0.0
+        with self.client() as client:
+            while not ended.wait(PROBE_S):
                 asked = time.monotonic()
-                other.get(key(0))
-                longest = max(longest, time.monotonic() - asked)
-                time.sleep(0.002)
-            if None in values.result():
-                raise LoadError("A key is missing.")
-            times.append(time.monotonic() - began)
-            waits.append(longest)
-    return {
-        "a cold MGET, ms": statistics.median(times) * 1000,
-        "another client's longest GET meanwhile, ms": statistics.median(waits) * 1000,
-    }
+                client.get("probe")
+                longest_s = max(longest_s, time.monotonic() - asked)
+        return longest_s
+
+    def use(self, restart: Callable[[], None]) -> None:
+        data, count = self._data, min(SAMPLED_KEYS, self._data.keys)
+        with self.step("load", data.keys):
+            send_all(self._port, map(data.creations, data.batches()))
+        with self.step("overwrite", count):
+            send_all(self._port, map(data.writes, data.samples(count, PIPELINE)))
+        self._process.kill()
+        machine.drop_page_cache(self._directory)
+        with self.step("restart after kill -9", data.keys, is_probed=False):
+            restart()
+        machine.drop_page_cache(self._directory)
+        with self.step("cold reads", count):
+            send_all(self._port, map(data.reads, data.samples(count, PIPELINE)))
+        with self.step("scan", data.keys):
+            for _ in self._scan():
+                pass
+
+    def _scan(self) -> Iterator[list[int]]:
+        """Yield the numbers of the keys in each page of a SCAN, and check that none is missing."""
+        seen, cursor = bytearray(self._data.keys), None
+        with self.client() as client:
+            while cursor != 0:
+                cursor, names = client.scan(cursor or 0, count=PAGE)
+                found = [int(name[-10:]) for name in names if name not in (SORTED_SET, STREAM)]
+                for number in found:
+                    seen[number] += 1
+                yield found
+        expect("The keys that SCAN returned once", seen.count(1), len(seen))
+
+    def compare(self) -> None:
+        data = self._data
+        with self.step("compare every item", data.keys), self.client() as client:
+            send_all(self._port, map(data.comparisons, self._scan()))
+            expect(
+                "The expiring keys", client.info("keyspace")["db0"]["expires"], len(range(0, data.keys, 3))
+            )
+            members = ((score, name) for name, score in client.zscan_iter(SORTED_SET, count=PAGE))
+            scored = map(data.scored, data.members)
+            expect("The sorted set's digest", sum(map(hash, members)), sum(map(hash, scored)))
+            start, users = b"-", 0
+            while entries := client.xrange(STREAM, start, count=PAGE):
+                start = b"(" + entries[-1][0]
+                users += sum(hash(fields[b"user"] + fields[b"page"]) for _, fields in entries)
+            expect("The stream's digest", users, sum(hash(b"%d/home" % each) for each in data.members))
+
+    def delete_half(self) -> int:
+        """Delete every other batch of keys, and return their number."""
+        count = sum(map(len, self._data.batches(2)))
+        with self.step("delete half", count):
+            send_all(self._port, map(self._data.deletions, self._data.batches(2)))
+        return count
+
+    def copy(self, has_all: Callable[[], bool]) -> None:
+        with self.step("new replica", self._data.keys, is_probed=False):
+            wait_until(has_all, timeout_s=LATE_S, what="a copy", poll_s=0.2, expected=(redis.RedisError,))
+
+    def run_tool(self, launcher: list[str], name: str, backup: Path) -> None:
+        """Back up or restore.  There is no other client, for whom a backup would slow down."""
+        command = [*launcher, sys.executable, "-m", "redraft", name, str(backup), f"--at={HOST}:{self._port}"]
+        with self.step(name, self._data.keys, is_probed=False):
+            subprocess.run(command, cwd=ROOT, check=True)
 
 
-def copy(has_all: Callable[[], bool], old: Path, new: Path, data: Data) -> Rows:
-    """Wait for a new replica, and watch the disk space of both servers."""
-    before = machine.disk_bytes(old)
-    largest = [0, 0]
+def measure_redraft(
+    directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows, *, copies: bool
+) -> None:
+    def single_node(name: str) -> Cluster:
+        (home := directory / name).mkdir()
+        settings = {"REDRAFT_ENGINE": "rocksdb", "REDRAFT_CONTROLLER": "yes"}
+        return Cluster(home, size=1, command=redraft_command(), settings=settings, launcher=limits.launcher)
 
-    def is_done() -> bool:
-        largest[:] = map(max, largest, (machine.disk_bytes(old), machine.disk_bytes(new)))
-        return has_all()
+    backup, all_keys = directory / "backup", data.keys + len((SORTED_SET, STREAM))
+    with single_node("loaded") as cluster:
+        node = cluster.nodes[0]
+        server = Server(node.process, node.port, node.directory, data, rows)
 
-    return {
-        "a new replica, MB/s": data.bytes / 1e6 / seconds_until(is_done, "the new replica has all keys"),
-        "more disk space at the sender, MB": (largest[0] - before) / 1e6,
-        "disk space at the receiver, MB": largest[1] / 1e6,
-    }
+        def restart() -> None:
+            cluster.restart(node, wait=False)
+            with server.client() as client:
+                found = wait_until(
+                    client.dbsize, timeout_s=LATE_S, what="a start", expected=(redis.RedisError,)
+                )
+            expect("The keys after the restart", found, all_keys)
 
-
-def move_slots(cluster: Cluster, data: Data) -> Rows:
-    """Split an eighth of the slots off, migrate them back, and compare that with a client's writes."""
-    at = cluster.nodes[0]
-    slots = f"{SPLIT_SLOTS[0]}-{SPLIT_SLOTS[-1]}"
-    moved = [number for number in range(data.keys) if key_slot(key(number)) in SPLIT_SLOTS]
-    with connect(at.port) as client:
-
-        def change(*words: object) -> float:
-            began = time.monotonic()
-            client.execute_command("REDRAFT", *words)
-            seconds_until(lambda: not ask(at, "STATUS")["moves"], f"the end of {words[0]}")
-            if client.get(key(moved[0])) != noise(moved[0], data.size):
-                raise LoadError("A key that has moved is wrong.")
-            return time.monotonic() - began
-
-        split_s = change("SPLIT-GROUP", 1, "SLOTS", slots)
-        wait_until_idle(at.process)
-        migration_s = change("MOVE-SLOTS", slots, 1)
-    wait_until_idle(at.process)
-    began = time.monotonic()
-    fill_at_once([at.port] * CONNECTIONS, WRITTEN_KEYS, data.size)
-    return {
-        "a split, s": split_s,
-        "a migration, keys/s": len(moved) / migration_s,
-        "pipelined SETs, keys/s": WRITTEN_KEYS / (time.monotonic() - began),
-    }
+        server.use(restart)
+        server.run_tool(limits.launcher(), "backup", backup)
+        if copies:
+            new = cluster.join(node, wait=False)
+            server.copy(lambda: sum(each.get("keys", 0) for each in ask(new, "STATUS")["groups"]) >= all_keys)
+    cluster.forget()
+    with single_node("restored") as cluster:
+        node = cluster.nodes[0]
+        server = Server(node.process, node.port, node.directory, data, rows)
+        server.run_tool(limits.launcher(), "restore", backup)
+        shutil.rmtree(backup)
+        server.compare()
+        left = all_keys - server.delete_half()
+        with server.client() as client:
+            expect("The keys that are left", client.dbsize(), left)
+    cluster.forget()
 
 
-def free_space(port: int, directory: Path, data: Data) -> Rows:
-    """Delete all keys, and wait for their disk space."""
-    with connect(port) as client:
-        client.flushall()
-    took_s = float("inf")
-    with suppress(DeadlineError):
-        took_s = seconds_until(lambda: machine.disk_bytes(directory) < data.bytes * FREED, "space", FREEING_S)
-    return {"disk space back after FLUSHALL, s": took_s}
+def measure_kvrocks(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows) -> None:
+    flags = ("--rocksdb.block_cache_size", str(limits.limit_bytes // 5_000_000 or 4096))
+    with Kvrocks(directory, flags, limits.launcher()) as old:
+        server = Server(old.processes[0], old.port(0), old.directory, data, rows)
+        server.use(old.again)
+        with Kvrocks(directory, flags, limits.launcher()) as new, connect(new.port(0)) as replica:
+            replica.execute_command("SLAVEOF", HOST, old.port(0))
+            server.copy(lambda: replica.xlen(STREAM) == len(data.members))
+        server.delete_half()
 
 
-def measure_redraft(parent: Path, data: Data, memory: int, checkout: Path | None) -> Rows:
-    settings = {"REDRAFT_ENGINE": "rocksdb", "REDRAFT_ENGINE_MEMORY_BYTES": f"{memory}mb"}
-    settings |= settings_of_checkout(checkout) if checkout else {}
-    with (
-        tempfile.TemporaryDirectory(dir=parent) as directory,
-        Cluster(Path(directory), size=1, groups=1, settings=settings) as cluster,
-    ):
-        old = cluster.nodes[0]
-        rows = fill(old.process, old.port, data) | read_uniformly(old.process, old.port, old.directory, data)
-        cluster.terminate(old)
-        cluster.restart(old)
-        rows |= read_cold(old.port, old.directory, data)
-        began = time.monotonic()
-        new = cluster.join(old, wait=False)
-        wait_until(lambda: ask(new, "STATUS"), timeout_s=LATE_S, what="a start", expected=(redis.RedisError,))
-        rows["start of a node, s"] = time.monotonic() - began
-        rows |= copy(
-            lambda: ask(new, "STATUS")["groups"][0].get("keys") == data.keys,
-            old.directory,
-            new.directory,
-            data,
-        )
-        seconds_until(lambda: not ask(old, "STATUS")["groups"][0]["moving"], "the new replica votes")
-        return rows | move_slots(cluster, data) | free_space(old.port, old.directory / "engine", data)
-
-
-def measure_kvrocks(parent: Path, data: Data, memory: int) -> Rows:
-    flags = ("--rocksdb.block_cache_size", str(64 + memory))
-    with Kvrocks(parent, flags) as old, Kvrocks(parent, flags) as new, connect(new.port(0)) as replica:
-        (process,), port = old.processes, old.port(0)
-        rows = fill(process, port, data) | read_uniformly(process, port, old.directory, data)
-        process.stop()
-        old.again()
-        rows |= read_cold(port, old.directory, data)
-        replica.execute_command("SLAVEOF", HOST, port)
-        probes = [key(number) for number in (0, data.keys // 2, data.keys - 1)]
-        return rows | copy(lambda: None not in replica.mget(probes), old.directory, new.directory, data)
+def table_of(title: str, rows: Rows) -> Table:
+    units = list(dict.fromkeys(unit for row in rows.values() for unit in row))
+    table = Table("", *units, title=title)
+    for name, row in rows.items():
+        table.add_row(name, *(f"{row[unit]:,.2f}" if unit in row else "" for unit in units))
+    return table
 
 
 @click.command()
+@click.option("--keys", default="10000000,100000000", show_default=True, callback=numbers)
+@click.option("--size", type=click.IntRange(16), default=285, show_default=True, help="Bytes of a value.")
 @click.option(
-    "--megabytes", default="200,2000", show_default=True, callback=numbers, help="The data's sizes."
+    "--memory", default=2000, show_default=True, help="MB for a process and its page cache; 0: any."
 )
-@click.option("--size", default=1900, show_default=True, help="Bytes of a value.")
-@click.option("--memory", default=22, show_default=True, help="MB for engine_memory_bytes.")
+@click.option("--cgroup", type=click.Path(path_type=Path), help="The parent of the processes' cgroups.")
+@click.option(
+    "--small", default=10_000_000, show_default=True, help="More keys get no replica and no Kvrocks."
+)
 @click.option("--kvrocks/--no-kvrocks", default=True, show_default=True)
-@click.option("--before", type=click.Path(path_type=Path), help="Also measure this checkout, built in place.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
 @click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
 def main(
-    megabytes: list[int],
+    *,
+    keys: list[int],
     size: int,
     memory: int,
+    cgroup: Path | None,
+    small: int,
     kvrocks: bool,
-    before: Path | None,
     json_path: Path | None,
     parent: Path | None,
 ) -> None:
-    """What large data costs, and how fast it moves; needs six times the data in free disk space."""
+    """Measure what large data costs; this needs 2.3 times the data in free disk space."""
     console = machine.console()
-    parent = parent or Path(tempfile.gettempdir())
+    parent = (parent or Path(tempfile.gettempdir())).resolve()
     facts = machine.facts(parent)
     machine.show(console, facts)
-    columns: dict[str, Rows] = {}
-    for each in megabytes:
-        data = Data(each, size)
-        with console.status(f"{each} MB"):
-            columns[f"redraft, {each} MB"] = measure_redraft(parent, data, memory, None)
-            if before is not None:
-                columns[f"before, {each} MB"] = measure_redraft(parent, data, memory, before)
-            if kvrocks:
-                columns[f"Kvrocks, {each} MB"] = measure_kvrocks(parent, data, memory)
-    parameters = {"megabytes": megabytes, "size": size, "memory": memory}
-    write_json(json_path, {"machine": facts, "parameters": parameters, "results": columns})
-    table = Table("", *columns)
-    for name in next(iter(columns.values())):
-        table.add_row(name, *(f"{rows[name]:,.1f}" if name in rows else "" for rows in columns.values()))
-    console.print(table)
+    results: dict[str, Rows] = {}
+    with tempfile.TemporaryDirectory(dir=parent) as directory, MemoryLimits(memory * 10**6, cgroup) as limits:
+        for count in keys:
+            data, is_small = Dataset(count, size), count <= small
+            systems = {"redraft": partial(measure_redraft, copies=is_small)}
+            if kvrocks and is_small:
+                systems["Kvrocks"] = partial(measure_kvrocks)
+            for name, measure in systems.items():
+                title = f"{name}, {count:,} keys, {data.bytes / 1e9:.1f} GB"
+                measure(Path(directory), data, limits, results.setdefault(title, {}))
+                console.print(table_of(title, results[title]))
+    parameters = {"keys": keys, "size": size, "memory": memory}
+    write_json(json_path, {"machine": facts, "parameters": parameters, "results": results})
 
 
 if __name__ == "__main__":

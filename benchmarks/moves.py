@@ -20,7 +20,8 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.fill import fill_redis
-from benchmarks.paced import start_writer, summary
+from benchmarks.load import HOST
+from benchmarks.paced import aim, start_writer, summary
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
 from tests.support.cluster.harness import connect
@@ -105,12 +106,11 @@ def _round(
 ) -> dict[str, Any]:
     """Write, move, write on; what the writers saw by phase."""
     writers = {
-        "moving": start_writer(ports, MOVING, moving_rate, written, size),
-        "staying": start_writer(ports, STAYING, staying_rate, written, size),
+        "moving": start_writer(MOVING, moving_rate, written, size),
+        "staying": start_writer(STAYING, staying_rate, written, size),
     }
     for writer in writers.values():
-        assert writer.stdout is not None
-        assert writer.stdout.readline() == b"ready\n"
+        aim(writer, (f"{HOST}:{port}" for port in ports))
     time.sleep(BEFORE_S)
     begun = time.monotonic()
     with connect(ports[0]) as client:

@@ -4,6 +4,8 @@ A load that waits for its replies sends nothing while the server pauses, and so 
 request has its time; its latency is counted from then.  Each key belongs to one connection, so every GET has
 one right answer.  Prints one JSON object: for each request when it was due and how long it took, in
 milliseconds, what errors came, and which keys did not hold the last value that was written.
+
+Each line of standard input lists the addresses to use from then on, and an empty line ends the load.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import subprocess
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import count, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -25,7 +27,6 @@ import click
 import hiredis
 
 from benchmarks.fill import key, noise
-from benchmarks.load import HOST
 from redraft.accel.scan import key_slot
 from redraft.topology.slots import SLOTS, parse_ranges, slots_in
 from tests.support.cluster.harness import connect
@@ -66,6 +67,10 @@ class Connection(asyncio.Protocol):
         self.owed.append(request)
         self._transport.write(hiredis.pack_command(words))
 
+    def close(self) -> None:
+        assert self._transport is not None
+        self._transport.close()
+
     def data_received(self, data: bytes) -> None:
         """See asyncio."""
         self._reader.feed(data)
@@ -83,6 +88,8 @@ class Load:
         self._reads = reads
         self._is_skewed = is_skewed
         self._versions: dict[int, int] = {}
+        self._addresses: list[tuple[str, int]] = []
+        self._connections: dict[int, Connection] = {}
         self.rows: list[tuple[float, float]] = []
         self.errors: Counter[str] = Counter()
         self.wrong: list[str] = []
@@ -95,28 +102,41 @@ class Load:
         elif reply != request.reply:
             self.wrong.append(key(request.number).decode())
 
-    async def run(self, ports: list[int], connection_count: int, rate: float) -> None:
-        """Send requests until a line comes on standard input."""
-        loop = asyncio.get_running_loop()
-        connections: list[Connection] = []
-        for number in range(connection_count):
-            port = ports[number % len(ports)]
-            _, connection = await loop.create_connection(lambda: Connection(self), HOST, port)
-            connections.append(connection)
-        ended = loop.run_in_executor(None, sys.stdin.readline)
-        click.echo("ready")
-        begun, sent = time.monotonic(), 0
-        while not ended.done():
-            passed = time.monotonic() - begun
-            while sent < passed * rate:
-                at = self._choose()
-                self._send(connections[at % connection_count], begun + sent / rate, self._numbers[at], sent)
-                sent += 1
-            await asyncio.sleep(0.001)
+    async def run(self, connection_count: int, rate: float) -> None:
+        """Send requests to the addresses that standard input names, until it names none."""
+        sending = None
+        while words := (await asyncio.to_thread(sys.stdin.readline)).split():
+            self._addresses = [(host, int(port)) for host, port in (word.split(":") for word in words)]
+            for number in range(connection_count):
+                await self._reconnect(number)
+            sending = sending or asyncio.create_task(self._send_forever(rate))
+            click.echo("ready")
+        if sending is not None and not sending.cancel():
+            sending.result()
+        for each in self._connections.values():
+            await self._close_when_answered(each)
+
+    async def _reconnect(self, number: int) -> None:
+        address = self._addresses[number % len(self._addresses)]
+        _, new = await asyncio.get_running_loop().create_connection(lambda: Connection(self), *address)
+        if number in self._connections:
+            await self._close_when_answered(self._connections[number])
+        self._connections[number] = new
+
+    async def _close_when_answered(self, connection: Connection) -> None:
         end = time.monotonic() + GRACE_S
-        while any(each.owed for each in connections) and time.monotonic() < end:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        self.errors += Counter({"no reply": sum(len(each.owed) for each in connections)})
+        while connection.owed and time.monotonic() < end:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        self.errors += Counter({"no reply": len(connection.owed)})
+        connection.close()
+
+    async def _send_forever(self, rate: float) -> None:
+        begun, connections = time.monotonic(), self._connections
+        for sent in count():
+            due, at = begun + sent / rate, self._choose()
+            if (early_s := due - time.monotonic()) > 0:
+                await asyncio.sleep(early_s)
+            self._send(connections[at % len(connections)], due, self._numbers[at], sent)
 
     def _choose(self) -> int:
         """Return the index of a key.  Zipf's law is approximated by the inverse of its integral."""
@@ -136,10 +156,11 @@ class Load:
     def _value(self, number: int) -> bytes:
         return noise(self._versions.get(number, number), self._size)
 
-    def read_back(self, port: int) -> None:
+    def read_back(self) -> None:
         """Note the keys that do not hold what was written last."""
         written = iter(self._versions)
-        with connect(port) as client:
+        host, port = self._addresses[0]
+        with connect(port, host=host) as client:
             while numbers := list(islice(written, READ_BACK_KEYS)):
                 for number, value in zip(numbers, client.mget(map(key, numbers)), strict=True):
                     if value != self._value(number):
@@ -153,16 +174,24 @@ def numbers_of(slots: set[int], keys: int) -> Sequence[int]:
     return list(islice((number for number in count() if key_slot(key(number)) in slots), keys))
 
 
-def start_writer(
-    ports: list[int], slots: str, rate: float, keys: int, size: int, *more: str
-) -> subprocess.Popen[bytes]:
-    """Run this module; it says "ready", writes until it gets a line, and prints its results."""
-    flags = {"ports": ",".join(map(str, ports)), "slots": slots, "rate": rate, "keys": keys, "size": size}
+def start_writer(slots: str, rate: float, keys: int, size: int, *more: str) -> subprocess.Popen[bytes]:
+    """Run this module, which waits for `aim`."""
+    flags = {"slots": slots, "rate": rate, "keys": keys, "size": size}
     words = [word for name, value in flags.items() for word in (f"--{name}", str(value))]
     command = [sys.executable, "-m", "benchmarks.paced", *words, *more]
     return subprocess.Popen(
         command, cwd=Path(__file__).parents[1], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
+
+
+def aim(writer: subprocess.Popen[bytes], addresses: Iterable[str]) -> None:
+    """Move a writer's connections to these addresses."""
+    assert writer.stdin is not None
+    assert writer.stdout is not None
+    writer.stdin.write(" ".join(addresses).encode() + b"\n")
+    writer.stdin.flush()
+    if writer.stdout.readline() != b"ready\n":
+        raise click.ClickException("The load has ended early.")
 
 
 def summary(times: list[float]) -> dict[str, float]:
@@ -178,7 +207,6 @@ def summary(times: list[float]) -> dict[str, float]:
 
 
 @click.command()
-@click.option("--ports", required=True, help="Client ports, in turn for the connections.")
 @click.option("--slots", required=True, help="Slots of the keys.")
 @click.option("--keys", default=20_000)
 @click.option("--size", default=64)
@@ -186,15 +214,12 @@ def summary(times: list[float]) -> dict[str, float]:
 @click.option("--reads", default=0.0, help="The part of them that are GETs.")
 @click.option("--skewed", is_flag=True, help="Choose keys by Zipf's law, not uniformly.")
 @click.option("--connections", default=25)
-def main(
-    ports: str, slots: str, keys: int, size: int, rate: float, reads: float, skewed: bool, connections: int
-) -> None:
+def main(slots: str, keys: int, size: int, rate: float, reads: float, skewed: bool, connections: int) -> None:
     """Send requests, and say how it went."""
     gc.disable()  # its pauses are not the server's
     load = Load(numbers_of(slots_in(parse_ranges(slots)), keys), size, reads, is_skewed=skewed)
-    port_numbers = [int(port) for port in ports.split(",")]
-    asyncio.run(load.run(port_numbers, connections, rate))
-    load.read_back(port_numbers[0])
+    asyncio.run(load.run(connections, rate))
+    load.read_back()
     click.echo(json.dumps({"rows": load.rows, "errors": load.errors, "wrong": load.wrong}))
 
 

@@ -1,36 +1,43 @@
 """`python -m benchmarks.resize`: a cluster with more data than memory grows, loses a node, and shrinks.
 
-Three nodes, each with a memory limit, are filled with values that can't be compressed.  Then clients at two
-of them read and write skewed keys at a fixed rate (`benchmarks.paced`), and check every reply.  Two nodes
-join; one of the first three is killed and removed; another node is drained and removed.  Each step lasts
-until the controller has nothing left to do.  Exits with 1 if a request has failed, a value is wrong, a node
-has died, or the replicas' digests differ.
+Three nodes in three zones, each with a memory limit, are filled with values that can't be compressed.  Then
+clients at every node read and write skewed keys at a fixed rate (`benchmarks.paced`), and check every reply.
+Two nodes join; one of the first three is killed and removed; another node is drained and removed.  A node's
+clients leave it just before it stops.  Each step lasts until the controller has nothing left to do.
 
-Latencies mean little on a virtual machine whose host steals more than a few percent of the CPU time.
+Exits with 1 if a request has failed, a value is wrong, a node has died, the replicas' digests differ, or the
+settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
+import redis
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.cgroups import MemoryLimits
 from benchmarks.fill import fill_at_once
-from benchmarks.paced import start_writer, summary
+from benchmarks.paced import aim, start_writer, summary
+from benchmarks.paired import Zones, open_zones, zone_options
 from benchmarks.results import write_json
 from redraft.storage.stores.registry import STORES
-from tests.support.cluster.harness import HOST, ROOT, Cluster, Node, connect, redraft_command
+from tests.support.cluster.harness import READY_S, ROOT, Node, connect, server_environment
+from tests.support.cluster.machines import Machine
+from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.wait import wait_until
 
 SLOWEST_BYTES_PER_S = 1_000_000
@@ -38,80 +45,146 @@ SLOWEST_BYTES_PER_S = 1_000_000
 REST_S = 12.0
 """A step is over when nothing has moved or been planned for this long.  That time does not count."""
 POLL_S = 0.5
+ZONES, NODES_MAX = 3, 5
+CONNECTIONS = 16
+
+
+class ZonedCluster:
+    """Nodes that take the zones in turn.  They are killed when `stack` is closed."""
+
+    def __init__(
+        self, directory: Path, zones: Zones, limits: MemoryLimits, settings: dict[str, str], stack: ExitStack
+    ) -> None:
+        self.directory, self._zones, self._limits, self._stack = directory, zones, limits, stack
+        self._settings = settings | {
+            "REDRAFT_CLUSTER_SECRET": os.urandom(16).hex(),
+            "REDRAFT_PROTECTED_MODE": "no",
+        }
+        first = free_client_port(NODES_MAX)
+        self._ports = range(first, first + NODES_MAX)
+        self.nodes: list[Node] = []
+        self.add(ZONES, "--cluster", ",".join(map(self.address, range(ZONES))))
+
+    def address(self, number: int) -> str:
+        return f"{self._zones.of(number).host}:{self._ports[number]}"
+
+    @property
+    def living(self) -> list[Node]:
+        return [node for node in self.nodes if node.living]
+
+    def add(self, count: int, *flags: str) -> None:
+        for number in range(len(self.nodes), len(self.nodes) + count):
+            zone = self._zones.of(number)
+            new = Machine(
+                self.directory,
+                self._ports[number],
+                *(*flags, "--locality", f"zone={number % ZONES}"),
+                number=number,
+                host=zone.host,
+                launcher=[*self._limits.launcher(), *zone.server],
+                settings=self._settings,
+            )
+            self._stack.enter_context(new).start(None)
+            self.nodes.append(new.node)
+        wait_until(
+            lambda: all(ask(node, "STATUS")["ready"] for node in self.nodes),
+            timeout_s=READY_S,
+            what="all nodes are ready",
+            poll_s=POLL_S,
+            expected=(redis.RedisError,),
+        )
+
+    def check(self) -> None:
+        for node in self.nodes:
+            node.process.check()
+            if "Traceback (most recent call last)" in (tail := node.process.tail()):
+                raise click.ClickException(tail)
 
 
 class Drill:
     """The steps on one cluster.  Each adds a row to `rows`."""
 
-    def __init__(self, cluster: Cluster, keys: int, size: int, rest_s: float, console: Console) -> None:
+    def __init__(self, cluster: ZonedCluster, keys: int, size: int, rest_s: float, console: Console) -> None:
         self._rest_s = rest_s
         self._cluster = cluster
         self._keys = keys
         self._size = size
         self._console = console
         self._timeout_s = 120 + keys * size / SLOWEST_BYTES_PER_S
-        self._clients_at = cluster.nodes[:2]
+        self._at = cluster.nodes[0]
         self.rows: list[dict[str, Any]] = []
 
-    def run(self, rate: float, calm_s: float) -> None:
+    def run(self, rate: float, calm_s: float, calm_ms: float) -> None:
         """Take all steps; raises ClickException if anything is wrong."""
-        ports = [node.port for node in self._clients_at]
-        self._step("fill", lambda: fill_at_once(ports * 2, self._keys, self._size))
-        wait_until(  # The compactions after the fill's splits would raise the latency before the changes.
-            lambda: not any(ask(node, "STATUS")["operations"] for node in self._cluster.nodes),
-            timeout_s=self._timeout_s,
-            what="the end of the compactions",
-            poll_s=POLL_S,
-        )
-        with start_writer(ports, "0-16383", rate, self._keys, self._size, "--reads=0.5", "--skewed") as load:
-            assert load.stdout is not None
-            assert load.stdout.readline() == b"ready\n"
-            self._step("nothing changes", lambda: time.sleep(calm_s))
-            self._step("grow to five", self._grow)
-            self._step("lose one", self._lose)
-            self._step("shrink to three", self._shrink)
+        at = self._at
+        self._step("fill", lambda: fill_at_once([at.port] * CONNECTIONS, self._keys, self._size, at.host))
+        with start_writer("0-16383", rate, self._keys, self._size, "--reads=0.5", "--skewed") as load:
+            self._aim(load)
+            self._step("after the fill", partial(self._settle, calm_s))
+            calm = self._step("settled", partial(time.sleep, calm_s))
+            self._step("grow to five", partial(self._grow, load))
+            self._step("lose one", partial(self._lose, load))
+            self._step("shrink to three", partial(self._shrink, load))
             seen = json.loads(load.communicate(b"\n")[0])
-        for row in self.rows[1:]:
+        for row in (calm, *self.rows[1:]):
             row |= summary([took_ms for due, took_ms in seen["rows"] if row["began"] <= due <= row["ended"]])
-            row["p99_ratio"] = row["p99_ms"] / self.rows[1]["p99_ms"]
+            row["p99_ratio"] = row["p99_ms"] / calm["p99_ms"]
         self._console.print(table_of(self.rows))  # The digests take long.
         self._step("compare digests, without load", lambda: self._admin("digest"))
-        with connect(ports[0]) as client:
+        with connect(at.port, host=at.host) as client:
             missing = self._keys - client.dbsize()
         if seen["errors"] or seen["wrong"] or missing:
             raise click.ClickException(
                 f"Errors: {seen['errors']}. Keys with wrong values: {seen['wrong'][:9]}. Missing: {missing}."
             )
+        if calm["p99_ms"] > calm_ms:
+            raise click.ClickException(f"The settled cluster is not calm: p99 is {calm['p99_ms']:.0f} ms.")
 
-    def _grow(self) -> None:
-        for _ in range(2):
-            self._cluster.join(self._clients_at[0])
+    def _aim(self, load: subprocess.Popen[bytes], without: Node | None = None) -> None:
+        aim(
+            load, (self._cluster.address(node.number) for node in self._cluster.living if node is not without)
+        )
+
+    def _settle(self, least_s: float) -> None:
+        time.sleep(least_s)
+        wait_until(
+            lambda: not any(ask(node, "STATUS")["operations"] for node in self._cluster.nodes),
+            timeout_s=self._timeout_s,
+            what="the end of the compactions",
+            poll_s=POLL_S,
+        )
+
+    def _grow(self, load: subprocess.Popen[bytes]) -> None:
+        self._cluster.add(NODES_MAX - ZONES, "--join", self._cluster.address(0))
+        self._aim(load)
 
         def all_have_replicas() -> bool:
-            groups = ask(self._clients_at[0], "STATUS")["groups"]
-            return len({voter for group in groups for voter in group["voters"]}) == len(self._cluster.nodes)
+            groups = ask(self._at, "STATUS")["groups"]
+            return len({voter for group in groups for voter in group["voters"]}) == NODES_MAX
 
         wait_until(all_have_replicas, timeout_s=self._timeout_s, what="new nodes get replicas", poll_s=POLL_S)
 
-    def _lose(self) -> None:
-        lost = self._cluster.nodes[2]
+    def _lose(self, load: subprocess.Popen[bytes]) -> None:
+        lost = self._cluster.nodes[1]
         node_id = ask(lost, "STATUS")["node"]
-        self._cluster.kill(lost)
+        self._aim(load, without=lost)
+        lost.process.kill()
         self._admin("node", "remove", str(node_id))
 
-    def _shrink(self) -> None:
+    def _shrink(self, load: subprocess.Popen[bytes]) -> None:
         leaving = self._cluster.nodes[3]
         node_id = ask(leaving, "STATUS")["node"]
         self._admin("node", "drain", str(node_id))
+        self._aim(load, without=leaving)
         self._admin("node", "remove", str(node_id))
         leaving.process.wait()
 
-    def _step(self, name: str, begin: Callable[[], None]) -> None:
+    def _step(self, name: str, begin: Callable[[], None]) -> dict[str, Any]:
         began, stolen_s = time.monotonic(), machine.stolen_s()
         begin()
         ended = self._wait_for_rest(name)
-        living = [node for node in self._cluster.nodes if node.living]
-        logs = self._cluster.directory.glob("node-*.log")
+        living = self._cluster.living
+        logs = self._cluster.directory.glob("*.log")
         row = {
             "step": name,
             "began": began,
@@ -124,6 +197,7 @@ class Drill:
         }
         self.rows.append(row)
         self._console.print(f"{name}: {ended - began:.0f} s", highlight=False)
+        return row
 
     def _wait_for_rest(self, name: str) -> float:
         """Return when the cluster was last busy."""
@@ -140,18 +214,18 @@ class Drill:
 
     def _is_busy(self) -> bool:
         self._cluster.check()
-        status = ask(self._clients_at[0], "STATUS")
+        status = ask(self._at, "STATUS")
         if status["moves"] or any(group["moving"] for group in status["groups"]):
             return True
-        reports = [ask(node, "CONTROLLER") for node in self._cluster.nodes if node.living]
+        reports = [ask(node, "CONTROLLER") for node in self._cluster.living]
         return not any(report["decides"] and not report["plan"] and not report["held"] for report in reports)
 
     def _admin(self, *words: str) -> None:
-        command = [sys.executable, "-m", "redraft", *words, "--at", f"{HOST}:{self._clients_at[0].port}"]
+        command = [sys.executable, "-m", "redraft", *words, "--at", self._cluster.address(0)]
         done = subprocess.run(
             command,
             cwd=ROOT,
-            env=self._cluster.environment,
+            env=server_environment(),
             capture_output=True,
             text=True,
             timeout=self._timeout_s,
@@ -163,7 +237,7 @@ class Drill:
 
 def ask(node: Node, subcommand: str) -> Any:
     """Return the JSON with which a node answers a subcommand of REDRAFT."""
-    with connect(node.port) as client:
+    with connect(node.port, host=node.host) as client:
         return json.loads(client.execute_command("REDRAFT", subcommand))
 
 
@@ -200,14 +274,16 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
 
 @click.command()
 @click.option("--engine", type=click.Choice(list(STORES)), default="rocksdb", show_default=True)
-@click.option("--megabytes", default=5000, show_default=True, help="Of values on each of the first nodes.")
+@click.option("--megabytes", default=8000, show_default=True, help="Of values on each of the first nodes.")
 @click.option("--size", default=1900, show_default=True, help="Bytes of a value.")
 @click.option(
-    "--memory", default=512, show_default=True, help="MB for each node, page cache included; 0: any."
+    "--memory", default=2000, show_default=True, help="MB for each node, page cache included; 0: any."
 )
 @click.option("--cgroup", type=click.Path(path_type=Path), help="The parent of the nodes' cgroups.")
 @click.option("--rate", default=500.0, show_default=True, help="Requests in a second; half of them are SETs.")
 @click.option("--calm", default=30.0, show_default=True, help="Seconds of load before the first change.")
+@click.option("--calm-ms", default=50.0, show_default=True, help="The highest p99 of a settled cluster.")
+@zone_options
 @click.option("--rest", default=REST_S, show_default=True, help="Idle seconds that end a step.")
 @click.option("--set", "changes", multiple=True, metavar="NAME=VALUE", help="A setting of the nodes.")
 @click.option("--logs", type=click.Path(path_type=Path), help="Keep the nodes' logs in this directory.")
@@ -221,6 +297,10 @@ def main(
     cgroup: Path | None,
     rate: float,
     calm: float,
+    calm_ms: float,
+    loopback: bool,
+    rtt_ms: float,
+    sync_ms: float,
     rest: float,
     changes: tuple[str, ...],
     logs: Path | None,
@@ -232,23 +312,24 @@ def main(
     parent = parent or Path(tempfile.gettempdir())
     facts = machine.facts(parent)
     machine.show(console, facts)
-    pairs = (change.partition("=") for change in (f"engine={engine}", "controller=yes", *changes))
+    pairs = (change.partition("=") for change in (f"engine={engine}", *changes))
     settings = {f"REDRAFT_{name.upper().replace('-', '_')}": value for name, _, value in pairs}
     with (
         tempfile.TemporaryDirectory(dir=parent) as directory,
         MemoryLimits(memory * 1_000_000, cgroup) as limits,
-        Cluster(
-            Path(directory), command=redraft_command(), settings=settings, launcher=limits.launcher
-        ) as cluster,
+        open_zones(loopback, rtt_ms, sync_ms) as zones,
+        ExitStack() as stack,
     ):
+        console.print(zones.name, highlight=False)
+        cluster = ZonedCluster(Path(directory), zones, limits, settings, stack)
         drill = Drill(cluster, megabytes * 1_000_000 // size, size, rest, console)
         try:
-            drill.run(rate, calm)
+            drill.run(rate, calm, calm_ms)
         finally:
             console.print(table_of(drill.rows))
             if logs is not None:
                 logs.mkdir(parents=True, exist_ok=True)
-                for log in cluster.directory.glob("node-*.log"):
+                for log in cluster.directory.glob("*.log"):
                     (logs / log.name).write_bytes(log.read_bytes())
     parameters = {"megabytes": megabytes, "size": size, "memory": memory, "rate": rate, "settings": settings}
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": drill.rows})

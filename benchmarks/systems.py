@@ -162,8 +162,9 @@ class Kvrocks(Redis):
 
     program = ("kvrocks", "--rocksdb.wal_ttl_seconds", "0", "--rocksdb.wal_size_limit_mb", "0")
 
-    def __init__(self, parent: Path, flags: Sequence[str] = ()) -> None:
+    def __init__(self, parent: Path, flags: Sequence[str] = (), launcher: Sequence[str] = ()) -> None:
         super().__init__(parent, "Kvrocks", flags)
+        self.program = (*launcher, *self.program)
 
 
 def settings_of_checkout(checkout: Path) -> dict[str, str]:

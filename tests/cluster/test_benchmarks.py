@@ -179,12 +179,13 @@ def test_benchmarks_latency_measures_both_loads(directory: Path) -> None:
 def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     """`python -m benchmarks.resize`, with little data and no limit on memory."""
     out = directory / "resize.json"
-    flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--json", out, "--dir", directory]
+    flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--calm-ms", "inf"]
+    flags += ["--json", out, "--dir", directory]
     command = [sys.executable, "-m", "benchmarks.resize", *flags]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
-    assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 5, 4, 3, 3]
+    assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 3, 5, 4, 3, 3]
     assert all(row["requests"] for row in rows[1:-1])
 
 
