@@ -11,7 +11,6 @@ import base64
 import random
 import socket
 import threading
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
@@ -21,9 +20,10 @@ import hiredis
 from benchmarks.load import HOST, LoadError
 
 SORTED_SET, STREAM = b"scores", b"events"
-CONNECTIONS = 8
+CONNECTIONS = 32
 BATCH_KEYS = 500
 TIMEOUT_S = 300.0
+YEAR_2100_MS = 4_102_444_800_000
 DAY_MS = 86_400_000
 _NAMES = (b"{tenant}:%010d", *[b"user:%010d"] * 3, *[b"session:%010d"] * 6)
 _HASHES = range(1, 4)
@@ -48,7 +48,6 @@ class Dataset:
         self.keys, self._size = keys, size
         self.members = range(0, keys, len(_NAMES))
         self.bytes = keys * (size + len(self.name(0)))
-        self._expiry_ms = int(time.time() * 1000) + 7 * DAY_MS
 
     @staticmethod
     def name(number: int) -> bytes:
@@ -59,7 +58,7 @@ class Dataset:
         return _TEXT[at : at + self._size * 3 // 4 + at % (self._size // 2)]
 
     def expiry_ms(self, number: int) -> int:
-        return 0 if number % 3 else self._expiry_ms + number * _SPREAD % DAY_MS
+        return 0 if number % 3 else YEAR_2100_MS + number * _SPREAD % DAY_MS
 
     def scored(self, number: int) -> tuple[int, bytes]:
         """Return a score and a member of the sorted set."""
@@ -77,9 +76,9 @@ class Dataset:
             b"token", value[5 * step :],
         )  # fmt: skip
 
-    def batches(self, step: int = 1) -> Iterator[range]:
-        """Yield the numbers of all keys, or only those of every `step`th batch."""
-        for first in range(0, self.keys, BATCH_KEYS * step):
+    def batches(self) -> Iterator[range]:
+        """Yield the numbers of all keys."""
+        for first in range(0, self.keys, BATCH_KEYS):
             yield range(first, min(first + BATCH_KEYS, self.keys))
 
     def samples(self, count: int, length: int) -> Iterator[list[int]]:

@@ -170,10 +170,11 @@ class Server:
             expect("The stream's digest", users, sum(hash(b"%d/home" % each) for each in data.members))
 
     def delete_half(self) -> int:
-        """Delete every other batch of keys, and return their number."""
-        count = sum(map(len, self._data.batches(2)))
+        """Delete the older half of the keys as SCAN finds them, and return their number."""
+        count = self._data.keys // 2
+        older = ([number for number in page if number < count] for page in self._scan())
         with self.step("delete half", count):
-            send_all(self._port, map(self._data.deletions, self._data.batches(2)))
+            send_all(self._port, map(self._data.deletions, older))
         return count
 
     def copy(self, has_all: Callable[[], bool]) -> None:

@@ -181,7 +181,7 @@ class Stream:
     def append(self, entry_id: bytes, words: list[bytes]) -> None:
         """Add an entry; its ID must be above `last_id`."""
         assert entry_id > self.last_id
-        self.collection.put(ENTRY + entry_id, encode_request(words))
+        self.collection.put_new(ENTRY + entry_id, encode_request(words))
         if self.follows_redis_8:
             self.nodes.add(entry_id, words, self._ctx.keyspace.settings)
         self.last_id = entry_id

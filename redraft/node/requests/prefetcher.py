@@ -71,6 +71,11 @@ class Prefetcher:
 
         self.threads.submit(job, end)
 
+    @property
+    def free_jobs(self) -> int:
+        """The number of jobs to divide a fetch into.  A disk that is already busy gains nothing from more."""
+        return max(1, JOBS_MAX - len(self._unfinished))
+
     def oldest_unfinished(self) -> int:
         """Return the number of the oldest read that has not ended, or 0."""
         return min(self._unfinished, default=0)
@@ -150,7 +155,7 @@ class Prefetch:
 
     def _start_job(self, keys: list[bytes], pages: list[PageRequest], ended: Event[_Job]) -> None:
         """Remove one thread's share from `keys`, or from `pages` if no keys remain, and start reading it."""
-        reader, free = self._reader, JOBS_MAX - self.jobs
+        reader, free = self._reader, self._prefetcher.free_jobs
         job = _Job(reader.store, reader.epoch, self._prefetcher.now_ms, ended)
         if keys:
             job.keys = keys[-min(reader.chunk_keys, ceil(len(keys) / free)) :]

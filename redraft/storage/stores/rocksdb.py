@@ -63,6 +63,16 @@ BUFFER_BYTES: Final = 64 << 20
 """The size of RocksDB's write buffer, and thus the free space at which it resumes after a full disk."""
 FILTER_BITS: Final = 10
 """The Bloom filter's bits per key.  The filter cuts the lookup of a new key from 12.2 to 5.7 us."""
+BATCH_FILTER_BITS: Final = 15
+"""The same for a batch's file.  Every lookup tries all of these, so their false positives add up."""
+PARTITION_BYTES: Final = 4 << 10
+"""The size of the blocks of indexes and filters, which grow with the data and so must be evicted in parts."""
+BATCH_PARTITION_BYTES_MAX: Final = 128 << 10
+BATCH_PARTITION_SHARE: Final = 1024
+"""The partitions of a batch's file take up to 1/BATCH_PARTITION_SHARE of the block cache each.
+
+They stay cached anyway, and keys that are looked up together then share them, which halves their cost.
+"""
 CACHE_BYTES: Final = 64 << 20
 """The size of the block cache until a node's budget sets it."""
 INFO_LOG_BYTES_MAX: Final = 1 << 20
@@ -104,12 +114,14 @@ class BlockCache:
 
     def __init__(self) -> None:
         self.cache = Cache(CACHE_BYTES)
+        self.bytes_max = CACHE_BYTES
 
     @property
     def bytes(self) -> int:
         return self.cache.get_usage()
 
     def limit(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
         self.cache.set_capacity(bytes_max)
 
 
@@ -140,16 +152,28 @@ def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     set_compaction_options(options)
+    options.set_block_based_table_factory(_table_options(cache, FILTER_BITS, PARTITION_BYTES))
+    return options
+
+
+def _batch_options() -> Options:
+    options = _options()
+    share = max(BLOCK_CACHE.bytes_max // BATCH_PARTITION_SHARE, PARTITION_BYTES)
+    tables = _table_options(BLOCK_CACHE.cache, BATCH_FILTER_BITS, min(share, BATCH_PARTITION_BYTES_MAX))
+    options.set_block_based_table_factory(tables)
+    return options
+
+
+def _table_options(cache: Cache, filter_bits: int, partition_bytes: int) -> BlockBasedOptions:
     tables = BlockBasedOptions()
-    tables.set_bloom_filter(FILTER_BITS, False)
+    tables.set_bloom_filter(filter_bits, False)
     tables.set_block_cache(cache)
-    # Indexes and filters grow with the data, so partition them into 4 KiB blocks that can be evicted.
+    tables.set_metadata_block_size(partition_bytes)
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_index_type(BlockBasedIndexType.two_level_index_search())
     tables.set_partition_filters(True)
     tables.set_pin_top_level_index_and_filter(True)
-    options.set_block_based_table_factory(tables)
-    return options
+    return tables
 
 
 class RocksDBStore:
@@ -252,7 +276,7 @@ class RocksDBStore:
 
     def _write_sst(self, path: Path, batch: Iterable[Write]) -> bool:
         """Write a batch to an SST file; return False if the batch is empty."""
-        writer = SstFileWriter(_options())
+        writer = SstFileWriter(_batch_options())
         writer.open(str(path))
         count, first_deleted, last_deleted = 0, b"", b""
         for count, (key, value) in enumerate(batch, start=1):
