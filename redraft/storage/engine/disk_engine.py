@@ -21,7 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import chain, islice
+from itertools import chain, compress, islice
 from typing import Final, TypeVar
 
 import msgspec
@@ -323,22 +323,26 @@ class DiskEngine(LayeredStore, Engine):
 
     def _fill(self, slots: list[int], keys: list[bytes]) -> bool:
         """Load keys from the store into the cache, and return whether any holds an uncached collection."""
-        return self.table.fill(slots, keys, self.reader.get_many(self._stored_keys(slots, keys)))
+        stored = self._stored_keys(slots, keys)
+        try:
+            return self.table.fill(slots, keys, self.reader.get_many(stored))
+        except NotCachedError as missed:  # Cache what was read, so that the next attempt needs only the rest.
+            is_read = list(map(missed.found.__contains__, stored))
+            records = list(map(missed.found.get, compress(stored, is_read)))
+            self.table.fill(list(compress(slots, is_read)), list(compress(keys, is_read)), records)
+            raise
 
     def _fill_heads(self, slots: list[int], keys: list[bytes]) -> bool:
         """Like `_fill`, for keys about to be overwritten: read only a record's head if it has one."""
         kinds, read = self._kinds, self.reader.get_many
-        stored = self._stored_keys(slots, keys)
         found: list[bytes | None] = [None] * len(keys)
         if headed := [at for at, slot in enumerate(slots) if kinds[slot] & WITH_HEADS]:
+            stored = self._stored_keys(slots, keys)
             for at, head in zip(headed, read([HEADS + stored[at] for at in headed]), strict=True):
                 found[at] = head
         has_collections = False
         if others := [at for at, slot in enumerate(slots) if kinds[slot] & WITHOUT_HEADS and not found[at]]:
-            records = read([stored[at] for at in others])
-            has_collections = self.table.fill(
-                [slots[at] for at in others], [keys[at] for at in others], records
-            )
+            has_collections = self._fill([slots[at] for at in others], [keys[at] for at in others])
         if len(others) < len(keys):
             self.table.fill_heads(slots, keys, found)  # This skips the keys that were just cached.
         return has_collections
