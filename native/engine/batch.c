@@ -62,10 +62,18 @@ static PyObject *end_command(batch *b, PyObject *reply) {
     return reply;
 }
 
+/* Find the value of a command's first key, and return whether C can execute the command on it. */
+static bool find_operand(batch *b, const request *r, value *v) {
+    const char *types = r->command->types;
+    if (!*types) return find_value(b, r->keys[0], v);
+    if (!b->table->cache || !only_appends(r)) return find_typed(b, r->keys[0], types, v);
+    return find_value(b, r->keys[0], v) && strchr(types, v->type) && (is_uncached(b, v) || has_whole_value(b, v));
+}
+
 static PyObject *run_command(batch *b, const request *r) {
     const command *c = r->command;
     value v;
-    if (!(*c->types ? find_typed(b, r->keys[0], c->types, &v) : find_value(b, r->keys[0], &v))) return DECLINED;
+    if (!find_operand(b, r, &v)) return DECLINED;
     int64_t steps_left = b->changes.steps_left;
     PyObject *reply = end_command(b, call_function(b, r, &v));
     if (reply == DECLINED) b->changes.steps_left = steps_left;

@@ -127,6 +127,12 @@ void cache_member_written(cache *c, int slot, uint64_t id, slice name, const ite
     cache_write_uncached(c, slot, id, name, it);
 }
 
+void cache_member_appended(cache *c, int slot, uint64_t id, slice name, slice bytes) {
+    if (PyErr_Occurred()) return;
+    Py_XDECREF(PyObject_CallMethod(c->engine, "write_uncached", "(iK)NN", slot, (unsigned long long)id, new_bytes(name),
+                                   new_bytes(bytes)));
+}
+
 void cache_collection_made(cache *c, uint64_t id) {
     Py_XDECREF(PyObject_CallMethod(c->engine, "on_collection_made", "K", (unsigned long long)id));
 }

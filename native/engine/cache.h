@@ -62,6 +62,8 @@ static inline bool load_key(table *t, hashed_key key) { return !t->cache || cach
 /* Account for a change to the table and copy it to the memtable.  `old` and `it` may be NULL. */
 void cache_key_written(cache *c, hashed_key key, const item *old, item *it);
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it);
+/* Write a new member of an uncached collection through the engine, which may hold parts of it. */
+void cache_member_appended(cache *c, int slot, uint64_t id, slice name, slice bytes);
 /* Write only to the memtable: a new key if `id` is 0, otherwise a member of an uncached map. */
 void cache_write_uncached(cache *c, int slot, uint64_t id, slice name, item *it);
 void cache_slot_deleted(cache *c, int slot);

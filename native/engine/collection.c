@@ -24,6 +24,7 @@ collection open_collection(batch *b, const value *v, char type) {
         c.header = read_header(v->body);
         c.extra = skip(v->body, HEADER_BYTES);
         c.members = members_of(b, v);
+        c.is_uncached = !c.members && is_uncached(b, v);
         if (c.header.size) b->member_size = c.header.bytes / c.header.size;
     }
     if (v->deadline_ms && large_type(v->type) == 'v') leave_out_deadlines(&c);
@@ -158,7 +159,9 @@ bool put_member(collection *c, slice name, slice bytes) {
     c->is_changed = true;
     c->header.size++;
     c->header.bytes += name.size + bytes.size;
-    return !write_member(c, name, item_new(name, bytes, NULL));
+    if (!c->is_uncached) return !write_member(c, name, item_new(name, bytes, NULL));
+    cache_member_appended(c->batch->table->cache, c->value->key.slot, c->header.id, name, bytes);
+    return true;
 }
 
 bool delete_member(collection *c, slice name) { return c->members && write_member(c, name, NULL); }
@@ -184,7 +187,7 @@ void save_collection(collection *c) {
         return;
     }
     if (!is_packed(c)) {
-        if (!c->members) table_drop_members(b->table, key.slot, c->header.id);
+        if (!c->members && !c->is_uncached) table_drop_members(b->table, key.slot, c->header.id);
         buffer *out = begin_record(b, c->value->deadline_ms);
         append_header(out, c->type, c->header);
         append(out, c->extra);

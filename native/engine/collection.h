@@ -42,6 +42,11 @@ static inline const node *members_of(const batch *b, const value *v) {
     return table_members(b->table, v->key.slot, read_header(v->body).id);
 }
 
+/* Return whether a value has members that only a disk engine's memtables and store hold. */
+static inline bool is_uncached(const batch *b, const value *v) {
+    return b->table->cache && has_members(v->type) && read_header(v->body).size && !members_of(b, v);
+}
+
 typedef struct {
     batch *batch;
     const value *value;
@@ -52,6 +57,7 @@ typedef struct {
     const node *members;
     node **opened; /* The writable root of `members`; NULL until the first write. */
     bool is_changed;
+    bool is_uncached; /* If so, `members` is NULL, and only new members may be stored. */
 } collection;
 
 /* One member of a collection.  The type decides which fields are set.  Any change invalidates the slices. */

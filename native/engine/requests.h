@@ -49,6 +49,13 @@ static inline int key_position(const request *r, int nth) {
     return (keys == AFTER_STREAMS ? (int)r->word_count - 2 : 1) + nth * (keys == PAIRS ? 2 : 1);
 }
 
+/* Return whether a command only adds to the end of a list or stream, for which it needs no stored member. */
+static inline bool only_appends(const request *r) {
+    slice name = r->command->name;
+    if (equal(name, LITERAL("xadd"))) return r->words[2].size && r->words[2].data[0] <= '9'; /* It has no option. */
+    return equal(name, LITERAL("lpush")) || equal(name, LITERAL("rpush"));
+}
+
 void open_window(window *w, const table *t, slice data);
 /* Return the next request, valid until the next call; NULL at the end. */
 const request *next_request(window *w);

@@ -13,6 +13,7 @@ typedef struct {
     buffer others;
     /* The keys for which the record's head is enough.  `head_keys` is NULL if heads are disabled. */
     PyObject *head_slots, *head_keys;
+    bool needs_others; /* Appends matter only to a dry run of the requests around them. */
 } survey;
 
 /* Find a key's item without disk I/O; it is NULL for a missing key.  Return false if only the store knows. */
@@ -74,15 +75,17 @@ static void survey_part(survey *s, slice data, uint64_t keys_max, bool is_nested
             else note_key(s, r->keys[i]);
         }
         if (is_other) note_other(s, r);
+        s->needs_others |= is_other && !(r->command && only_appends(r));
     }
 }
 
 PyObject *survey_requests(table *t, slice data, uint64_t keys_max, bool uses_heads) {
     PyObject *head_slots = allocated(PyList_New(0)), *head_keys = allocated(PyList_New(0));
-    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}, head_slots, uses_heads ? head_keys : NULL};
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), .head_slots = head_slots};
+    if (uses_heads) s.head_keys = head_keys;
     t->cache->slack_bytes += GROWTH_FACTOR * (int64_t)data.size;
     survey_part(&s, data, keys_max, false);
-    PyObject *others = new_bytes(s.others.size ? contents(&s.others) : LITERAL(""));
+    PyObject *others = new_bytes(s.needs_others ? contents(&s.others) : LITERAL(""));
     PyMem_Free(s.others.data);
     return Py_BuildValue("NNNNN", s.slots, s.keys, head_slots, head_keys, others);
 }
@@ -95,7 +98,7 @@ static bool key_at(PyObject *slots, PyObject *keys, Py_ssize_t at, hashed_key *k
 }
 
 PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys) {
-    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}, NULL, NULL};
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), .head_keys = NULL};
     hashed_key key;
     const item *it;
     for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {

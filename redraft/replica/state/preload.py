@@ -110,12 +110,6 @@ def _runs_in_c(keyspace: Keyspace) -> bool:
     return keyspace.tracker is None and keyspace.changes is None and not keyspace.readers
 
 
-def _only_appends(words: list[bytes]) -> bool:
-    """Return whether a command adds to the end of a list or stream, for which it needs no stored member."""
-    name = words[0].upper()
-    return name in (b"LPUSH", b"RPUSH") or (name == b"XADD" and not words[2].isalpha())
-
-
 class _Survey:
     """Collects and loads the keys and members for requests that the engine can't preload by itself."""
 
@@ -188,10 +182,10 @@ class _Survey:
         is_cold = engine.reader.is_cold
         if not is_cold and (seed is None or len(self._commands) <= UNPROBED_COMMANDS_MAX):
             return
-        read = (key for words, keys in self._commands if not _only_appends(words) for key in keys)
-        lacking = set(filter(self._lacks_members, dict.fromkeys(read)))
         commands = [
-            words for words, keys in self._commands if not lacking.isdisjoint(keys) or has_patterns(words)
+            words
+            for words, keys in self._commands
+            if any(map(self._lacks_members, keys)) or has_patterns(words)
         ]
         if not is_cold and len(commands) > UNPROBED_COMMANDS_MAX:
             self._dry_run(source, [commands[0], commands[-1]], seed)

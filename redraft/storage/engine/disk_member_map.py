@@ -93,8 +93,7 @@ class DiskMemberMap(MemberMap):
         if self.has_ranks():
             self._whole.store_many(names, values)
         else:
-            for name, value in zip(names, values, strict=True):
-                self._store.write_uncached(self._place, name, value)
+            self._store.write_many_uncached(self._place, names, values)
 
     def copy_from(self, source: MemberMap) -> None:
         rest: Bounds | None = (b"", None)

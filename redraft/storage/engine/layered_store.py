@@ -72,12 +72,17 @@ class LayeredStore:
     # ---- writing ----
 
     def write_uncached(self, place: tuple[int, int], name: bytes, value: bytes | None) -> None:
-        """Write a member of an uncached collection, and update any partial copies in memory."""
+        self.write_many_uncached(place, (name,), (value,))
+
+    def write_many_uncached(
+        self, place: tuple[int, int], names: Sequence[bytes], values: Sequence[bytes | None]
+    ) -> None:
+        """Write members of an uncached collection, and update any partial copies in memory."""
         self._written_uncached.add(place)
-        self.table.write_uncached(place[0], place[1], (name,), (value,))
-        self.loader.on_write(place, name, value)
+        self.table.write_uncached(place[0], place[1], names, values)
+        self.loader.on_write(place, names, values)
         if (known := self.member_cache.collections.get(place)) is not None:
-            known.on_write(name, value)
+            known.on_write(names, values)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         """Write to the store directly, while the engine is not in use yet."""

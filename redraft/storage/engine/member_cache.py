@@ -10,7 +10,7 @@ Invariant: what is cached is current, because every write updates it.  Checkpoin
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from sortedcontainers import SortedList
@@ -95,8 +95,13 @@ class KnownMembers:
             size + len(name) + ENTRY_OVERHEAD_BYTES if old is MISSING else size - len(old or b"")
         )
 
-    def on_write(self, name: bytes, value: bytes | None) -> None:
-        """Apply a write to the cache, if the cache covers that member."""
+    def on_write(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
+        """Apply writes to those members that the cache covers."""
+        for name, value in zip(names, values, strict=True):
+            if self._edges or name in self._values:
+                self._update(name, value)
+
+    def _update(self, name: bytes, value: bytes | None) -> None:
         old = self.get(name)
         if old is MISSING:
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from redraft.accel.table import Table
@@ -65,10 +66,12 @@ class MemberLoader:
         self.cancel()
         return True
 
-    def on_write(self, place: tuple[int, int], name: bytes, value: bytes | None) -> None:
-        """Apply a write to the partly loaded collection, if that is the collection written to."""
+    def on_write(
+        self, place: tuple[int, int], names: Sequence[bytes], values: Sequence[bytes | None]
+    ) -> None:
+        """Apply writes to the partly loaded collection, if that is the collection written to."""
         if self.collection == place:
-            self._loaded.write(*place, name, value)
+            self._loaded.write_many(*place, names, values)
 
     def cancel(self) -> None:
         """Discard the partly loaded collection, and let the next miss try again to make room."""

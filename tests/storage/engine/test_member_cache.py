@@ -36,7 +36,7 @@ class CachedCollection:
             self.values.pop(name, None)
         else:
             self.values[name] = value
-        self.cache.on_write(name, value)
+        self.cache.on_write([name], [value])
 
     def between(self, low: bytes, high: bytes | None) -> Rows:
         """Return the expected names of a range."""

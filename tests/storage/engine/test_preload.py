@@ -119,3 +119,42 @@ def test_members_for_a_lookup_are_fetched_together() -> None:
     (reply,) = engine.reader.read_now(partial(execute_batch, ctx, lookup, [(1, 2)]))
     assert decode_found(reply).replies == [bulk(fields[1])] * len(keys)
     worker.close()
+
+
+def uncache(engine: DiskEngine) -> None:
+    engine.checkpoint_now(b"")
+    for kind in Cached:
+        engine.evict(kind, 0)
+
+
+@pytest.mark.parametrize(
+    ("append", "read"),
+    [
+        ("LPUSH k a b", "LRANGE k 0 9"),
+        ("RPUSH k c", "LRANGE k -9 -1"),
+        ("XADD k * f v", "XREVRANGE k + - COUNT 9"),
+    ],
+)
+def test_appends_to_an_uncached_collection_equal_those_in_memory(append: str, read: str) -> None:
+    """The reads leave the collection's end in the member cache, which the appends must update."""
+    engine = DiskEngine(MemoryStore())
+    contexts = [Context(Keyspace(each, range(SLOTS))) for each in (HashEngine(), engine)]
+
+    def run(command: str, count: int) -> None:
+        requests, replies = encode_request(command.encode().split()) * count, []
+        for ctx in contexts:
+            ctx.begin(now_ms=1000, write=True)
+            replies.append(execute_batch(ctx, requests, [(count, 2)]))
+        assert replies[0] == replies[1]
+        assert not replies[0][0].startswith(b"-")
+
+    run(append, 5000)
+    for _ in range(2):
+        uncache(engine)
+        run(read, 1)
+        run(append, 3)
+        run(read, 1)
+        run(append, 2000)
+        assert not engine.cached_bytes()[Cached.COLLECTIONS]
+    run("DUMP k", 1)
+    assert contexts[0].keyspace.counts == contexts[1].keyspace.counts
