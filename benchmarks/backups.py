@@ -24,8 +24,8 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.compare import numbers
-from benchmarks.fill import key, noise
-from benchmarks.large_data import Data, wait_until_idle
+from benchmarks.fill import Data, key, noise
+from benchmarks.large_data import wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
 from benchmarks.standby import measure_standby

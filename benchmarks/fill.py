@@ -25,6 +25,19 @@ def key(number: int) -> bytes:
     return b"key:%012d" % number
 
 
+class Data:
+    """So many keys with values of one size."""
+
+    def __init__(self, megabytes: int, size: int) -> None:
+        self.size = size
+        self.keys = megabytes * 1_000_000 // size
+        self.bytes = self.keys * (len(key(0)) + size)
+
+    def sample(self, count: int) -> list[int]:
+        """Return the numbers of some keys."""
+        return random.sample(range(self.keys), min(count, self.keys))
+
+
 def _batches(count: int, length: int) -> Iterator[range]:
     for low in range(0, count, length):
         yield range(low, min(count, low + length))

@@ -7,7 +7,6 @@ Meanwhile another client reads one key again and again.  Exits with 1 on any err
 
 from __future__ import annotations
 
-import random
 import shutil
 import subprocess
 import sys
@@ -28,7 +27,6 @@ from benchmarks import machine
 from benchmarks.cgroups import MemoryLimits
 from benchmarks.compare import numbers
 from benchmarks.dataset import SORTED_SET, STREAM, TIMEOUT_S, Dataset, send_all
-from benchmarks.fill import key
 from benchmarks.load import HOST, LoadError
 from benchmarks.resize import ask
 from benchmarks.results import write_json
@@ -40,7 +38,6 @@ from tests.support.cluster.wait import wait_until
 
 Rows = dict[str, dict[str, float]]
 
-CONNECTIONS = 4
 SAMPLED_KEYS = 300_000
 """The number of random keys that are read, and of those that are overwritten."""
 PIPELINE = 32
@@ -49,19 +46,6 @@ PROBE_S = 0.05
 LATE_S = 3600.0
 IDLE_CORES = 0.1
 """A server that uses less than this has finished its compactions."""
-
-
-class Data:
-    """So many keys with values of one size."""
-
-    def __init__(self, megabytes: int, size: int) -> None:
-        self.size = size
-        self.keys = megabytes * 1_000_000 // size
-        self.bytes = self.keys * (len(key(0)) + size)
-
-    def sample(self, count: int) -> list[int]:
-        """Return the numbers of some keys."""
-        return random.sample(range(self.keys), min(count, self.keys))
 
 
 def cpu_s(process: Process) -> float:

@@ -16,11 +16,12 @@ from pathlib import Path
 
 import redis
 
-from benchmarks.fill import fill_at_once
-from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
+from benchmarks.fill import Data, fill_at_once
+from benchmarks.large_data import wait_until_idle
 from benchmarks.load import HOST, LoadError, timed_load
 from tests.support.cluster.harness import ROOT, Cluster, connect
 
+CONNECTIONS = 4
 PIPELINES = {"plain": 1, "pipelined": 16}
 LOAD_S = 12
 """Each rate is tried for longer than the follower's interval between checkpoints."""
