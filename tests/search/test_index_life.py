@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import marshal
 import struct
+from functools import partial
 from random import Random
 
 import pytest
@@ -72,14 +73,14 @@ def built(*batches, definition=DEFINITION):
     return index
 
 
-def answers(index):
+def answers(index, pause=no_pause):
     options = [*b"WITHSCORES LIMIT 0 30 DIALECT 2 PARAMS 2 v".split(), bytes(8)]
     selections = [
         SearchCommand(DEFINITION, [b"FT.SEARCH", b"i", each, *options], no_pause).selection()
         for each in QUERIES
     ]
     selections.append(replace(selections[0], tags_of=b"c"))
-    return [Evaluation(index, each, no_pause).run() for each in selections], index.figures().failures
+    return [Evaluation(index, each, pause).run() for each in selections], index.figures().failures
 
 
 def shed(index):
@@ -126,6 +127,30 @@ def test_halves_of_a_split_take_updates_and_splits_while_they_shed_rows(seed):
         index.update(dict.fromkeys(expected | documents(9)), no_pause)
         assert not any(index.texts.fields[b"t"].terms)
         assert index.by_key.memory_bytes == len(index.columns[b"v"].blocks) == 0
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_halves_of_a_split_shed_rows_whenever_a_query_pauses(seed):
+    parent = built(documents(seed))
+    child = parent.split_off(parent.rows_in(LOW), no_pause)
+    for index, slots in (child, LOW), (parent, LOW.complement()):
+        expected = answers(built(within(slots, documents(seed))))
+        while index.given_away:
+            assert answers(index, partial(index.shed, lambda: True)) == expected
+
+
+def test_query_follows_a_shared_vector_that_moves_while_its_row_is_half_read(monkeypatch):
+    def document(*numbers):
+        packed = (struct.pack("<2f", number, 0) for number in numbers)
+        own = tuple(vectors.vector_from_bytes(DEFINITION.fields[-1], each) for each in packed)
+        return Document([None, None, None, None, own])
+
+    monkeypatch.setattr(vectors, "GATHERED_ELEMENTS", 1)
+    index = built({b"moved": document(1), b"kept": document(3, 2)})
+    index.split_off(BitMap([index.row_of(b"moved")]), no_pause)
+    words = [b"FT.SEARCH", b"i", QUERIES[-1], *b"DIALECT 2 PARAMS 2 v".split(), bytes(8)]
+    nearest = SearchCommand(DEFINITION, words, no_pause).selection().query.nearest
+    assert index.columns[b"v"].distances(nearest, [index.row_of(b"kept")], partial(shed, index)) == [4]
 
 
 @pytest.mark.parametrize("block_rows", [1, 1000])

@@ -217,7 +217,10 @@ class Vectors:
 
     def _gather(self, rows: BitMap | Sequence[int]) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
         """Yield (elements, row numbers, norms) for the vectors of `rows`, one block at a time."""
-        positions = chain.from_iterable(map(self.cells.__getitem__, rows))
+        cells = self.cells
+        positions: Iterator[int] = chain.from_iterable(map(cells.__getitem__, rows))
+        if self._most_per_row > 1:  # A block may end inside a cell, which `_own_cell` may then replace.
+            positions = (cells[row][nth] for row in rows for nth in range(len(cells[row])))
         while some := list(islice(positions, self._per_gather)):
             data = b"".join(map(self._view, some))
             yield data, [self._owners[at] for at in some], [self._lengths[at] for at in some]
