@@ -15,7 +15,7 @@ from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, Endpoint, Word
-from redraft.tools.transfer.loader import load_in_parallel
+from redraft.tools.transfer.parallel_load import load_in_parallel
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.reporter import Reporter
@@ -71,7 +71,7 @@ def restore(
             check_is_empty(client)
         _configure(client, settings, after_keys=False)
         with _without_eviction(client), reporter.phase("restore", count, "keys") as meter:
-            load_in_parallel(endpoint, state.loadable(), meter.update)
+            load_in_parallel(client, state.loadable(), meter.update, are_distinct=True)
         for library in state.libraries():
             _call(client, "FUNCTION", "LOAD", "REPLACE", library)
         for script in state.scripts():

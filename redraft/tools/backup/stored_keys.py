@@ -30,8 +30,8 @@ from redraft.tools.transfer.values import PART_BYTES, PART_WORDS_MAX, begin_stre
 
 HELD_BYTES_MAX: Final = 8 * MIB
 """The size in memory above which a collection is read only while it is sent."""
-DUMPED_STREAM_BYTES_MAX: Final = 8 * PART_BYTES
-"""A stream up to this size in memory is dumped, since it may fit into a single RESTORE."""
+DUMPED_ENTRIES_MAX: Final = PART_BYTES // 10
+"""A stream up to this length may fit into a single RESTORE, since an entry can take as little as 10 bytes."""
 
 Strings = list[bytes]
 
@@ -60,8 +60,11 @@ def collection_commands(
 ) -> KeyCommands | None:
     """Return the commands for a collection in `ctx.slot`, or None if the key has to be dumped."""
     size, name = memory_bytes(body), name_of(key)
-    if body[0] == STREAM and size > DUMPED_STREAM_BYTES_MAX:
-        fill = partial(_fill_stream, *stream_payload.describe(ctx, Stream.existing(ctx, key)))
+    if body[0] == STREAM:
+        stream = Stream.existing(ctx, key)
+        if stream.length <= DUMPED_ENTRIES_MAX and size <= HELD_BYTES_MAX:
+            return None
+        fill = partial(_fill_stream, *stream_payload.describe(ctx, stream))
     elif body[0] in _COLLECTIONS:
         fill = partial(_fill_collection, *_COLLECTIONS[body[0]])
     else:

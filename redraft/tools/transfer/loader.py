@@ -7,10 +7,8 @@ failure the whole window is simply written again.  Other clients may see a partl
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import CancelledError
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
@@ -21,8 +19,9 @@ import hiredis
 
 from redraft.accel.usage import KeyRanges, count_commands
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
+from redraft.commands.errors import MAX_CLIENTS
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.tools.client import Client, Endpoint, T, encode_command
+from redraft.tools.client import Client, RefusedError, T, UnavailableError, encode_command
 from redraft.tools.transfer.records import EncodedKeys, KeyCommands, Loadable, key_count, quoted
 from redraft.tools.transfer.values import commands_for
 
@@ -33,12 +32,6 @@ PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
 
 A node executes only one read's worth of commands at a time, and a full read takes it off the fast path.
 """
-CONNECTIONS: Final = 32
-"""The number of connections for a parallel load.  Each can write only one pipeline per Raft commit."""
-PARALLEL_SHARE: Final = 8
-"""The factor by which the windows of a parallel load are smaller."""
-UNDER_WAY_BYTES_MAX: Final = 128 * MIB
-"""A parallel load reads no further keys while its unfinished windows exceed this size."""
 
 _COUNTED: Final[KeyRanges] = dict.fromkeys(COMMANDS_BY_NAME, (0, 0, 0))
 
@@ -53,50 +46,10 @@ def load(client: Client, records: Iterable[Loadable], on_progress: Callable[[int
     """
     written = 0
     for window in windows(records):
-        _write_window(client, window)
+        write_window(client, window)
         written += sum(map(key_count, window))
         on_progress(written)
     return written
-
-
-def load_in_parallel(endpoint: Endpoint, keys: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
-    """Write distinct keys like `load`, but over several connections and in any order."""
-    written = 0
-    with closing(_write_windows(endpoint, keys)) as acknowledged:
-        while counts := list(islice(acknowledged, PARALLEL_SHARE)):
-            on_progress(written := written + sum(counts))
-    return written
-
-
-def _write_windows(endpoint: Endpoint, keys: Iterable[Loadable]) -> Generator[int, None, None]:
-    """Write several windows at a time, and yield their key counts in order as they are acknowledged."""
-    under_way: deque[tuple[Future[None], Client, int, int]] = deque()
-    idle: list[Client] = []
-    abandoned = Event()
-
-    def finish_oldest() -> int:
-        future, client, count, _size = under_way.popleft()
-        future.result()
-        idle.append(client)
-        return count
-
-    def is_full() -> bool:
-        return len(under_way) == CONNECTIONS or sum(size for *_, size in under_way) > UNDER_WAY_BYTES_MAX
-
-    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads, ExitStack() as ending:
-        ending.callback(abandoned.set)  # An error or an interrupt must not wait for other windows' retries.
-        for window in windows(keys, PARALLEL_SHARE):
-            client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
-            count, size = sum(map(key_count, window)), sum(each.size for each in window)
-            if is_lazy(window[-1]):
-                _write_window(client, window)
-                window.clear()
-            future = threads.submit(_write_window, client, window, abandoned)
-            under_way.append((future, client, count, size))
-            while under_way and (under_way[0][0].done() or is_full()):
-                yield finish_oldest()
-        while under_way:
-            yield finish_oldest()
 
 
 def is_lazy(keys: object) -> bool:
@@ -104,11 +57,23 @@ def is_lazy(keys: object) -> bool:
     return isinstance(keys, KeyCommands) and keys.is_lazy
 
 
-def _write_window(client: Client, window: Sequence[Loadable], abandoned: Event | None = None) -> None:
-    def attempt(database: int, keys: list[Loadable]) -> None:
+def write_window(client: Client, window: Sequence[Loadable], abandoned: Event | None = None) -> None:
+    """Write a window, with retries.  Raises CancelledError before the next pipeline if it is abandoned."""
+
+    def check_wanted() -> None:
         if abandoned is not None and abandoned.is_set():
             raise CancelledError
-        _write(client, database, keys)
+
+    def attempt(database: int, keys: list[Loadable]) -> None:
+        check_wanted()
+        try:
+            _write(client, database, keys, check_wanted)
+        except BaseException as error:
+            client.close()  # A later user of the client must not meet half a request or unread replies.
+            # A retry reconnects, while a full node may still count the old connection.
+            if isinstance(error, RefusedError) and error.reply == MAX_CLIENTS.decode():
+                raise UnavailableError(str(error)) from None
+            raise
 
     for database, alike in by_database(window):
         client.retry(partial(attempt, database, alike))
@@ -140,7 +105,7 @@ def windows(
         yield window
 
 
-def _write(client: Client, database: int, keys: list[Loadable]) -> None:
+def _write(client: Client, database: int, keys: list[Loadable], check_wanted: Callable[[], None]) -> None:
     def confirm(pipeline: bytes) -> None:
         for at, reply in enumerate(client.receive(sum(commands_in(pipeline).values()))):
             if isinstance(reply, Exception):
@@ -150,6 +115,7 @@ def _write(client: Client, database: int, keys: list[Loadable]) -> None:
     under_way = b""
     for pipeline in pipelines(keys):
         confirm(under_way)
+        check_wanted()
         client.send(under_way := pipeline)
     confirm(under_way)
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from redraft.commands.rdb.payload import FOOTER_BYTES
+from redraft.commands.rdb.payload import FOOTER_BYTES, FormatError, PayloadReader
 from redraft.tools.client import Command
 
 SHOWN_BYTES_MAX: Final = 100
+_COMPRESSED_STRING: Final = b"\0\xc3"
+"""A payload that begins like this continues with a string's compressed and full lengths."""
 
 
 class KeyRecord(NamedTuple):
@@ -28,7 +31,15 @@ class KeyRecord(NamedTuple):
 
     @property
     def size(self) -> int:
-        return len(self.key) + len(self.payload)
+        """The bytes that loading the key holds.  Unlike a collection, a string is decompressed whole."""
+        size = len(self.key) + len(self.payload)
+        if self.payload.startswith(_COMPRESSED_STRING):
+            reader = PayloadReader(self.payload)
+            reader.offset = len(_COMPRESSED_STRING)
+            with suppress(FormatError):  # The load reports the damage, with the key's name.
+                reader.length()
+                size += reader.length()
+        return size
 
 
 class EncodedKeys(NamedTuple):

@@ -30,7 +30,8 @@ from redraft.tools.client import (
     encode_command,
 )
 from redraft.tools.transfer.indexes import drop_indexes
-from redraft.tools.transfer.loader import load, load_in_parallel
+from redraft.tools.transfer.loader import load
+from redraft.tools.transfer.parallel_load import load_in_parallel
 from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.values import commands_for
@@ -325,7 +326,7 @@ class Target(PositionKey):
     def load_file(self, keys: Iterable[Loadable], on_progress: Callable[[int], None]) -> int:
         """Write a file's keys like `load`, but over several connections, which have the client's name."""
         progressed = partial(self._progressed, on_progress)
-        return load_in_parallel(self.client.endpoint, map(self._named, keys), progressed)
+        return load_in_parallel(self.client, map(self._named, keys), progressed, are_distinct=False)
 
     def _progressed(self, on_progress: Callable[[int], None], written: int) -> None:
         self.check_owner()

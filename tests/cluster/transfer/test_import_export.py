@@ -18,7 +18,7 @@ import pytest
 from redraft.base.limits import SCRIPT_BYTES_MAX
 from redraft.cli.main import run
 from redraft.tools.client import Client, TransferError, UnavailableError
-from redraft.tools.transfer import follower, loader, psync_import, scan_import
+from redraft.tools.transfer import follower, loader, parallel_load, psync_import, scan_import
 from redraft.tools.transfer.live_import import LiveImport
 from redraft.tools.transfer.psync_import import PsyncImport
 from redraft.tools.transfer.replication import ReplicationLink
@@ -27,6 +27,7 @@ from redraft.tools.transfer.source import Source
 from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
 from tests.support import redis_server
 from tests.support.campaign import first_then_slow
+from tests.support.cluster.harness import Cluster
 from tests.support.cluster.wait import wait_until
 from tests.support.transfer.importer import import_line, importer, wait_for_offset, writing
 from tests.support.transfer.imports import (
@@ -41,6 +42,7 @@ from tests.support.transfer.imports import (
 from tests.support.transfer.real_redis import (
     LATER_MS,
     assert_equal,
+    client_of,
     contents,
     fill,
     library,
@@ -90,7 +92,7 @@ def test_a_file_is_resumed_and_overwrites_only_on_request(
 
     with monkeypatch.context() as patch:
         patch.setattr(loader, "WINDOW_KEYS_MAX", 10)
-        patch.setattr(loader, "PARALLEL_SHARE", 2)
+        patch.setattr(parallel_load, "PARALLEL_SHARE", 2)
         patch.setattr("redraft.tools.transfer.rdb_file.ENCODED_KEYS_MAX", 1)
         patch.setattr("redraft.cli.client.progress.Progress.update", interrupt)
         assert at(node, "import", file, "--replace") == 130
@@ -101,6 +103,15 @@ def test_a_file_is_resumed_and_overwrites_only_on_request(
     assert said
     assert sum(map(int, said.groups())) == 50
     assert assert_equal(source, node) == 30
+
+
+@pytest.mark.slow
+def test_a_file_needs_only_one_connection(tmp_path: Path) -> None:
+    file = tmp_path / "dump.rdb"
+    file.write_bytes(b"REDIS0011\xfe\0\0\1k\1v\xff" + bytes(8))
+    with Cluster(tmp_path, size=1, groups=1) as cluster, client_of(cluster.nodes[0].port) as node:
+        send(node, "CONFIG SET maxclients 2; ACL SETUSER default -ping")
+        assert (at(node, "import", file, "--replace"), node.call("GET", "k")) == (0, b"v")
 
 
 @pytest.mark.slow

@@ -12,10 +12,11 @@ from redraft.tools.backup import state, stored_keys
 from redraft.tools.backup.state import open_backup
 from redraft.tools.client import TransferError
 from redraft.tools.transfer import rehearsal
-from redraft.tools.transfer.loader import is_lazy
+from redraft.tools.transfer.loader import commands_in, is_lazy, pipelines
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
+from redraft.topology.slots import SLOTS
 from tests.support import campaign
-from tests.support.transfer.loaded import loaded
+from tests.support.transfer.loaded import empty_group, loaded
 
 KEYS = 300
 SCRIPT = "return redis.call('APPEND', KEYS[1], redis.call('GET', KEYS[2]) or '')"
@@ -79,7 +80,7 @@ def test_large_collections_are_read_and_rehearsed_in_parts(site, monkeypatch, tm
     writes = [
         *((verb, verb, *many) for verb in ("HSET", "RPUSH", "SADD", "ZADD")),
         *(("XADD", "stream", at, "field", "v" * 60_000) for at in range(1, 8)),
-        ("XGROUP", "CREATE", "stream", "g", 0),
+        ("XGROUP", "CREATE", "stream", "g", 0), ("XGROUP", "CREATE", "stream", "unread", 3),
         ("XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "stream", ">"),
         ("XDEL", "stream", 7), ("PEXPIRE", "ZADD", 10**7),
     ]  # fmt: skip
@@ -99,3 +100,10 @@ def test_large_collections_are_read_and_rehearsed_in_parts(site, monkeypatch, tm
         ]:
             with pytest.raises(TransferError, match=text):
                 Rehearsal(Capacity(**limit)).run(opened.loadable(), lambda _: None)
+
+
+def test_a_stream_that_fits_one_restore_needs_no_other_permission():
+    group = empty_group()
+    for at in range(1, 3000):
+        group.execute([b"XADD", b"stream", b"%d" % at, b"f", b"1"])
+    assert commands_in(b"".join(pipelines(group.loadable(range(SLOTS), 0)))) == {b"restore": 1}
