@@ -72,7 +72,7 @@ NEWCOMERS_PER_TURN: Final = 8
 """The same during an overload, when the work that has begun needs the turns more."""
 CLIENT_READS_WITHIN_SECONDS: Final = 60
 """When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
-INDEXES_SAVE_S: Final = 15
+INDEXES_SAVE_S: Final = 8
 """How long a stopping node may spend on saving its search indexes."""
 INDEXES_REVIEW_MS: Final = 200
 """The interval at which search indexes are reconciled with their definitions and the node's replicas."""

@@ -8,7 +8,7 @@ from redraft.testing._process import DiedError
 
 __all__ = ["STOP_S", "DiedError", "Process"]
 
-STOP_S = 25.0
+STOP_S = 15.0
 
 
 class Process(_process.Process):
