@@ -111,11 +111,13 @@ class Request:
         """Split a bundle into one request per connection, in order, to be answered in its place."""
         return [self]
 
-    def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
+    def partition(
+        self, is_apart: Callable[[bytes], bool], _may_bundle: bool = False, /
+    ) -> tuple[list[Request], list[Request]]:
         """Split the request in two lists: the connections that don't match `is_apart`, and those that do.
 
         `is_apart` receives each connection's commands.  The returned requests are answered in place of this
-        request.
+        request.  The last argument allows those that match to share a request too.
         """
         others: list[Request] = []
         apart: list[Request] = []

@@ -98,7 +98,7 @@ class _Listing(SlicedReader):
         if engine.on_disk:  # A disk engine reads the values along with the keys.
             left = max(1, min(left, SLICE_BYTES * keyspace.key_count // (keyspace.data_bytes + 1)))
         starts = list(self._starts(left))
-        engine.load_slots(starts, left + 1)
+        engine.load_slots((*start, left + 1) for start in starts)
         scanned, skips = [], Skips()
         for slot, position in starts:
             keys, following = engine.scan(slot, position, max(left, 1), skips)

@@ -15,6 +15,7 @@ import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
+from math import isqrt
 from typing import Final
 
 from redraft.accel.glob import matching_texts
@@ -39,7 +40,7 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, Skips
+from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
@@ -99,7 +100,7 @@ def _scan_page(ctx: Context, database: int, first: int, start: int, limit: int) 
     span = _scannable(keyspace, first)
     if not span:
         return [], [], first, start
-    engine.load_slots(_scan_starts(keyspace, span, start, limit), limit + 1)
+    engine.load_slots(_scan_starts(keyspace, span, start, limit))
     scanned: Iterable[int] = span
     if database or keyspace.databases.keys:
         scanned, start = filter(has_keys, span), start if has_keys(first) else 0
@@ -126,15 +127,16 @@ def _first_unowned(owned: Sequence[int], first: int) -> int:
     return first + bisect_left(range(len(owned) - at), True, key=lambda nth: owned[at + nth] != first + nth)
 
 
-def _scan_starts(keyspace: Keyspace, span: range, position: int, limit: int) -> Iterator[tuple[int, int]]:
-    """Yield the slots that a scan of `limit` keys may read, each with its first position."""
+def _scan_starts(keyspace: Keyspace, span: range, position: int, limit: int) -> Iterator[ScanStart]:
+    """Yield the slots that a scan of `limit` keys may read."""
     missing = limit
     for each in span:
         if (size := keyspace.engine.slot_size(each)) and position < POSITION_END:
-            yield each, position
-            missing -= size * (POSITION_END - position) // POSITION_END
-            # The number of keys after a position is an estimate, so it needs a margin.
-            if missing <= (-limit if position else 0):
+            yield each, position, missing + 1
+            expected = size * (POSITION_END - position) // POSITION_END
+            # The number of keys after a position is an estimate, so leave three standard deviations.
+            missing -= max(0, expected - 3 * isqrt(expected + 1)) if position else size
+            if missing <= 0:
                 return
         position = 0
 

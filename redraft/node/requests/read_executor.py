@@ -70,6 +70,8 @@ TASKS_MAX: Final = 1024
 SEARCH_TASKS_MAX: Final = TASKS_MAX // 2
 """Search queries are rejected while there are this many read tasks.  Their origin nodes retry them."""
 TOO_MANY_SEARCHES: Final = error("TRYAGAIN Too many queries are running")
+SHARED_KEYS_MAX: Final = 128
+"""Reads that lack up to this many keys in all wait for them together, which halves their CPU time."""
 QUEUE_MS_PER_TURN: Final = 20.0
 """The time after which a turn starts no more reads of a queue.  A small reply can take much work."""
 TRIAL_TURNS_MAX: Final = 32
@@ -81,7 +83,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Read(Struct, eq=False):
-    """Read requests that are executed together.  A `Read` that has to wait contains a single request."""
+    """Read requests that are executed together.  Only a shared fetch makes several wait in one `Read`."""
 
     group: GroupQueues
     replica: Replica
@@ -89,6 +91,7 @@ class Read(Struct, eq=False):
     requests: list[Request]
     clock_ms: int
     is_large: bool = False
+    has_shared_fetch: bool = False
     restarts: int = 0
     """The number of times that a sliced read had to restart because its collection was replaced."""
 
@@ -128,7 +131,11 @@ class ReadExecutor:
             return
         if self._large or self._context.clients.over_memory:
             self._line_up(self._untried, read, read.requests)
-        elif (obstacle := self._try(read, is_trial=False)) is not None:
+            return
+        obstacle = self._try(read, is_trial=False)
+        if isinstance(obstacle, NotCachedError) and self._share_fetch(read, obstacle):
+            obstacle = self._try(read, is_trial=False)
+        if obstacle is not None:
             self._set_apart(read, obstacle, is_trial=False)
 
     def take_back(self, group: GroupQueues) -> list[Request]:
@@ -237,6 +244,28 @@ class ReadExecutor:
         return first
 
     # ---- obstacles ----
+
+    def _share_fetch(self, read: Read, missed: NotCachedError) -> bool:
+        """Move the connections that lack a few keys to one task, and return whether any were moved."""
+        is_short = len(missed.keys) <= SHARED_KEYS_MAX and count_connections(read.requests) > 1
+        if read.has_shared_fetch or not is_short or len(self._tasks) >= TASKS_MAX:
+            return False
+        assert read.group.prefetch is not None
+        read.requests, cold = read.group.prefetch.set_apart_uncached(read.requests)
+        if cold:
+            shared = replace(read, requests=cold, has_shared_fetch=True)
+            self._context.scheduler.spawn(self._fetch_and_execute, shared, missed)
+        return bool(cold)
+
+    def _fetch_and_execute(self, read: Read, missed: NotCachedError) -> None:
+        assert read.group.prefetch is not None
+        self._remember(read)
+        prefetch = read.group.prefetch.new()
+        defer(prefetch.release)
+        prefetch.fetch(missed)
+        while self._made_bytes >= REPLIES_BYTES_PER_TURN:
+            self.wait_for_turn()
+        self.execute(read)
 
     def _set_apart(self, read: Read, obstacle: Obstacle, *, is_trial: bool) -> None:
         """Split up a batch of reads that can't finish now, so that only the affected connections wait."""

@@ -138,6 +138,11 @@ class ReplicaPrefetch:
         cold = [each for _warm, cold in parts for each in cold]
         return [each for warm, _cold in parts for each in warm], list(zip(cold, misses, strict=True))
 
+    def set_apart_uncached(self, requests: list[Request]) -> tuple[list[Request], list[Request]]:
+        """Split reads in two, without using the store.  The second part is sure to have uncached keys."""
+        parts = [request.partition(self._engine.lacks_keys_of, True) for request in requests]
+        return [each for rest, _ in parts for each in rest], [each for _, cold in parts for each in cold]
+
     def fetching(self, slices: Slices) -> Slices:
         """Wrap the slices of a long read, so that its task waits while threads prefetch each slice's data."""
         reader, has_advanced = self._reader, False
@@ -181,7 +186,10 @@ class ReplicaPrefetch:
             task = self._prefetcher.scheduler.spawn(self._load_write, request, missed, submit)
             self.delayed_writes[request] = task
         else:
-            for each in request.split():
+            light, heavy = request.partition(partial(self._engine.may_lack, JOBS_MAX))
+            for each in light:
+                submit(each)
+            for each in heavy:
                 self.submit_write(each, submit)
 
     def _load_write(self, request: Request, missed: NotCachedError | None, submit: Submit) -> None:

@@ -6,6 +6,7 @@ Chunks are acknowledged only as fast as the disk and the pacer allow, which thro
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Mapping
 from typing import Final
 
@@ -57,6 +58,10 @@ class IncomingSnapshot:
         self._owes_reply = True
         self._chunk: InstallSnapshot | None = None
         self._changed: Event[None] = Event()
+
+    @property
+    def is_paced(self) -> bool:
+        return self._budget.bytes_per_s < math.inf
 
     def is_of(self, peer: int, chunk: InstallSnapshot) -> bool:
         """Return whether a chunk belongs to this snapshot transfer."""

@@ -28,6 +28,8 @@ SYNC_BYTES: Final = 2 * MIB
 
 One large sync at the end would delay the log's syncs.
 """
+UNPACED_SYNC_BYTES: Final = 32 * MIB
+"""The same while neither node has clients."""
 FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
@@ -77,6 +79,7 @@ def _receive_file(incoming: IncomingSnapshot, writer: FileWriter, path: Path, si
         while incoming.offset < job_end:
             pieces.append(incoming.read()[: end - incoming.offset])
             incoming.offset += len(pieces[-1])
+        writer.sync_bytes = SYNC_BYTES if incoming.is_paced else UNPACED_SYNC_BYTES
         writer.write(*pieces, is_last=incoming.offset == end, then=incoming.written)
         if incoming.offset == end:
             return

@@ -45,7 +45,8 @@ SLICE_MS: Final = TICK_MS / 2
 SLICE_MS_MAX: Final = 2 * TICK_MS
 """The most time that snapshot streams may use between two ticks.
 
-Between `SLICE_MS` and this limit, they get as much time as the rest of the node used.
+Between `SLICE_MS` and this limit, they get as much time as the rest of the node used.  Without clients, they
+get at least a whole tick.
 """
 KEPT_BYTES_MAX: Final = 4 * MIB
 """The number of unacknowledged bytes at which a snapshot stream stops encoding."""
@@ -323,7 +324,8 @@ class SnapshotSources:
         """Grant the snapshot streams their CPU time until the next tick."""
         others_ms = self.now_ms() - self._renewed_ms - (self._allowed_ms - self.slice_ms)
         self._renewed_ms = self.now_ms()
-        self.slice_ms = self._allowed_ms = min(max(others_ms, SLICE_MS), SLICE_MS_MAX)
+        least_ms = SLICE_MS if self._context.pacer.has_clients else TICK_MS
+        self.slice_ms = self._allowed_ms = min(max(others_ms, least_ms), SLICE_MS_MAX)
 
     def stream_of(self, replica: Replica) -> StreamSource | None:
         """Return the snapshot stream that holds a replica's read view, or None."""

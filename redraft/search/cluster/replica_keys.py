@@ -137,7 +137,7 @@ class ReplicaKeys:
     def _list_keys(self, starts: list[tuple[int, int]]) -> tuple[list[bytes], list[tuple[int, int]]]:
         """Return a batch of keys from each (slot, position), and the positions at which to resume."""
         engine = self._keyspace.engine
-        engine.load_slots(starts, BATCH_KEYS + 1)
+        engine.load_slots((*start, BATCH_KEYS + 1) for start in starts)
         skips = Skips()
         pages = {slot: engine.scan(slot, position, BATCH_KEYS, skips) for slot, position in starts}
         rest = [(slot, position) for slot, (_, position) in pages.items() if position != POSITION_END]

@@ -398,21 +398,21 @@ class Bundle(Request):
             yield number, self.data[begin : begin + size]
             begin += size
 
-    def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
-        """Give each client for which `is_apart` holds its own bundle, so that all clients stay attached.
+    def partition(
+        self, is_apart: Callable[[bytes], bool], may_bundle: bool = False, /
+    ) -> tuple[list[Request], list[Request]]:
+        """Divide the clients among new bundles, so that all clients stay attached.
 
         If local commands wait for the replies, the clients are detached instead.
         """
         if self.afterwards:
             return super().partition(is_apart)
         others: list[tuple[tuple[int, ...], bytes]] = []
-        apart: list[Request] = []
+        apart: list[tuple[tuple[int, ...], bytes]] = []
         for member, (_, data) in zip(MEMBER.iter_unpack(self.members), self.shares(), strict=True):
-            if is_apart(data):
-                apart.append(self._part([(member, data)]))
-            else:
-                others.append((member, data))
-        return [self._part(others)] if others else [], apart
+            (apart if is_apart(data) else others).append((member, data))
+        parts = [apart] if may_bundle and apart else [[each] for each in apart]
+        return [self._part(others)] if others else [], [self._part(each) for each in parts]
 
     def _part(self, shares: list[tuple[tuple[int, ...], bytes]]) -> Bundle:
         data = b"".join([data for _, data in shares])

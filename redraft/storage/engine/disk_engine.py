@@ -21,7 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import chain, compress, islice
+from itertools import chain, compress, islice, starmap
 from typing import Final, TypeVar
 
 import msgspec
@@ -42,6 +42,7 @@ from redraft.storage.engine.interface import (
     Engine,
     KeyPage,
     Rows,
+    ScanStart,
     Skips,
     pack_position,
 )
@@ -65,7 +66,7 @@ from redraft.storage.engine.store_format import (
     head_of,
     tombstones_in,
 )
-from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.engine.store_reader import AT_ONCE_ROWS_MAX, NotCachedError
 from redraft.storage.engine.value_record import LABEL_BYTES
 from redraft.storage.stores.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.topology.slots import SLOTS
@@ -305,6 +306,15 @@ class DiskEngine(LayeredStore, Engine):
         missed.raise_if_any()
         return self.table.survey(requests, keys_max, uses_heads)[-1] if has_collections else others
 
+    def lacks_keys_of(self, requests: bytes) -> bool:
+        """Return whether any of the requests that are implemented in C has an uncached key."""
+        return bool(self.table.survey(requests, 1, False)[0])
+
+    def may_lack(self, count: int, requests: bytes) -> bool:
+        """Return whether requests might need more than `count` reads of the store."""
+        slots, *_, others = self.table.survey(requests, count + 1, False)
+        return len(slots) > count or bool(others)
+
     def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
         """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
         self._fill(*self.table.uncached(slots, keys))
@@ -350,10 +360,12 @@ class DiskEngine(LayeredStore, Engine):
     def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:
         return self.table.keys_in_store(slots, keys, self.state.slot_versions, self.state.first_version)
 
-    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
-        prefixes = ((self._names_prefix(slot), position) for slot, position in starts)
-        ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
-        self.reader.load_ranges(ranges, keys_max)
+    def load_slots(self, starts: Iterable[ScanStart]) -> None:
+        self.reader.load_pages(starmap(self._page_of_names, starts))
+
+    def _page_of_names(self, slot: int, position: int, keys_max: int) -> PageRequest:
+        prefix, is_bulk = self._names_prefix(slot), keys_max > AT_ONCE_ROWS_MAX
+        return PageRequest(prefix + pack_position(position), prefix_end(prefix), False, keys_max, is_bulk)
 
     def load_expiring(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]] | None:
         """Load the data needed to remove up to `limit` keys that expire at or before `cutoff_ms`.

@@ -17,7 +17,7 @@ from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.store_format import DEADLINES
 from redraft.storage.engine.store_reader import PAGE_ROWS_MIN
 from redraft.storage.engine.value_record import due_of
-from redraft.storage.stores.disk_store import prefix_end
+from redraft.storage.stores.disk_store import PageRequest, prefix_end
 
 _DEADLINE: Final = struct.Struct(">Q")
 STALE_BOUNDS_MAX: Final = 1024
@@ -103,7 +103,8 @@ class DiskExpiryQueue(ExpiryQueue):
             if slot not in rests:  # A slot's first heap item is its bound, not a stored expiry time.
                 if len(rests) == loaded:
                     loaded = 4 * loaded + LOADED_BOUNDS_MIN
-                    self._store.reader.load_ranges(map(self._range_from, due[len(rests) : loaded]), rows_max)
+                    ranges = map(self._range_from, due[len(rests) : loaded])
+                    self._store.reader.load_pages(PageRequest(*each, False, rows_max) for each in ranges)
                 rests[slot] = self._entries_from(head)
             if (entry := next(rests[slot], None)) is not None:
                 seen.append(entry)

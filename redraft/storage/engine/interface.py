@@ -31,6 +31,8 @@ T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
 Bounds = tuple[bytes, bytes | None]
 """A half-open range [low, high) of names.  A `high` of None means that there is no upper bound."""
+ScanStart = tuple[int, int, int]
+"""A slot, a position in it, and the most keys that will be read from there."""
 KeyPage = tuple[list[bytes], list[bytes], int, int]
 """Scanned keys, their records' labels, the last slot scanned or -1, and the position to continue it from."""
 
@@ -305,8 +307,8 @@ class Engine(ABC):
     def expect_keys(self, keys: Iterable[bytes]) -> None:  # noqa: B027 - only a disk needs it
         """Prepare for a read of these keys, so that one NotCachedError names all that are missing."""
 
-    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:  # noqa: B027 - optional
-        """Prepare to scan `keys_max` keys from each (slot, position), reporting all cache misses at once."""
+    def load_slots(self, starts: Iterable[ScanStart]) -> None:  # noqa: B027 - optional
+        """Prepare to scan several slots, reporting all cache misses at once."""
 
     def read_slice(self, read: Callable[[], T]) -> T | None:
         """Call `read` for one step of a long read, or return None if it would wait for the disk."""

@@ -258,12 +258,12 @@ class StoreReader:
                 return Interval.of(small, page)
         raise NotCachedError(pages=[request])
 
-    def load_ranges(self, ranges: Iterable[tuple[bytes, bytes]], rows_max: int) -> None:
-        """If the store is cold, raise one NotCachedError for the first page of every unfetched range."""
+    def load_pages(self, pages: Iterable[PageRequest]) -> None:
+        """If the store is cold, raise one NotCachedError for all those pages that were not fetched."""
         if self.refuses_waits and self.is_cold:
-            lacking = [each for each in ranges if self._interval_at(each[0], reverse=False) is None]
-            rows_max = min(rows_max, PAGE_ROWS_MAX)
-            NotCachedError(pages=[PageRequest(*each, False, rows_max) for each in lacking]).raise_if_any()
+            lacking = (each for each in pages if self._interval_at(each.low, reverse=False) is None)
+            bounded = (each._replace(rows_max=min(each.rows_max, PAGE_ROWS_MAX)) for each in lacking)
+            NotCachedError(pages=bounded).raise_if_any()
 
     # ---- reads that can be left for later ----
 

@@ -28,7 +28,7 @@ class FileWriter:
         """A file is synced every `sync_bytes`, and `after_sync` then gets its descriptor."""
         self._files = files
         self._submit = submit
-        self._sync_bytes = sync_bytes
+        self.sync_bytes = sync_bytes
         self._after_sync = after_sync
         self._is_aborted = False
         self.unwritten_bytes = 0
@@ -100,7 +100,7 @@ class FileWriter:
         self._unsynced += len(data)
         if is_last:
             self._publish(path)
-        elif self._unsynced >= self._sync_bytes:
+        elif self._unsynced >= self.sync_bytes:
             self._sync()
 
     def _sync(self) -> None:

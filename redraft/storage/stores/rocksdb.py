@@ -432,6 +432,7 @@ def _read_all(db: Rdict) -> Generator[int, None, None]:
     """Read all keys and values of a store, keep none, and yield the bytes of each step."""
     options: Any = ReadOptions()
     options.fill_cache(False)
+    options.set_readahead_size(READAHEAD_BYTES)
     iterator: Any = db.iter(options)
     iterator.seek_to_first()
     valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
