@@ -12,7 +12,7 @@ import random
 import socket
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from typing import NamedTuple
 
 import hiredis
@@ -46,6 +46,7 @@ class Dataset:
 
     def __init__(self, keys: int, size: int) -> None:
         self.keys, self._size = keys, size
+        self.all_keys = keys + len((SORTED_SET, STREAM))
         self.members = range(0, keys, len(_NAMES))
         self.bytes = keys * (size + len(self.name(0)))
 
@@ -133,24 +134,23 @@ class Dataset:
 
 def send_all(port: int, batches: Iterator[Batch]) -> None:
     """Send the batches over several connections, and check the replies.  Raises LoadError."""
-    turn, failed = threading.Lock(), threading.Event()
+    turn, ended = threading.Lock(), threading.Event()
 
     def take() -> Batch | None:
         with turn:
-            return None if failed.is_set() else next(batches, None)
+            return None if ended.is_set() else next(batches, None)
 
     def send() -> None:
-        try:
-            with socket.create_connection((HOST, port), TIMEOUT_S) as connection:
-                while (batch := take()) is not None:
-                    _exchange(connection, batch)
-        except BaseException:
-            failed.set()
-            raise
+        with socket.create_connection((HOST, port), TIMEOUT_S) as connection:
+            while (batch := take()) is not None:
+                _exchange(connection, batch)
 
     with ThreadPoolExecutor(CONNECTIONS) as pool:
-        for sender in [pool.submit(send) for _ in range(CONNECTIONS)]:
-            sender.result()
+        try:
+            for sender in as_completed([pool.submit(send) for _ in range(CONNECTIONS)]):
+                sender.result()
+        finally:
+            ended.set()
 
 
 def _exchange(connection: socket.socket, batch: Batch) -> None:

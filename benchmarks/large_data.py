@@ -3,10 +3,14 @@
 The node is loaded with `benchmarks.dataset`, overwritten, killed, read, scanned, backed up and copied to a
 new replica.  A new node gets the backup, is compared with the dataset, and has half of its keys deleted.
 Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
+
+The full size takes hours.  With `--dir`, a run that failed or was interrupted before it began to delete keys
+continues after its last complete step.
 """
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import sys
@@ -15,7 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -28,11 +32,12 @@ from benchmarks.cgroups import MemoryLimits
 from benchmarks.compare import numbers
 from benchmarks.dataset import SORTED_SET, STREAM, TIMEOUT_S, Dataset, send_all
 from benchmarks.load import HOST, LoadError
-from benchmarks.resize import ask
 from benchmarks.results import write_json
 from benchmarks.systems import Kvrocks
 from tests.support import resources
-from tests.support.cluster.harness import ROOT, Cluster, connect, redraft_command
+from tests.support.cluster.harness import ROOT, connect
+from tests.support.cluster.machines import Machine
+from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.processes import Process
 from tests.support.cluster.wait import wait_until
 
@@ -108,10 +113,12 @@ class Server:
                 longest_s = max(longest_s, time.monotonic() - asked)
         return longest_s
 
+    def load(self) -> None:
+        with self.step("load", self._data.keys):
+            send_all(self._port, map(self._data.creations, self._data.batches()))
+
     def use(self, restart: Callable[[], None]) -> None:
         data, count = self._data, min(SAMPLED_KEYS, self._data.keys)
-        with self.step("load", data.keys):
-            send_all(self._port, map(data.creations, data.batches()))
         with self.step("overwrite", count):
             send_all(self._port, map(data.writes, data.samples(count, PIPELINE)))
         self._process.kill()
@@ -121,7 +128,9 @@ class Server:
         machine.drop_page_cache(self._directory)
         with self.step("cold reads", count):
             send_all(self._port, map(data.reads, data.samples(count, PIPELINE)))
-        with self.step("scan", data.keys):
+
+    def scan(self) -> None:
+        with self.step("scan", self._data.keys):
             for _ in self._scan():
                 pass
 
@@ -153,13 +162,14 @@ class Server:
                 users += sum(hash(fields[b"user"] + fields[b"page"]) for _, fields in entries)
             expect("The stream's digest", users, sum(hash(b"%d/home" % each) for each in data.members))
 
-    def delete_half(self) -> int:
-        """Delete the older half of the keys as SCAN finds them, and return their number."""
+    def delete_half(self, *, is_counted: bool) -> None:
+        """Delete the older half of the keys as SCAN finds them.  Only redraft counts the rest exactly."""
         count = self._data.keys // 2
         older = ([number for number in page if number < count] for page in self._scan())
-        with self.step("delete half", count):
+        with self.step("delete half", count), self.client() as client:
             send_all(self._port, map(self._data.deletions, older))
-        return count
+            if is_counted:
+                expect("The keys that are left", client.dbsize(), self._data.all_keys - count)
 
     def copy(self, has_all: Callable[[], bool]) -> None:
         with self.step("new replica", self._data.keys, is_probed=False):
@@ -172,54 +182,81 @@ class Server:
             subprocess.run(command, cwd=ROOT, check=True)
 
 
+@contextmanager
+def running(directory: Path, number: int, limits: MemoryLimits, *flags: str) -> Iterator[Machine]:
+    """Run a node.  It keeps its data, and the port that it had in an earlier run."""
+    if not (port := directory / f"port-{number}").exists():
+        port.write_text(str(free_client_port(1)))
+    flags += ("--engine", "rocksdb")
+    with Machine(directory, int(port.read_text()), *flags, number=number, launcher=limits.launcher()) as node:
+        yield node
+        node.process.check()
+
+
+def start(node: Machine) -> int:
+    """Start a node, and return the number of keys once it serves all of them."""
+
+    def count() -> list[int]:
+        node.process.check()
+        with node.client() as client:
+            return [client.dbsize()]
+
+    node.start(None)
+    return wait_until(count, timeout_s=LATE_S, what="a start", poll_s=0.1, expected=(redis.RedisError,))[0]
+
+
+def measure_loaded(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows, *, copies: bool) -> None:
+    with running(directory, 0, limits) as node:
+        server = Server(node.process, node.node.port, node.directory, data, rows)
+        if "load" not in rows:
+            shutil.rmtree(node.directory, ignore_errors=True)
+        start(node)
+        if "load" not in rows:
+            server.load()
+        if "cold reads" not in rows:
+            server.use(lambda: expect("The keys after the restart", start(node), data.all_keys))
+        if "scan" not in rows:
+            server.scan()
+        server.run_tool(limits.launcher(), "backup", directory / "backup")
+        if copies:
+            with running(directory, 1, limits, "--join", f"{HOST}:{node.node.port}") as new:
+                start(new)
+                server.copy(lambda: sum(each.keys for each in new.report().groups) >= data.all_keys)
+            shutil.rmtree(new.directory)
+    shutil.rmtree(node.directory)
+
+
 def measure_redraft(
     directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows, *, copies: bool
 ) -> None:
-    def single_node(name: str) -> Cluster:
-        (home := directory / name).mkdir()
-        settings = {"REDRAFT_ENGINE": "rocksdb", "REDRAFT_CONTROLLER": "yes"}
-        return Cluster(home, size=1, command=redraft_command(), settings=settings, launcher=limits.launcher)
-
-    backup, all_keys = directory / "backup", data.keys + len((SORTED_SET, STREAM))
-    with single_node("loaded") as cluster:
-        node = cluster.nodes[0]
-        server = Server(node.process, node.port, node.directory, data, rows)
-
-        def restart() -> None:
-            cluster.restart(node, wait=False)
-            with server.client() as client:
-                found = wait_until(
-                    client.dbsize, timeout_s=LATE_S, what="a start", expected=(redis.RedisError,)
-                )
-            expect("The keys after the restart", found, all_keys)
-
-        server.use(restart)
-        server.run_tool(limits.launcher(), "backup", backup)
-        if copies:
-            new = cluster.join(node, wait=False)
-            server.copy(lambda: sum(each.get("keys", 0) for each in ask(new, "STATUS")["groups"]) >= all_keys)
-    cluster.forget()
-    with single_node("restored") as cluster:
-        node = cluster.nodes[0]
-        server = Server(node.process, node.port, node.directory, data, rows)
-        server.run_tool(limits.launcher(), "restore", backup)
-        shutil.rmtree(backup)
-        server.compare()
-        left = all_keys - server.delete_half()
-        with server.client() as client:
-            expect("The keys that are left", client.dbsize(), left)
-    cluster.forget()
+    """Take the steps that `rows` lacks."""
+    if "backup" not in rows:
+        measure_loaded(directory, data, limits, rows, copies=copies)
+    with running(directory, 2, limits) as node:
+        server = Server(node.process, node.node.port, node.directory, data, rows)
+        if "restore" not in rows:
+            shutil.rmtree(node.directory, ignore_errors=True)
+        start(node)
+        if "restore" not in rows:
+            server.run_tool(limits.launcher(), "restore", directory / "backup")
+        if "compare every item" not in rows:
+            server.compare()
+        server.delete_half(is_counted=True)
+    shutil.rmtree(node.directory)
+    shutil.rmtree(directory / "backup")
 
 
 def measure_kvrocks(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows) -> None:
     flags = ("--rocksdb.block_cache_size", str(limits.limit_bytes // 5_000_000 or 4096))
     with Kvrocks(directory, flags, limits.launcher()) as old:
         server = Server(old.processes[0], old.port(0), old.directory, data, rows)
+        server.load()
         server.use(old.again)
+        server.scan()
         with Kvrocks(directory, flags, limits.launcher()) as new, connect(new.port(0)) as replica:
             replica.execute_command("SLAVEOF", HOST, old.port(0))
             server.copy(lambda: replica.xlen(STREAM) == len(data.members))
-        server.delete_half()
+        server.delete_half(is_counted=False)
 
 
 def table_of(title: str, rows: Rows) -> Table:
@@ -242,7 +279,9 @@ def table_of(title: str, rows: Rows) -> Table:
 )
 @click.option("--kvrocks/--no-kvrocks", default=True, show_default=True)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
+@click.option(
+    "--dir", "parent", type=click.Path(path_type=Path), help="For the data, of a run that can resume."
+)
 def main(
     *,
     keys: list[int],
@@ -256,20 +295,29 @@ def main(
 ) -> None:
     """Measure what large data costs; this needs 2.3 times the data in free disk space."""
     console = machine.console()
-    parent = (parent or Path(tempfile.gettempdir())).resolve()
-    facts = machine.facts(parent)
-    machine.show(console, facts)
-    results: dict[str, Rows] = {}
-    with tempfile.TemporaryDirectory(dir=parent) as directory, MemoryLimits(memory * 10**6, cgroup) as limits:
+    with (
+        nullcontext(parent) if parent else tempfile.TemporaryDirectory() as home,
+        MemoryLimits(memory * 1_000_000, cgroup) as limits,
+    ):
+        (directory := Path(home, "large-data").resolve()).mkdir(parents=True, exist_ok=True)
+        facts = machine.facts(directory)
+        machine.show(console, facts)
+        saved = directory / "results.json"
+        results: dict[str, Rows] = json.loads(saved.read_text()) if saved.exists() else {}
         for count in keys:
             data, is_small = Dataset(count, size), count <= small
             systems = {"redraft": partial(measure_redraft, copies=is_small)}
             if kvrocks and is_small:
                 systems["Kvrocks"] = partial(measure_kvrocks)
             for name, measure in systems.items():
-                title = f"{name}, {count:,} keys, {data.bytes / 1e9:.1f} GB"
-                measure(Path(directory), data, limits, results.setdefault(title, {}))
-                console.print(table_of(title, results[title]))
+                rows = results.setdefault(title := f"{name}, {count:,} keys, {data.bytes / 1e9:.1f} GB", {})
+                try:
+                    if "delete half" not in rows:
+                        measure(directory, data, limits, rows)
+                finally:
+                    saved.write_text(json.dumps(results))
+                    console.print(table_of(title, rows))
+        saved.unlink()
     parameters = {"keys": keys, "size": size, "memory": memory}
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": results})
 

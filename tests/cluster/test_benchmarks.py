@@ -190,6 +190,17 @@ def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
 
 
 @pytest.mark.campaign
+def test_benchmarks_large_data_takes_every_step(directory: Path) -> None:
+    out = directory / "large.json"
+    flags = ["--keys", "5000", "--memory", "0", "--no-kvrocks", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.large_data", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    (rows,) = json.loads(out.read_text())["results"].values()
+    assert len(rows) == 10
+
+
+@pytest.mark.campaign
 def test_benchmarks_search_measures_every_ratio(directory: Path) -> None:
     """`python -m benchmarks.search` runs with few documents on one node."""
     out = directory / "search.json"
