@@ -262,6 +262,38 @@ def test_pipeline_of_cold_writes_does_not_hold_up_its_group(site: Site) -> None:
     assert not SlowStore.waits
 
 
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
+def test_small_cold_reads_share_a_task_and_leave_cached_ones_out(site: Site) -> None:
+    warm, *cold = clients = [site.client() for _ in range(8)]
+    keys = fill(warm, len(clients))
+    site.checkpoint()
+    assert all(each.call("GET", keys[0]) == "0" for each in clients)
+    site.cluster.stalled = True
+    for client, key in zip(clients, keys, strict=True):
+        client.sock.sendall(request("GET", key))
+    assert warm.next() == "0"
+    assert site.node.gateways[1].read_queue.slow == 1
+    site.cluster.stalled = False
+    assert [client.next() for client in cold] == list("1234567")
+    assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
+
+
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
+def test_only_the_long_cold_pipeline_of_a_bundle_waits_outside_the_log(site: Site) -> None:
+    cold, *warm = clients = [site.client() for _ in range(3)]
+    keys = fill(cold, 100)
+    site.checkpoint()
+    assert all(each.call("GET", keys[0]) == "0" for each in clients)
+    site.cluster.stalled = True
+    cold.sock.sendall(b"".join(request("INCR", key) for key in keys[1:]))
+    for each in warm:
+        each.sock.sendall(request("INCR", keys[0]))
+    assert sorted(each.next() for each in warm) == [1, 2]
+    site.cluster.stalled = False
+    assert [cold.next() for _ in keys[1:]] == list(range(2, 101))
+    assert "cmdstat_incr:calls=101," in cold.call("INFO", "commandstats")
+
+
 def test_threads_read_at_once_and_report_in_the_callers_thread() -> None:
     """An OSError goes to the job's callback."""
     meeting, errors = threading.Barrier(3, timeout=30), []
