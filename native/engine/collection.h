@@ -44,7 +44,8 @@ static inline const node *members_of(const batch *b, const value *v) {
 
 /* Return whether a value has members that only a disk engine's memtables and store hold. */
 static inline bool is_uncached(const batch *b, const value *v) {
-    return b->table->cache && has_members(v->type) && read_header(v->body).size && !members_of(b, v);
+    bool is_on_disk = b->table->cache && b->table->cache->sizes; /* A workspace's cache counts no keys. */
+    return is_on_disk && has_members(v->type) && read_header(v->body).size && !members_of(b, v);
 }
 
 typedef struct {
