@@ -66,11 +66,12 @@ def replicate(state: State) -> None:
             state.spare = ()
     shared = None
     for peer, progress in state.progress.items():
-        if not (
+        is_deferred = (
             peer in state.spare
             and progress.state is REPLICATE
             and progress.next_index >= state.deferred_index
-        ):
+        )
+        if not is_deferred:
             shared = _replicate_to(state, peer, progress, shared)
     state.unsent_entries = []
     state.unsent_bytes = 0
@@ -79,20 +80,25 @@ def replicate(state: State) -> None:
 def _replicate_to(state: State, peer: int, progress: Progress, shared: _Append | None) -> _Append | None:
     """Fill a follower's in-flight window.  `shared` and the result are the last append built, for reuse."""
     options = state.options
-    while progress.reachable and (
-        progress.next_index <= state.log.last_index
-        and len(progress.inflight) < options.inflight_appends_max
-        and progress.inflight_bytes < options.inflight_bytes_max
-        if progress.state is REPLICATE
-        else progress.state is PROBE and not progress.probe_sent
-    ):
+    while progress.reachable:
+        if progress.state is REPLICATE:
+            may_send = (
+                progress.next_index <= state.log.last_index
+                and len(progress.inflight) < options.inflight_appends_max
+                and progress.inflight_bytes < options.inflight_bytes_max
+            )
+        else:
+            may_send = progress.state is PROBE and not progress.probe_sent
+        if not may_send:
+            break
         if shared is None or shared[0].prev_log_index != progress.next_index - 1:
             try:
                 shared = _append_from(state, progress.next_index)
             except CompactedError:
                 _require_snapshot(state, peer, progress, state.log.first_index - 1)
                 break
-        _send_append(state, peer, progress, shared[0], shared[1])
+        message, size = shared
+        _send_append(state, peer, progress, message, size)
     return shared
 
 
@@ -291,9 +297,10 @@ def tick_leader(state: State, now_ms: float) -> None:
     if state.spare:
         send_deferred(state)
     for peer, progress in list(state.progress.items()):
-        if progress.removed_index and (
+        is_given_up = progress.removed_index and (
             progress.state is SNAPSHOT or _reply_is_overdue(state, progress, now_ms)
-        ):
+        )
+        if is_given_up:
             del state.progress[peer]
         elif lacks_commit_index(state, progress):
             _send_probe(state, peer, progress)
