@@ -91,43 +91,43 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     node, scanner = connection.front.node, connection.scanner
     has_waited, connection.has_waited = connection.has_waited, False
     scanned = scanner.scan(data, offset)
-    consumed, _, _, count, group, writes, last, _, _ = scanned
+    consumed, _status, _needed, count, group, writes, last_command, _cursor, _left = scanned
     if not count:
         connection.keep_unscanned(data, scanned)
         return
-    if connection.is_newcomer and not _USING_DATA.isdisjoint(scanner.commands()[1::COMMAND_FIELDS]):
-        connection.reader.put_back(data, offset)
-        connection.is_newcomer = False
-        connection.clients.admission.enqueue(connection)
-        return
+    if connection.is_newcomer:
+        command_ids = scanner.commands()[1::COMMAND_FIELDS]
+        if not _USING_DATA.isdisjoint(command_ids):
+            connection.reader.put_back(data, offset)
+            connection.is_newcomer = False
+            connection.clients.admission.enqueue(connection)
+            return
     requests, reservations = data[offset:consumed], node.reservations
-    if (
-        reservations.holds
-        and not has_waited
-        and (
-            holds := reservations.holding(with_executed(requests, connection.transaction, connection.watched))
-        )
-    ):
-        connection.reader.put_back(data, offset)
-        connection.has_waited = True
-        connection.block(BlockedOn.WAKEUP)
-        reservations.after(holds, connection.unblock)
-        return
+    if reservations.holds and not has_waited:
+        holds = reservations.holding(with_executed(requests, connection.transaction, connection.watched))
+        if holds:
+            connection.reader.put_back(data, offset)
+            connection.has_waited = True
+            connection.block(BlockedOn.WAKEUP)
+            reservations.after(holds, connection.unblock)
+            return
     if consumed != len(data):
         connection.reader.put_back(data, consumed)
-    connection.last_command, connection.active_ms = last, connection.clients.now_ms
-    if last in CONTAINERS:
+    connection.last_command, connection.active_ms = last_command, connection.clients.now_ms
+    if last_command in CONTAINERS:
         connection.last_subcommand = b"".join(split_request(_scanned(scanner, data, offset)[-1].sent)[1:2])
     has_newer_names = version_gate.screen(node.semantics)
     is_suspect = has_newer_names is not None and has_newer_names(requests)
-    if (
+    # `group` is 0 if the commands have different groups, and negative if the scanner couldn't route one.
+    needs_planning = (
         group < 0
         or is_suspect
         or connection.needs_planner
         or len(requests) >= LONG_REQUEST_BYTES
         or (group == 0 and connection.clients.config.ordered_pipelines)
         or (writes and scanner is not connection.port.scanner)
-    ):
+    )
+    if needs_planning:
         if scanner is not connection.port.scanner:  # The READONLY scanner is valid only for plain reads.
             connection.port.scanner.scan(data, offset)
         is_unusual = is_suspect or len(requests) >= LONG_REQUEST_BYTES or MARK in requests
@@ -144,19 +144,18 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
 def _execute_long_write(connection: Session, data: bytearray) -> bool:
     """Submit a long write for one group without copying its bytes.  Return False for any other command."""
     node, scanner = connection.front.node, connection.scanner
-    if connection.readonly or connection.needs_planner or not scanner.scan_buffer(data)[3]:
+    if connection.readonly or connection.needs_planner:
+        return False
+    _consumed, _status, _needed, count, _group, _writes, _last, _cursor, _left = scanner.scan_buffer(data)
+    if not count:
         return False
     end, number, kind, _slot, argc, _group = scanner.commands()[:COMMAND_FIELDS]
     rest = bytes(memoryview(data)[end:])  # Only the first command is long.
     del data[end:]
-    group = scanner.scan_buffer(data)[4]
+    _consumed, _status, _needed, _count, group, _writes, _last, _cursor, _left = scanner.scan_buffer(data)
     request, has_newer_names = cast("bytes", data), version_gate.screen(node.semantics)
-    if (
-        group <= 0
-        or kind != KIND_WRITE
-        or number in CONTAINERS
-        or (has_newer_names and has_newer_names(request))
-    ):
+    is_plain_write = group > 0 and kind == KIND_WRITE and number not in CONTAINERS
+    if not is_plain_write or (has_newer_names and has_newer_names(request)):
         data += rest
         return False
     connection.last_command, connection.active_ms = number, connection.clients.now_ms
@@ -268,7 +267,11 @@ class Planner:
         while commands and reply_bytes <= REPLIES_BYTES_MAX:
             command, queue = commands[0], connection.transaction
             number = command.number
-            if number not in _USING_NO_KEY if inspects else number == OBJECT and self._reads_usage(command):
+            if inspects:
+                ends_pipeline = number not in _USING_NO_KEY
+            else:
+                ends_pipeline = number == OBJECT and self._reads_usage(command)
+            if ends_pipeline:
                 break
             way: Way | Postponed
             if checks_all or command.group <= 0 or number not in _PLAIN or (queue or connection).database:
@@ -318,9 +321,9 @@ class Planner:
                 is_similar = script_calls.is_call(command.number, command.argc)
             else:
                 is_similar = command.kind == first.kind and _may_join(command) and _may_join(first)
-            if not is_similar or (
-                connection.is_restricted and not command_checks.permits(connection, command.sent)
-            ):
+            if not is_similar:
+                return
+            if connection.is_restricted and not command_checks.permits(connection, command.sent):
                 return
             try:
                 self._prepare(command)
@@ -380,18 +383,23 @@ class Planner:
         if refusal is not None:
             command.is_refused = not isinstance(refusal, Postponed)
             return refusal
-        if (connection.transaction or number == EXEC) and queued_commands.applies_to(connection, command):
+        concerns_multi = connection.transaction or number == EXEC
+        if concerns_multi and queued_commands.applies_to(connection, command):
             return queued_commands.way_of(connection, command)
         if number < 0:
             return error(missing_command(split_request(command.sent)))
         row = COMMANDS[number]
-        if command.kind != KIND_SLOW and not (row.subcommands and is_about_node_memory(number, command.sent)):
+        is_local = command.kind == KIND_SLOW or (
+            row.subcommands and is_about_node_memory(number, command.sent)
+        )
+        if not is_local:
             return self._route(command)
         if not row.accepts(command.argc):
             return error(wrong_arity(row.name))
         if number in script_calls.CALLS:
             return self._run_scripts
-        if row.runs_early or (row.pipelined and not follows_request):
+        may_run_now = row.runs_early or (row.pipelined and not follows_request)
+        if may_run_now:
             return cast("bytes", run(connection, HANDLERS[row.name], split_request(command.request)))
         return partial(_run_local, connection, HANDLERS[row.name], command.request)
 
@@ -437,9 +445,8 @@ class Planner:
             command.kind = row.kind
         if command.kind != KIND_SLOW and command.number in MOVABLE_KEY_COMMANDS:
             command.slot, command.group = _locate(connection, command)
-        if (
-            database or MARK in sent or row.name in NAMES_DATABASES
-        ) and command.number not in script_calls.CALLS:
+        may_need_prefix = database or MARK in sent or row.name in NAMES_DATABASES
+        if may_need_prefix and command.number not in script_calls.CALLS:
             command.request = encode_request(
                 stored_words(row, split_request(sent), database, connection.databases)
             )
