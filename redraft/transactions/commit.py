@@ -298,7 +298,8 @@ class Commit:
         the branches don't name, and the branches must then name only keys that are already locked.  A group
         refuses if its clock has passed its time in `latest_ms`.
         """
-        leased, mode = self._leased, ALL if in_order or self._leased else SOME
+        leased = self._leased
+        mode = ALL if in_order or leased else SOME
         if not leased:
             self._begin(branches, in_order=in_order)
         # The leases were given up with ABORT, which could arrive after a yes vote and undo it.
@@ -343,7 +344,8 @@ class Commit:
         while True:
             refused = other_than(votes, Result.YES)
             lost = groups_with(refused, *LOST)
-            if len(lost) < len(refused) or len(votes) < len(self._branches):
+            cannot_commit = len(lost) < len(refused) or len(votes) < len(self._branches)
+            if cannot_commit:
                 self._end_aborted(votes.keys() - refused.keys() | set(lost))
                 if groups_with(refused, Result.NO) and not (lost or was_lost):  # No PREPARE is in flight.
                     self._steps.forget(self._branches, self._word)
@@ -376,12 +378,13 @@ class Commit:
         """Return the replies that COMMIT will give, or None if they are uncertain or can't be sent yet."""
         assert self._phase is CommitPhase.DECIDED
         node, voted, replies = self._node, self._steps.lock_waits.voted, {}
-        if not (
+        may_predict = (
             node.semantics >= RELEASE_0_4
             and self._branches.keys() <= node.replicas.keys()
             and self.may_answer_early
             and all(map(is_worth_predicting, self._branches.values()))
-        ):
+        )
+        if not may_predict:
             return None
         until_ms, left_out = node.now_ms() + VOTE_APPLIED_MS_MAX, set(map(int, self._left_out))
         for group in self._branches:
@@ -475,7 +478,9 @@ class Commit:
             if refusal := max(map(self._node.refusal_of, self._branches)):
                 raise AbortError(refusal)
             return error(NO_LEADER)
-        for group, own in self._branches.items() if in_order else ():
+        if not in_order:
+            return None
+        for group, own in self._branches.items():
             if stalled_by := self._steps.lock_waits.stalled_by(group, *locks_of(own)):
                 return error(locked_for_group(stalled_by))
         return None
