@@ -138,7 +138,10 @@ class ReadPath:
         voters, outgoing, _learners = raft.configuration  # The topology has a learner on every node.
         alone = len(voters) == 1 and raft.configuration.sole_voter == context.node_id
         index, clock_ms = raft.commit_index, self._node.heartbeat.group_clock_ms(replica)
-        if alone or (context.config.read_mode == "lease" and self._node.heartbeat.lease_holds(replica)):
+        needs_no_round = alone or (
+            context.config.read_mode == "lease" and self._node.heartbeat.lease_holds(replica)
+        )
+        if needs_no_round:
             queue.begin(0, index, clock_ms, context.request_clock.now_ms())
             self._answer_followers(replica, queue.confirm(0))
             self.execute()
@@ -176,7 +179,8 @@ class ReadPath:
             if confirmed:
                 self._answer_followers(replica, confirmed)
             self._rounds.confirmed[self] = None
-            if confirmed or ((queue.pending or queue.followers) and queue.has_room()):
+            has_work = confirmed or ((queue.pending or queue.followers) and queue.has_room())
+            if has_work:
                 self._node.work.touch(self._gateway)
         return bool(queue.unconfirmed)
 
@@ -223,20 +227,22 @@ class ReadPath:
             return
         self._request_id += 1
         replica = gateway.replica
-        if (
+        leader, _term, _link_id = route
+        can_read_locally = (
             replica
             and replica.is_voter
             and not (replica.applier.guard.set_aside or has_backlog(replica) or self._node.health.sickness)
             and self._node.health.has_room(0)
-        ):
+        )
+        if can_read_locally:
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
                 queue.begin(self._request_id, 0, 0, now_ms())
-                self._node.links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
+                self._node.links.send(leader, gateway.group_id, ReadIndexRequest(self._request_id))
         elif queue.pending and self._node.context.clients.over_memory:
             # Waiting for client memory doesn't count toward the timeout for reaching a leader.
             _restart_wait(queue.pending, now_ms())
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):
-            self._forward(route[0])  # There is no voting replica here that keeps up with the log.
+            self._forward(leader)  # There is no voting replica here that keeps up with the log.
 
     def _forward(self, leader: int) -> None:
         """Forward the pending reads to a voter on this machine, or else to the leader.
@@ -251,12 +257,15 @@ class ReadPath:
             requests: list[Request] = []
             pieces, count, proto = [], 0, pending[0].proto
             for request in pending:
-                if request.proto == proto and not (requests and (request.is_search or requests[0].is_search)):
+                needs_other_message = request.proto != proto or (
+                    requests and (request.is_search or requests[0].is_search)
+                )
+                if needs_other_message:
+                    queue.pending.append(request)
+                else:
                     requests.append(request)
                     pieces.append(request.data)
                     count += request.count
-                else:
-                    queue.pending.append(request)
             self._request_id = number = self._request_id + 1
             queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms, sibling=sibling)
             message = ForwardRead(number, ((count, proto),), b"".join(pieces))
@@ -273,9 +282,10 @@ class ReadPath:
             return
         pending, queue.pending, now_ms = queue.pending, [], node.context.request_clock.now_ms()
         for request in pending:
-            if not request.is_search or (
+            stays_here = not request.is_search or (
                 isinstance(request, ForwardedRead) and leader != node.context.node_id
-            ):
+            )
+            if stays_here:
                 queue.pending.append(request)
                 continue
             if isinstance(request, ForwardedRead):
@@ -368,7 +378,8 @@ class ReadPath:
         node, quiet = self._node, set()
         for batch in self.queue.forwarded.values():
             if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
-                peer = batch.sibling or route[0]
+                leader, _term, _link_id = route
+                peer = batch.sibling or leader
                 batch.since_ms = max(batch.since_ms, node.liveness.peer(peer).contact_ms)
                 _restart_wait(batch.requests, batch.since_ms)
                 if now_ms - batch.since_ms > node.context.config.heartbeat_ms / 2:

@@ -97,21 +97,21 @@ class WritePath:
                 config.entry_settings,
                 self._node.health.write_memory,
             )
-            raft.defer(self._thrifty.spare(raft) if raft.own_match_index >= raft.commit_index else ())
+            own_disk_keeps_up = raft.own_match_index >= raft.commit_index
+            raft.defer(self._thrifty.spare(raft) if own_disk_keeps_up else ())
             self._sent_ms = self._node.context.now_ms()
             replica.proposed.append((raft.log.last_index, self._sent_ms))
         return True
 
     def _end_turn(self, replica: Replica) -> None:
         """Put the writes of the task that has had its turn ahead of all others."""
-        proposals = self.proposals
-        if (
-            latches := self.turns.latches
-        ) and latches.by_key:  # Writes to keys that it locks wait for COMMIT.
+        proposals, latches = self.proposals, self.turns.latches
+        if latches and latches.by_key:  # Writes to keys that it locks wait for COMMIT.
             for request in filterfalse(latches.delays, proposals.take_pending()):
                 proposals.submit(request)
             for data in replica.take_batches():
-                is_own = batch_identity(data)[0] == self._node.context.node_id
+                origin, _incarnation, _sequence = batch_identity(data)
+                is_own = origin == self._node.context.node_id
                 if is_own or not self._delay_batch(data, latches):
                     replica.enqueue(data)
         self.turns.is_taken = False
@@ -185,7 +185,8 @@ class WritePath:
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
         message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, parcel)
-        self._node.links.send(gateway.route[0], gateway.group_id, message)
+        leader, _term, _link_id = gateway.route
+        self._node.links.send(leader, gateway.group_id, message)
         self._node.work.unanswered[gateway] = None
 
     def admits_jobs_of(self, peer: int) -> bool:
@@ -196,11 +197,12 @@ class WritePath:
 
     def resend(self, route: Route) -> None:
         """Resend all unanswered batches after the route to the leader has changed."""
+        leader, _term, _link_id = route
         for batch in list(self.proposals.inflight.values()):
             if self._node.context.drains_writes and not uses_reserve(batch.data):
                 # Time the batch out, because resending it would count as a write under the new cluster role.
                 batch.since_ms = -inf
-            elif route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
+            elif leader == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
                 # Count this attempt.  Another leader may still execute an earlier one.
                 batch.sends += 1
                 self.proposals.refuse(batch.sequence, MISCONF)
@@ -209,12 +211,13 @@ class WritePath:
 
     def _send(self, batch: InflightBatch, route: Route) -> None:
         batch.sends += 1
-        if route[0] == self._node.context.node_id:
+        leader, _term, _link_id = route
+        if leader == self._node.context.node_id:
             replica = self._gateway.replica
             assert replica is not None
             replica.enqueue(batch.data)
         else:
-            self._node.links.send(route[0], self._gateway.group_id, ForwardBatch(batch.data))
+            self._node.links.send(leader, self._gateway.group_id, ForwardBatch(batch.data))
 
     def _is_gathered(self, *, alone: bool = False) -> bool:
         """Return whether the pending writes should be sent now.  If not, a retry is scheduled."""
@@ -324,13 +327,10 @@ class WritePath:
             self._complete(message.sequence, message.replies)
         elif message.status == ForwardStatus.REFUSED:
             self.proposals.refuse(message.sequence, whole(message.replies[0]))
-        elif (
-            message.sequence in self.proposals.inflight
-            and (route := self._gateway.route)
-            and route[0] == peer
-        ):
-            # The peer isn't the leader, or not yet.
-            self._node.context.scheduler.call_later(self._forget_route)
+        elif message.sequence in self.proposals.inflight and (route := self._gateway.route):
+            leader, _term, _link_id = route
+            if leader == peer:  # The peer isn't the leader after all, or not yet.
+                self._node.context.scheduler.call_later(self._forget_route)
         if self.proposals.pending or message.status != _DONE:
             self._node.work.touch(self._gateway)
 
