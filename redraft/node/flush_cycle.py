@@ -151,7 +151,8 @@ class FlushCycle:
                 links.send(peer, group, message)
             for peer in output.needs_snapshot:
                 self._snapshots.sender.begin(replica, peer)
-            if output.wrote or (output.messages_after_sync and len(self._gated) < GATED_MAX):
+            waits_for_sync = output.wrote or (output.messages_after_sync and len(self._gated) < GATED_MAX)
+            if waits_for_sync:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
             if replica.applier.applied_index < replica.raft.commit_index:

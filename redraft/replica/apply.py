@@ -415,7 +415,8 @@ class Applier:
     def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[Reply]:
         """Execute a batch one connection at a time, to record which connection changed which keys."""
         (commands, spans), index = scan_args(batch.commands), self.keyspace.index
-        ends = [0, *(spans[2 * words - 1] + 2 for words in accumulate(commands[2::3]))]
+        word_counts = commands[2::3]
+        ends = [0, *(spans[2 * words - 1] + 2 for words in accumulate(word_counts))]
         replies: list[Reply] = []
         changes.end_change(index)
         for position, (count, proto) in enumerate(batch.marks):

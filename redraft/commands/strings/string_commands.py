@@ -210,7 +210,11 @@ def _add(ctx: Context, key: bytes, increment: int) -> bytes:
     """Increment a key's integer value, treating a missing key as 0, and return the reply."""
     slot = ctx.slot_of(key)
     found = find_string(ctx, key, long_double.TEXT_BYTES_MAX)
-    record, number = (found[0], arguments.integer(found[1])) if found is not None else (b":", 0)
+    if found is None:
+        record, number = b":", 0
+    else:
+        record, value = found
+        number = arguments.integer(value)
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
         raise CommandError(OVERFLOW)

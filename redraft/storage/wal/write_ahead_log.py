@@ -399,7 +399,8 @@ class WriteAheadLog:
         """Pass a batch to the writer.  Returns False if it has to wait for the next segment."""
         newest = self._newest
         offset = DATA_START + address - newest.start
-        if (offset + len(batch) > newest.size or self._leaves_segment) and offset > DATA_START:
+        wants_next_segment = offset + len(batch) > newest.size or self._leaves_segment
+        if wants_next_segment and offset > DATA_START:
             if not (self._fit_spare(len(batch)) and self._begin_segment(address)):
                 return False
             newest, offset = self._newest, DATA_START
