@@ -2,6 +2,7 @@
 
 In shown output, `...` stands for any text in a line, and a line of only `...` for any lines.  Only the ports
 are changed, to free ones.  A server keeps running, as in a terminal of its own, until the page is done.
+A load must keep running until the end of its section.
 """
 
 from __future__ import annotations
@@ -25,12 +26,14 @@ from tests.support.cluster.processes import STOP_S
 from tests.support.cluster.programs import path_of
 from tests.support.cluster.wait import wait_until
 
-FIRST_PORT, NODES = 6379, 4
-PORT = re.compile(r"\b(?:6379|638[0-2])\b")
+FIRST_PORT, FOUNDERS, NODES = 6379, 3, 5
+PORT = re.compile(r"\b(?:6379|638[0-3])\b")
 INSTALL = "python3 -m venv .venv && .venv/bin/pip install . && "
 NOT_RUN = re.compile(r"pip install |docker build |.*/pytest$")
 """These need a registry or a container engine; CI itself runs the last."""
 SERVER = re.compile(r"(?:\.venv/bin/)?redraft (local|server)\b")
+LOAD = re.compile(r"redis-benchmark .* -l\b")
+IN_BACKGROUND = re.compile(r" >\S+ 2>&1 &$")
 OBSERVER = re.compile(r"redraft (?:controller|group list|node list)(?: --at \S+)?$")
 """These change nothing, and are repeated until the cluster has got as far as a reader would find it."""
 TERMINAL = {"FORCE_COLOR": "1", "TERM": "dumb", "COLUMNS": "200", "LINES": "50"}
@@ -49,6 +52,16 @@ def matches(shown: str, printed: str) -> bool:
     return bool(re.fullmatch(pattern, "".join(f"{line}\n" for line in lines(printed))))
 
 
+def steps_of(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each command that is run, and the output that is shown for it."""
+    for block in re.findall(r"(?ms)^```\w*\n(.*?)^```", text):
+        assert block.startswith("$ "), block
+        for step in re.split(r"(?m)^\$ ", block)[1:]:
+            command, _, shown = step.removeprefix(INSTALL).partition("\n")
+            if not NOT_RUN.match(command):
+                yield command, shown
+
+
 class Reader:
     """Follows a page in an empty directory."""
 
@@ -56,16 +69,17 @@ class Reader:
         self._directory = directory
         self._servers = servers
         self._port = free_client_port(NODES, LOCALHOST)
-        self._spare_ports = servers.enter_context(ExitStack())  # held until the last node joins
-        for distance in DISTANCES:
-            self._spare_ports.enter_context(
-                socket.create_server((LOCALHOST, self._port + NODES - 1 + distance))
-            )
+        self._spare_ports = {  # These are held until their node joins.
+            port: [
+                servers.enter_context(socket.create_server((LOCALHOST, port + each))) for each in DISTANCES
+            ]
+            for port in range(self._port + FOUNDERS, self._port + NODES)
+        }
         programs = directory / ".venv/bin"
         programs.mkdir(parents=True)
         python = shlex.quote(sys.executable)
         for name, script in {
-            "python": f'exec {python} "$@"',
+            "redis-benchmark": f'exec {shlex.quote(path_of("redis-benchmark"))} "$@"',
             "redraft": f'[ "$1" != local ] || set -- "$@" --port {self._port}\nexec {python} -m redraft "$@"',
             "redis-cli": f'exec {shlex.quote(path_of("redis-cli"))} --no-raw "$@"',  # as on a terminal
         }.items():
@@ -77,20 +91,21 @@ class Reader:
         del self._environment["REDRAFT_CONTROLLER"]
 
     def follow(self, page: str) -> int:
-        """Save the page's Python files and run its commands; return how many have run."""
+        """Run the page's commands, and return how many have run."""
         page = PORT.sub(lambda port: str(int(port[0]) - FIRST_PORT + self._port), page)
-        count = 0
-        for language, block in re.findall(r"(?ms)^```(\w*)\n(.*?)^```", page):
-            if language == "python":
-                (self._directory / block.split()[1]).write_text(block, encoding="utf-8")
-                continue
-            assert block.startswith("$ "), block
-            for step in re.split(r"(?m)^\$ ", block)[1:]:
-                command, _, shown = step.removeprefix(INSTALL).partition("\n")
-                if not NOT_RUN.match(command):
-                    (self._start if SERVER.match(command) else self._run)(command, shown)
-                    count += 1
-        return count
+        return sum(map(self._follow_section, page.split("\n## ")))
+
+    def _follow_section(self, section: str) -> int:
+        steps = list(steps_of(section))
+        with ExitStack() as loads:
+            for command, shown in steps:
+                if LOAD.match(command):
+                    loads.enter_context(self._terminal(command, self._directory / "load.log", -signal.SIGINT))
+                elif SERVER.match(command):
+                    self._start(command, shown)
+                else:
+                    self._run(command, shown)
+        return len(steps)
 
     def _run(self, command: str, shown: str) -> None:
         assert not command.startswith("redis-cli") or " -p " in command, "its port would not be changed"
@@ -113,8 +128,11 @@ class Reader:
 
     def _start(self, command: str, shown: str) -> None:
         screen = self._directory / f"terminal-{len(list(self._directory.glob('terminal-*')))}.log"
-        if "--join" in command:
-            self._spare_ports.close()
+        if joining := re.search(r"--port (\d+) .*--join", command):
+            for each in self._spare_ports[int(joining[1])]:
+                each.close()
+        if IN_BACKGROUND.search(command):
+            command, shown = IN_BACKGROUND.sub("", command), "..."
         process = self._servers.enter_context(self._terminal(command, screen))
         sign = "Ctrl-C" if SERVER.match(command)[1] == "local" else "serving clients"
         wait_until(
@@ -126,8 +144,8 @@ class Reader:
         assert matches(shown, printed), f"$ {command}\n{printed}\nThe page shows:\n{shown}"
 
     @contextmanager
-    def _terminal(self, command: str, screen: Path) -> Iterator[subprocess.Popen[bytes]]:
-        """Run a server, and press Ctrl-C at the end."""
+    def _terminal(self, command: str, screen: Path, status: int = 0) -> Iterator[subprocess.Popen[bytes]]:
+        """Run a program, and expect an exit status when Ctrl-C is pressed at the end."""
         with screen.open("wb") as output:
             process = subprocess.Popen(
                 ["/bin/sh", "-c", f"exec {command}"],
@@ -137,7 +155,7 @@ class Reader:
         try:
             yield process
             process.send_signal(signal.SIGINT)
-            assert process.wait(READY_S) == 0, screen.read_text(encoding="utf-8")
+            assert process.wait(READY_S) == status, screen.read_text(encoding="utf-8")
         finally:
             with suppress(subprocess.TimeoutExpired):
                 process.terminate()
