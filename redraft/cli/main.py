@@ -24,7 +24,7 @@ from redraft.base.errors import PRIVATE_KEY, reason_of
 INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
 
 SUBCOMMANDS = {
-    "backup": ("data.backup:backup", "Back up a running cluster, or verify a backup."),
+    "backup": ("data.backup:backup", "Back up a running cluster, or list and verify backups."),
     "controller": ("admin.controller:controller", "Show what the controller does."),
     "debug": ("admin.debug:debug", "Collect diagnostics for a bug report in a ZIP file."),
     "defrag": ("admin.defrag:defrag", "Shrink the files of a running node that uses the btree engine."),
@@ -47,7 +47,7 @@ SUBCOMMANDS = {
     "restore": ("data.backup:restore_command", "Restore a backup into a new cluster."),
     "server": ("serve.server:server", "Run a node in the foreground, or several with --processes."),
     "simulate": ("simulate:simulate", "Test simulated clusters with injected faults."),
-    "slots": ("admin.slots:slots", "Move slots between groups."),
+    "slots": ("admin.slots:slots", "Spread the data over all nodes, or move slots between groups."),
     "standby": ("data.standby:standby", "Keep a standby cluster up to date, and promote it."),
     "status": ("admin.status:status", "Show the machines, nodes and groups of a cluster."),
     "top": ("admin.top:top", "Watch a cluster live."),
@@ -55,6 +55,7 @@ SUBCOMMANDS = {
     "version": ("version:version", "Show the versions of redraft and its environment."),
 }
 """Maps each subcommand's name to its import path below `redraft.cli` and its line in `redraft --help`."""
+COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", "backup", "restore", "import")
 
 
 class _LazyGroup(click.Group):
@@ -67,8 +68,10 @@ class _LazyGroup(click.Group):
         return _import_command(name) if name in SUBCOMMANDS else None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, SUBCOMMANDS[name][1]) for name in self.list_commands(ctx)])
+        others = tuple(name for name in self.list_commands(ctx) if name not in COMMON_COMMANDS)
+        for heading, names in (("Common commands", COMMON_COMMANDS), ("Other commands", others)):
+            with formatter.section(heading):
+                formatter.write_dl([(name, SUBCOMMANDS[name][1]) for name in names])
 
 
 def _import_command(name: str) -> click.Command:

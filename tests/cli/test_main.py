@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -13,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from redraft import __version__
+from redraft.base.configuration.settings import COMMON_SETTINGS, SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError, RemovedError, reason_of
-from redraft.cli.main import run
+from redraft.cli.main import COMMON_COMMANDS, SUBCOMMANDS, run
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.ports import LOCALHOST, free_client_port
 
@@ -160,6 +162,22 @@ def test_main_help_names_every_setting(capsys: pytest.CaptureFixture[str]) -> No
         assert expected in text
     assert "--cluster-secret " not in text
     assert "](" not in text, "the links of the manual are plain text"
+
+
+def test_main_help_lists_common_settings_first(capsys: pytest.CaptureFixture[str]) -> None:
+    """The others follow, and each appears once."""
+    assert run(["server", "--help"]) == 0
+    listed = re.findall(r"(?m)^  (--[\w-]+)", capsys.readouterr().out.partition("Common settings:")[2])
+    assert listed[: len(COMMON_SETTINGS)] == [SETTING_BY_NAME[name].flag for name in COMMON_SETTINGS]
+    assert sorted(listed) == sorted(each.flag for each in SETTINGS if not each.secret)
+
+
+def test_main_help_lists_common_commands_first(capsys: pytest.CaptureFixture[str]) -> None:
+    """The others follow, and each appears once."""
+    assert run(["--help"]) == 0
+    listed = re.findall(r"(?m)^  (\w+)", capsys.readouterr().out.partition("Common commands:")[2])
+    assert listed[: len(COMMON_COMMANDS)] == list(COMMON_COMMANDS)
+    assert sorted(listed) == sorted(SUBCOMMANDS)
 
 
 def test_main_can_be_run_as_a_module() -> None:

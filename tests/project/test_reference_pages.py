@@ -11,7 +11,7 @@ import click
 from redraft.base import databases, limits
 from redraft.base.configuration.config_loader import OTHER_VARIABLES
 from redraft.cli.client.options import at_option
-from redraft.cli.main import commands
+from redraft.cli.main import COMMON_COMMANDS, commands
 from redraft.commands.collections import member_scan, random_members
 from redraft.search.model import limits as search_limits
 from redraft.server.node_commands import migrate
@@ -49,6 +49,11 @@ def _usages(command: click.Command, path: str) -> Iterator[str]:
 def test_cli_page_has_every_subcommand() -> None:
     """Each has one row with its arguments, and no row is left over."""
     assert sorted(re.findall(r"(?m)^\| `(redraft [^`]+)` \|", CLI)) == sorted(_usages(commands, "redraft"))
+
+
+def test_cli_page_begins_with_the_common_commands() -> None:
+    first_section = CLI.split("\n## ")[1]
+    assert re.findall(r"(?m)^\| `redraft (\w+)", first_section) == list(COMMON_COMMANDS)
 
 
 def test_cli_page_has_the_connection_options_and_variables() -> None:

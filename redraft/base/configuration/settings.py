@@ -924,3 +924,19 @@ SETTINGS: tuple[Setting, ...] = (
     *_KEYSPACE,
 )
 SETTING_BY_NAME: dict[str, Setting] = {each.name: each for each in SETTINGS}
+
+COMMON_SETTINGS = (
+    "listen", "advertise", "dir", "cluster", "join", "cluster_secret_file", "requirepass_file", "locality",
+    "replication_factor", "processes", "engine", "maxmemory", "maxmemory_policy", "memory_budget",
+    "http_port", "archive_dir", "tls_port", "tls_cert_file", "tls_key_file", "tls_ca_cert_file",
+    "tls_cluster",
+)  # fmt: skip
+
+
+def settings_by_heading() -> dict[str, list[Setting]]:
+    """Return the settings as `--help` and the manual list them: the common ones, then the rest by section."""
+    listed = {"Common settings": [SETTING_BY_NAME[name] for name in COMMON_SETTINGS]}
+    for each in SETTINGS:
+        if each.name not in COMMON_SETTINGS:
+            listed.setdefault(each.section, []).append(each)
+    return listed

@@ -10,7 +10,7 @@ import click
 
 from redraft.base.address import Address, parse_address
 from redraft.base.configuration.setting_types import Setting
-from redraft.base.configuration.settings import SETTINGS
+from redraft.base.configuration.settings import settings_by_heading
 from redraft.cli.client.credentials import login_options
 from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.tls_options import has_tls_options, tls_options
@@ -84,7 +84,7 @@ class SectionedCommand(click.Command):
 class SettingOption(click.Option):
     """The command-line flag for a setting.  The `Setting` parses the value, rather than click."""
 
-    def __init__(self, setting: Setting) -> None:
+    def __init__(self, setting: Setting, section: str) -> None:
         shown = setting.show(setting.default)
         # Convert the setting's Markdown description to plain text.
         text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")
@@ -93,9 +93,14 @@ class SettingOption(click.Option):
             metavar="|".join(setting.choices) or setting.kind.placeholder,
             help=text + (f"  [default: {shown}]" if shown not in ("", "0") else ""),
         )
-        self.section = setting.section
+        self.section = section
 
 
 def setting_flags() -> list[click.Parameter]:
     """Return a flag for each setting except secrets, which other users could read in the process list."""
-    return [SettingOption(each) for each in SETTINGS if not each.secret]
+    return [
+        SettingOption(each, heading)
+        for heading, settings in settings_by_heading().items()
+        for each in settings
+        if not each.secret
+    ]
