@@ -21,18 +21,16 @@ INTRODUCTION: Final = """\
 
 This page lists every command that redraft supports, followed by
 [those that it does not have](#commands-that-redraft-does-not-have). Commands behave as in Redis 8, in both
-RESP2 and RESP3, apart from the documented [differences](commands-differences.md). `COMMAND DOCS` returns the
-same summaries.
+RESP2 and RESP3, apart from the documented [differences](commands-differences.md). Every command with
+subcommands also has `HELP`, and `COMMAND DOCS` gives the version of Redis or Valkey that added a command.
 
-The Since column gives the Redis version that added the command, or the Valkey version if only Valkey has it.
-For JSON and Bloom filter commands, it gives the version of the Redis module.
 The notes describe how the command runs on the cluster's [groups](../start/concepts.md):
 
 | Note | Meaning |
 | --- | --- |
 | write | It is on the disks of a majority of the key's group before the client gets the reply. |
 | read | It is a linearizable read from the key's group. |
-| node | It is handled by the node that the client is connected to. |
+| node | The client's node answers it, or coordinates the work, as for a script or a search. |
 | all groups | Every group runs it, and the replies are combined. |
 | by key | If its keys are in several groups, each group runs it for its own keys. |
 | combines keys | If its keys are in several groups, one node reads them all and computes the result. |
@@ -68,12 +66,13 @@ def _section(group: str) -> str:
         for command in sorted(COMMANDS, key=lambda each: each.name)
         if command.group == group
         for row in (command.subcommands or (command,))
+        if not row.name.endswith(b"|help")
     ]
     return "\n".join([
         f"## {title}\n",
         f"See also the [differences from Redis](commands-differences.md#{anchor}).\n",
-        "| Command | Since | Notes | Summary |",
-        "| --- | --- | --- | --- |",
+        "| Command | Notes | Summary |",
+        "| --- | --- | --- |",
         *rows,
         "",
     ])  # fmt: skip
@@ -91,8 +90,7 @@ def _row(row: Command) -> str:
         *_several_groups(row),
         *(note for flag, note in _FLAG_NOTES.items() if flag in row.flags),
     ]
-    since = row.since if not name.startswith("REDRAFT") else "-"
-    return f"| `{usage}` | {since} | {', '.join(notes)} | {row.summary} |"
+    return f"| `{usage}` | {', '.join(notes)} | {row.summary} |"
 
 
 def _where(row: Command) -> str:

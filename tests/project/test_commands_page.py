@@ -18,12 +18,14 @@ def test_commands_page_is_up_to_date() -> None:
 
 
 def test_commands_page_has_every_command() -> None:
-    """Each command and subcommand has a row."""
+    """Each command and subcommand has a row, except for HELP, which the page promises for all containers."""
     page = commands_page()
     for command in COMMANDS:
-        for row in command.subcommands or (command,):
-            name = row.name.decode().replace("|", " ").upper()
-            assert f"\n| `{name}" in page, name
+        names = {row.name for row in command.subcommands or (command,)}
+        help_name = command.name + b"|help"
+        assert help_name in names or not command.subcommands, command.name
+        for name in names - {help_name}:
+            assert "\n| `" + name.decode().replace("|", " ").upper() in page, name
 
 
 def test_commands_page_links_to_all_differences() -> None:
