@@ -22,7 +22,7 @@ INTRODUCTION: Final = """\
 This page lists every command that redraft supports, followed by
 [those that it does not have](#commands-that-redraft-does-not-have). Commands behave as in Redis 8, in both
 RESP2 and RESP3, apart from the documented [differences](commands-differences.md). Every command with
-subcommands also has `HELP`, and `COMMAND DOCS` gives the version of Redis or Valkey that added a command.
+subcommands also has `HELP`, and `COMMAND DOCS` gives the Redis, Valkey or module version that added each.
 
 The notes describe how the command runs on the cluster's [groups](../start/concepts.md):
 
