@@ -110,6 +110,7 @@ nav:
       - reference/ports.md
       - reference/limits.md
       - reference/backups.md
+      - reference/import-export.md
       - reference/metrics.md
       - reference/data-directory.md
       - reference/json-paths.md
