@@ -161,6 +161,8 @@ class DiskReadView:
                 bytes_left -= len(value)
             left -= 1
             if not left or bytes_left < 0:
+                if not chunks:  # Reading through a huge hidden map could outlast the receiver's timeout.
+                    self._items = self._view.range(map_end, b"\xff")
                 return chunks or [Chunk(slot, [], [])]
         return chunks
 

@@ -440,3 +440,18 @@ def test_garbage_does_not_pile_up_under_constant_checkpoints(open_store: OpenSto
         write_checkpoint(engine)
     assert engine.written_tombstones - engine.collected_tombstones == 1
     engine.close()
+
+
+def test_read_view_jumps_over_a_large_deleted_slot(open_store: OpenStore) -> None:
+    """A backup receives nothing while its view passes hidden rows."""
+    engine, keys = DiskEngine(open_store()), [b"%03d" % number for number in range(200)]
+    for slot in SLOTS:
+        engine.insert(slot, keys, [string_body(b"v")] * len(keys))
+    write_checkpoint(engine)
+    engine.delete_slots([2])
+    write_checkpoint(engine)
+    steps = list(iter(partial(engine.open_read_view().read, 10), []))
+    found = sorted((chunk.slot, key) for step in steps for chunk in step for key in chunk.keys)
+    assert found == [(slot, key) for slot in (1, 3) for key in keys]
+    assert len(steps) == 20 + 1 + 20
+    engine.close()
