@@ -2,13 +2,15 @@
 
 Keys are processed in batches called *windows*.  A window is written as a series of pipelines, each prepared
 while the previous one is in flight.  The first command for a key always replaces it, so after a temporary
-failure the whole window is simply written again.  Other clients may see a partly written collection.
+failure the whole window can be written again.  In the middle of a large hash, set, sorted set or stream, only
+the failed pipeline is repeated.  Other clients may see a partly written collection.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
+from contextlib import contextmanager
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
@@ -32,7 +34,12 @@ PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
 
 A node executes only one read's worth of commands at a time, and a full read takes it off the fast path.
 """
+LATE_RESTARTS_MAX: Final = 8
+"""How often a window gets a new timeout for its retries, because it failed only after WINDOW_BYTES."""
 
+_REPEATABLE: Final = frozenset({b"hset", b"sadd", b"xadd", b"zadd"})
+"""The commands that never add an element twice.  None is a key's first, so a pipeline of them has one key."""
+_OLD_ENTRY: Final = ("ERR The ID specified in XADD is equal or smaller", "ERR The stream has exhausted")
 _COUNTED: Final[KeyRanges] = dict.fromkeys(COMMANDS_BY_NAME, (0, 0, 0))
 
 L = TypeVar("L", bound=Loadable)
@@ -59,24 +66,8 @@ def is_lazy(keys: object) -> bool:
 
 def write_window(client: Client, window: Sequence[Loadable], abandoned: Event | None = None) -> None:
     """Write a window, with retries.  Raises CancelledError before the next pipeline if it is abandoned."""
-
-    def check_wanted() -> None:
-        if abandoned is not None and abandoned.is_set():
-            raise CancelledError
-
-    def attempt(database: int, keys: list[Loadable]) -> None:
-        check_wanted()
-        try:
-            _write(client, database, keys, check_wanted)
-        except BaseException as error:
-            client.close()  # A later user of the client must not meet half a request or unread replies.
-            # A retry reconnects, while a full node may still count the old connection.
-            if isinstance(error, RefusedError) and error.reply == MAX_CLIENTS.decode():
-                raise UnavailableError(str(error)) from None
-            raise
-
     for database, alike in by_database(window):
-        client.retry(partial(attempt, database, alike))
+        _Writer(client, database, abandoned).write(alike)
 
 
 def by_database(window: Sequence[L]) -> Iterator[tuple[int, list[L]]]:
@@ -105,19 +96,100 @@ def windows(
         yield window
 
 
-def _write(client: Client, database: int, keys: list[Loadable], check_wanted: Callable[[], None]) -> None:
-    def confirm(pipeline: bytes) -> None:
-        for at, reply in enumerate(client.receive(sum(commands_in(pipeline).values()))):
-            if isinstance(reply, Exception):
-                client.checked(reply, f"the key {quoted(key_at(pipeline, at))} of database {database}")
+class _Writer:
+    """Writes the keys that a window has in one database."""
 
-    client.select(database)
-    under_way = b""
-    for pipeline in pipelines(keys):
-        confirm(under_way)
-        check_wanted()
-        client.send(under_way := pipeline)
-    confirm(under_way)
+    def __init__(self, client: Client, database: int, abandoned: Event | None) -> None:
+        self._client, self._database, self._abandoned = client, database, abandoned
+        self._late_restarts = self._confirmed_bytes = 0
+
+    def write(self, keys: list[Loadable]) -> None:
+        while not self._client.retry(partial(self._attempt, keys)):
+            self._late_restarts += 1
+
+    def _attempt(self, keys: list[Loadable]) -> bool:
+        """Write the keys from the start.  Return False for a failure so late that it is a new outage."""
+        self._confirmed_bytes = 0
+        try:
+            with self._in_database():
+                self._send_all(keys)
+        except UnavailableError:
+            if self._confirmed_bytes < WINDOW_BYTES or self._late_restarts == LATE_RESTARTS_MAX:
+                raise
+            return False
+        return True
+
+    def _send_all(self, keys: list[Loadable]) -> None:
+        under_way = b""
+        for pipeline in pipelines(keys):
+            self._confirm(under_way)
+            self._check_wanted()
+            under_way = b""
+            with self._repeating(pipeline):
+                self._client.send(pipeline)
+                under_way = pipeline
+        self._confirm(under_way)
+
+    def _confirm(self, pipeline: bytes) -> None:
+        with self._repeating(pipeline):
+            self._check(pipeline, self._errors(pipeline))
+        self._confirmed_bytes += len(pipeline)
+
+    def _errors(self, pipeline: bytes) -> dict[int, Exception]:
+        """Receive a pipeline's replies, and return the errors by position."""
+        replies = self._client.receive(sum(commands_in(pipeline).values()))
+        return {at: reply for at, reply in enumerate(replies) if isinstance(reply, Exception)}
+
+    def _check(self, pipeline: bytes, errors: dict[int, Exception]) -> None:
+        for at, error in errors.items():
+            key = quoted(key_at(pipeline, at))
+            self._client.checked(error, f"the key {key} of database {self._database}")
+
+    @contextmanager
+    def _repeating(self, pipeline: bytes) -> Iterator[None]:
+        """Complete a pipeline after a temporary failure in the block, unless the window must start over."""
+        try:
+            yield
+        except UnavailableError:
+            self._client.close()
+            is_repeatable = bool(pipeline) and _REPEATABLE.issuperset(commands_in(pipeline))
+            if not (is_repeatable and self._client.retry(partial(self._repeat, pipeline))):
+                raise
+
+    def _repeat(self, pipeline: bytes) -> bool:
+        """Send a pipeline again, and return whether all its elements are known to be stored."""
+        with self._in_database():
+            self._client.send(pipeline)
+            errors = self._errors(pipeline)
+            others = {at: error for at, error in errors.items() if not str(error).startswith(_OLD_ENTRY)}
+            self._check(pipeline, others)
+            return not errors or self._has_entries(list(words_in(pipeline)))
+
+    def _has_entries(self, xadds: list[list[bytes]]) -> bool:
+        """Return whether a stream has these entries.  It rejects a missing one too, if it has a later one."""
+        key, first_id, last_id = xadds[0][1], xadds[0][2], xadds[-1][2]
+        try:
+            return len(self._client.call("XRANGE", key, first_id, last_id)) == len(xadds)
+        except RefusedError:  # A load needs no permission to read.
+            return False
+
+    @contextmanager
+    def _in_database(self) -> Iterator[None]:
+        """Select the database for one attempt, and close the connection if that attempt fails."""
+        self._check_wanted()
+        try:
+            self._client.select(self._database)
+            yield
+        except BaseException as error:
+            self._client.close()  # A later user of the client must not meet half a request or unread replies.
+            # A retry reconnects, while a full node may still count the old connection.
+            if isinstance(error, RefusedError) and error.reply == MAX_CLIENTS.decode():
+                raise UnavailableError(str(error)) from None
+            raise
+
+    def _check_wanted(self) -> None:
+        if self._abandoned is not None and self._abandoned.is_set():
+            raise CancelledError
 
 
 def pipelines(keys: Iterable[Loadable]) -> Iterator[bytes]:
