@@ -146,7 +146,7 @@ class Node(NodeParts):
             self._beat_ms = now_ms
             for gateway in work.unanswered:
                 if gateway.route is not None:
-                    self.heartbeat.watch(gateway.route[0])
+                    self.heartbeat.watch(gateway.route.leader)
             self.heartbeat.beat(now_ms)
             self.reachability.beat(self.topology.cluster.members)
         if awake.replicas or not self.context.scheduler.idle:

@@ -142,7 +142,7 @@ class BlockedKeys:
         if not self._by_group[group]:
             del self._by_group[group], self._routes[group]
         if route is not None:
-            self._send(route[0], group, CancelWait(blocked.ticket), self.on_cancel_wait)
+            self._send(route.leader, group, CancelWait(blocked.ticket), self.on_cancel_wait)
 
     def _send_waits(self, group: int, requests: Iterable[BlockedRequest], now_ms: float) -> None:
         """Send blocked requests to a group's leader.  If the leader or link is new, resend them all."""
@@ -155,11 +155,13 @@ class BlockedKeys:
             if route is None or blocked.woken:
                 continue
             waited_ms = max(int(now_ms - blocked.since_ms), 0)
-            if route[0] == self._context.node_id:
-                self._add((route[0], blocked.ticket), group, blocked.command, waited_ms)
+            if route.leader == self._context.node_id:
+                self._add((route.leader, blocked.ticket), group, blocked.command, waited_ms)
             else:
                 self._links.send(
-                    route[0], group, Wait(blocked.ticket, waited_ms, encode_request(blocked.command.words))
+                    route.leader,
+                    group,
+                    Wait(blocked.ticket, waited_ms, encode_request(blocked.command.words)),
                 )
 
     def follow_leaders(self) -> None:
@@ -176,7 +178,7 @@ class BlockedKeys:
                 and group in self._by_group
                 and self._context.semantics >= semantics.RELEASE_0_3
             ):
-                self._send(route[0], group, Waiting(list(self._by_group[group])), self.on_waiting)
+                self._send(route.leader, group, Waiting(list(self._by_group[group])), self.on_waiting)
 
     def on_wake(self, peer: int, group: int, message: Wake | Reserved, *, is_ahead: bool = False) -> None:
         """Wake a local blocked request, or cancel its ticket if it has ended or the node is stopping."""

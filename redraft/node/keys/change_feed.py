@@ -281,4 +281,6 @@ class ChangeFeed:
 
     def _is_in_touch(self, gateway: GroupGateway) -> bool:
         route = gateway.find_route()
-        return route is not None and (route[0] == self._context.node_id or self._heartbeat.watch(route[0]))
+        return route is not None and (
+            route.leader == self._context.node_id or self._heartbeat.watch(route.leader)
+        )

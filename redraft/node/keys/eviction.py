@@ -85,10 +85,10 @@ class Eviction:
             request = EvictRequest(max(0, size * (total - excess) // total))
             if (route := self._gateways[group].find_route()) is None:
                 continue
-            if route[0] == context.node_id:
+            if route.leader == context.node_id:
                 self.on_request(context.node_id, group, request)
             elif not self._health.is_lagging:  # A lagging node's sizes are out of date.
-                self._links.send(route[0], group, request)
+                self._links.send(route.leader, group, request)
 
     def _ask_for_expiry(self) -> None:
         for group, leader in self._with_expired_keys(self._heartbeat.wall_ms()).items():
@@ -118,7 +118,7 @@ class Eviction:
         if not context.config.active_expire or context.role.is_standby or context.semantics < RELEASE_0_5:
             return {}
         return {
-            group: route[0]
+            group: route.leader
             for group, replica in context.awake.replicas.items()
             if (replica.disk is None or context.evicts)
             and replica.may_expire(int(wall_ms) + replica.applier.clock_offset_ms)

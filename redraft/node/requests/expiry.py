@@ -245,4 +245,4 @@ class Expiry:
         if replica.leads:
             self.propose()
         elif self._group.route is not None:
-            self._node.links.send(self._group.route[0], self._group.group_id, ExpireRequest(clock_ms))
+            self._node.links.send(self._group.route.leader, self._group.group_id, ExpireRequest(clock_ms))

@@ -130,8 +130,8 @@ class GroupGateway(GroupQueues):
             return
         replica, reads = self.replica, self.read_queue
         if reads.pending and self._services.health.search_peers:
-            self.reads.divert_searches(route[0])
-        if replica is not None and route[0] == self._services.context.node_id:
+            self.reads.divert_searches(route.leader)
+        if replica is not None and route.leader == self._services.context.node_id:
             turns = self.writes.turns
             has_writes = self.proposals.pending or replica.batches or turns.waiting or turns.is_taken
             if has_writes and not self.writes.propose(replica):
@@ -156,18 +156,22 @@ class GroupGateway(GroupQueues):
         else:
             leader, term = replica.raft.leader_id, replica.raft.term
             if leader == services.context.node_id:
-                return (leader, term, 0) if replica.can_propose else None
+                return Route(leader, term, 0) if replica.can_propose else None
             if not replica.is_voter:  # A removed replica gets no Raft messages from later leaders.
                 claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
                 if claimed and (claimed_term > term or not leader):
                     leader, term = claimed, claimed_term
         link_id = services.links.link_id(leader) if leader else 0
-        return (leader, term, link_id) if link_id else None
+        return Route(leader, term, link_id) if link_id else None
 
     def can_delegate(self) -> bool:
         """Return whether another node leads the group, and the group has a session for this node."""
         route = self.find_route()
-        if route is None or route[0] == self._services.context.node_id or not self.proposals.is_registered:
+        if (
+            route is None
+            or route.leader == self._services.context.node_id
+            or not self.proposals.is_registered
+        ):
             return False
         if route != self.route:
             self._work.touch(self)
@@ -179,7 +183,7 @@ class GroupGateway(GroupQueues):
         self.read_queue.reset()
         if route is not None:
             self.writes.resend(route)
-        if route is None or route[0] != self._services.context.node_id:
+        if route is None or route.leader != self._services.context.node_id:
             self.writes.turns.cancel()
 
     # ---- apply ----
@@ -241,7 +245,7 @@ class GroupGateway(GroupQueues):
         forwarded = [*self.read_queue.forwarded.values()]
         self.reads.time_out(now_ms)
         if forwarded and self.route is not None and self._services.context.semantics >= RELEASE_0_5:
-            self._cancel_abandoned(forwarded, self.route[0])
+            self._cancel_abandoned(forwarded, self.route.leader)
         self._work.touch(self)
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:

@@ -153,4 +153,4 @@ class KeyUsage:
 def _replicas_of(gateway: GroupQueues) -> Sequence[int]:
     """Return a group's intended voters plus its leader, which may not be among them during a move."""
     voters, route = gateway.group.voters, gateway.route
-    return voters if route is None or route[0] in voters else (*voters, route[0])
+    return voters if route is None or route.leader in voters else (*voters, route.leader)

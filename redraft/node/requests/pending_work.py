@@ -23,8 +23,13 @@ from redraft.replica.read_index import ReadIndexQueue
 from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 
-Route = tuple[int, int, int]
-"""Where a group's requests go, as (leader, term, link ID).  Unanswered requests are resent on a change."""
+
+class Route(Struct, frozen=True, gc=False):
+    """Where a group's requests go.  Unanswered requests are resent when it changes."""
+
+    leader: int
+    term: int
+    link_id: int
 
 
 class PathServices(Struct, frozen=True):

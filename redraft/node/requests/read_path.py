@@ -227,7 +227,6 @@ class ReadPath:
             return
         self._request_id += 1
         replica = gateway.replica
-        leader, _term, _link_id = route
         can_read_locally = (
             replica
             and replica.is_voter
@@ -237,12 +236,12 @@ class ReadPath:
         if can_read_locally:
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
                 queue.begin(self._request_id, 0, 0, now_ms())
-                self._node.links.send(leader, gateway.group_id, ReadIndexRequest(self._request_id))
+                self._node.links.send(route.leader, gateway.group_id, ReadIndexRequest(self._request_id))
         elif queue.pending and self._node.context.clients.over_memory:
             # Waiting for client memory doesn't count toward the timeout for reaching a leader.
             _restart_wait(queue.pending, now_ms())
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):
-            self._forward(leader)  # There is no voting replica here that keeps up with the log.
+            self._forward(route.leader)  # There is no voting replica here that keeps up with the log.
 
     def _forward(self, leader: int) -> None:
         """Forward the pending reads to a voter on this machine, or else to the leader.
@@ -378,8 +377,7 @@ class ReadPath:
         node, quiet = self._node, set()
         for batch in self.queue.forwarded.values():
             if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
-                leader, _term, _link_id = route
-                peer = batch.sibling or leader
+                peer = batch.sibling or route.leader
                 batch.since_ms = max(batch.since_ms, node.liveness.peer(peer).contact_ms)
                 _restart_wait(batch.requests, batch.since_ms)
                 if now_ms - batch.since_ms > node.context.config.heartbeat_ms / 2:

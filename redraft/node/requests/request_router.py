@@ -78,7 +78,7 @@ class RequestRouter:
             route, replica = gateway.route, gateway.replica
             if not gateway.idle and (
                 not peers.isdisjoint(gateway.group.voters)
-                or (route is not None and route[0] in peers)
+                or (route is not None and route.leader in peers)
                 or (replica is not None and any(map(replica.raft.configuration.is_voter, peers)))
             ):
                 return True

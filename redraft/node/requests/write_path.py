@@ -185,8 +185,7 @@ class WritePath:
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
         message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, parcel)
-        leader, _term, _link_id = gateway.route
-        self._node.links.send(leader, gateway.group_id, message)
+        self._node.links.send(gateway.route.leader, gateway.group_id, message)
         self._node.work.unanswered[gateway] = None
 
     def admits_jobs_of(self, peer: int) -> bool:
@@ -197,12 +196,12 @@ class WritePath:
 
     def resend(self, route: Route) -> None:
         """Resend all unanswered batches after the route to the leader has changed."""
-        leader, _term, _link_id = route
+        leads = route.leader == self._node.context.node_id
         for batch in list(self.proposals.inflight.values()):
             if self._node.context.drains_writes and not uses_reserve(batch.data):
                 # Time the batch out, because resending it would count as a write under the new cluster role.
                 batch.since_ms = -inf
-            elif leader == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
+            elif leads and not self._node.health.has_room_for(batch.data):
                 # Count this attempt.  Another leader may still execute an earlier one.
                 batch.sends += 1
                 self.proposals.refuse(batch.sequence, MISCONF)
@@ -211,13 +210,12 @@ class WritePath:
 
     def _send(self, batch: InflightBatch, route: Route) -> None:
         batch.sends += 1
-        leader, _term, _link_id = route
-        if leader == self._node.context.node_id:
+        if route.leader == self._node.context.node_id:
             replica = self._gateway.replica
             assert replica is not None
             replica.enqueue(batch.data)
         else:
-            self._node.links.send(leader, self._gateway.group_id, ForwardBatch(batch.data))
+            self._node.links.send(route.leader, self._gateway.group_id, ForwardBatch(batch.data))
 
     def _is_gathered(self, *, alone: bool = False) -> bool:
         """Return whether the pending writes should be sent now.  If not, a retry is scheduled."""
@@ -328,8 +326,7 @@ class WritePath:
         elif message.status == ForwardStatus.REFUSED:
             self.proposals.refuse(message.sequence, whole(message.replies[0]))
         elif message.sequence in self.proposals.inflight and (route := self._gateway.route):
-            leader, _term, _link_id = route
-            if leader == peer:  # The peer isn't the leader after all, or not yet.
+            if route.leader == peer:  # The peer isn't the leader after all, or not yet.
                 self._node.context.scheduler.call_later(self._forget_route)
         if self.proposals.pending or message.status != _DONE:
             self._node.work.touch(self._gateway)

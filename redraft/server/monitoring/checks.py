@@ -203,7 +203,9 @@ class Checks:
         """Return whether a group has a leader or can elect one.  An election doesn't make a node unready."""
         gateway = self._node.gateways[group]
         route = gateway.find_route()
-        return (route is not None and self._is_alive(route[0])) or self._has_majority(group, self._is_alive)
+        return (route is not None and self._is_alive(route.leader)) or self._has_majority(
+            group, self._is_alive
+        )
 
     def _has_majority(self, group: int, counts: Callable[[int], bool]) -> bool:
         gateway = self._node.gateways[group]
@@ -231,7 +233,7 @@ class Checks:
         if route is not None:
             if replica is None or replica.raft.is_uninitialized or not survey.has_caught_up(self._id, group):
                 return False
-            raft, leader = replica.raft, route[0]
+            raft, leader = replica.raft, route.leader
             if (
                 (leader == self._id or survey.has_answered(leader) or node.context.semantics < RELEASE_0_2)
                 # Until an entry of the current term commits, not even the leader knows what is committed

@@ -112,7 +112,7 @@ def reachable_leader(node: Node, group: int) -> int:
     # This node is transferring leadership, or has just been elected.
     if route is None and node.leaders.leads(group):
         return node.context.node_id
-    return route[0] if route else 0
+    return route.leader if route else 0
 
 
 def _problems(node: Node, leaderless: int, down: set[int], current: Mapping[int, Vitals]) -> Iterator[str]:
