@@ -79,6 +79,7 @@ nav:
   - Operating:
       - Deploy:
           - operating/sizing.md
+          - operating/production.md
           - operating/cluster.md
           - operating/running.md
           - operating/processes.md
@@ -112,6 +113,7 @@ nav:
       - reference/backups.md
       - reference/import-export.md
       - reference/metrics.md
+      - reference/health-checks.md
       - reference/data-directory.md
       - reference/json-paths.md
       - reference/search-queries.md

@@ -103,7 +103,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A write on {{ $labels.instance }} has waited for the disk for {{ $value | humanizeDuration }}."
-          runbook_url: docs/operating/runbooks.md#node-slow
+          runbook_url: docs/operating/runbooks.md#node-sick
 
       - alert: RedraftSlowFsync
         expr: histogram_quantile(0.99, rate(redraft_log_fsync_duration_seconds_bucket[5m])) > 0.25
