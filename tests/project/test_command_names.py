@@ -23,6 +23,7 @@ EXCEPTIONS = {
     ("server/cluster/sentinel.py", "OWN_COMMANDS"): "a Sentinel's commands, which only have the same names",
     ("server/node_commands/migrate.py", "migrate"): "options of MIGRATE",
     ("replica/state/keyspace_events.py", "_REPLACING"): "names of events",
+    ("tools/transfer/loader.py", "_REPEATABLE"): "true only of the forms that the loader itself sends",
     ("tools/transfer/replicated_commands.py", "_TRANSLATIONS"): "rules for what other servers replicate",
     ("tools/transfer/replicated_commands.py", "_WITHOUT_EFFECT"): "the same; the table lacks some of these",
 }

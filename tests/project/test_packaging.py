@@ -120,7 +120,7 @@ def redraft_lines() -> list[str]:
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
     found = re.findall(
-        r"^\$ (?:.* && |sudo -u redraft )?(?:\.venv/bin/)?(redraft .*?)(?:\s+#.*)?$", text, re.MULTILINE
+        r"^\$ (?:.* && |sudo -u redraft )?(?:\.venv/bin/)?(redraft .*?)(?:\s+[#>].*)?$", text, re.MULTILINE
     )
     assert found
     return found

@@ -321,13 +321,14 @@ class WritePath:
         """Handle the leader's reply to a batch that this node forwarded."""
         if message.origin_incarnation != self._node.context.incarnation:
             return
+        route = self._gateway.route
         if message.status == _DONE:
             self._complete(message.sequence, message.replies)
         elif message.status == ForwardStatus.REFUSED:
             self.proposals.refuse(message.sequence, whole(message.replies[0]))
-        elif message.sequence in self.proposals.inflight and (route := self._gateway.route):
-            if route.leader == peer:  # The peer isn't the leader after all, or not yet.
-                self._node.context.scheduler.call_later(self._forget_route)
+        elif message.sequence in self.proposals.inflight and route and route.leader == peer:
+            # The peer isn't the leader after all, or not yet.
+            self._node.context.scheduler.call_later(self._forget_route)
         if self.proposals.pending or message.status != _DONE:
             self._node.work.touch(self._gateway)
 
