@@ -174,7 +174,7 @@ def test_a_refusal_names_its_key_and_ends_the_other_retries(monkeypatch):
 
     def noting_errors(*arguments):
         try:
-            retry(*arguments)
+            return retry(*arguments)
         except Exception as error:
             outcomes.add(type(error).__name__)
             raise
