@@ -297,10 +297,9 @@ def tick_leader(state: State, now_ms: float) -> None:
     if state.spare:
         send_deferred(state)
     for peer, progress in list(state.progress.items()):
-        is_given_up = progress.removed_index and (
-            progress.state is SNAPSHOT or _reply_is_overdue(state, progress, now_ms)
-        )
-        if is_given_up:
+        if progress.removed_index and (
+            _takes_no_entries(progress) or _reply_is_overdue(state, progress, now_ms)
+        ):
             del state.progress[peer]
         elif lacks_commit_index(state, progress):
             _send_probe(state, peer, progress)
@@ -309,6 +308,10 @@ def tick_leader(state: State, now_ms: float) -> None:
             _send_probe(state, peer, progress)
     if state.transferring_to and now_ms >= state.transfer_deadline_ms:
         abort_transfer(state)
+
+
+def _takes_no_entries(progress: Progress) -> bool:
+    return progress.state is SNAPSHOT or not progress.reachable
 
 
 def _reply_is_overdue(state: State, progress: Progress, now_ms: float) -> bool:
@@ -322,6 +325,8 @@ def leader_deadline_ms(state: State) -> float:
         return state.now_ms
     deadline = state.transfer_deadline_ms if state.transferring_to else float("inf")
     for progress in state.progress.values():
+        if progress.removed_index and _takes_no_entries(progress):
+            return state.now_ms
         if not progress.reachable:
             continue
         if lacks_commit_index(state, progress):

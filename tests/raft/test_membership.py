@@ -328,6 +328,17 @@ def test_removed_node_that_does_not_reply_is_dropped() -> None:
     assert leader.next_deadline_ms() == float("inf")
 
 
+def test_leader_forgets_a_follower_that_was_lost_before_its_removal() -> None:
+    """It would otherwise count as lagging, and keep entries in memory, for the rest of the term."""
+    group, leader = with_learners(4)
+    group.disconnected.add(3)
+    leader.peer_lost(3)
+    leader.change((1, 2, 4))
+    pass_time(group, leader, 2 * TIMEOUT_MS)
+    assert 3 not in leader.progress
+    assert leader.next_deadline_ms() == float("inf")
+
+
 def test_removed_node_without_a_link_is_dropped() -> None:
     """It returns as a non-member."""
     group, leader = with_learners(4)
