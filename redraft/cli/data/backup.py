@@ -313,7 +313,7 @@ def list_command(
         _show_periods(catalog, parents, archives, keys, work_dir)
     catalog.check_readable()
     if not catalog.complete:
-        raise BackupError(f"{directory} contains no complete backup.")
+        raise BackupError(f"{directory} contains no complete backup. Folders further down were not searched.")
 
 
 def _lines_of(catalog: Catalog) -> Iterator[str]:

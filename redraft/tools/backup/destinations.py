@@ -140,7 +140,7 @@ class Catalog:
         if not paths:
             raise BackupError(
                 f"{self.place} is not a backup: {self.place / MANIFEST} does not exist. "
-                "It contains no complete backup either."
+                "It contains no complete backup either. Folders further down were not searched."
             )
         if chosen is None:
             oldest = show_time(self.complete[paths[-1]].unix_ms)
