@@ -11,7 +11,7 @@ import base64
 import random
 import socket
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from typing import NamedTuple
 
@@ -77,9 +77,9 @@ class Dataset:
             b"token", value[5 * step :],
         )  # fmt: skip
 
-    def batches(self) -> Iterator[range]:
-        """Yield the numbers of all keys."""
-        for first in range(0, self.keys, BATCH_KEYS):
+    def batches(self, start: int = 0) -> Iterator[range]:
+        """Yield the numbers of all keys from `start` on."""
+        for first in range(start, self.keys, BATCH_KEYS):
             yield range(first, min(first + BATCH_KEYS, self.keys))
 
     def samples(self, count: int, length: int) -> Iterator[list[int]]:
@@ -101,12 +101,13 @@ class Dataset:
                 commands.append((b"SET", name, self.value(number)))
         return Batch(commands)
 
-    def creations(self, numbers: range) -> Batch:
-        """Write keys, and their share of the sorted set and the stream."""
+    def creations(self, numbers: range, streamed: Container[int] = ()) -> Batch:
+        """Write keys and their share of the sorted set and the stream, which has `streamed` already."""
         batch, items = self.writes(numbers), numbers[:: len(_NAMES)]
         scored = [word for each in items for word in self.scored(each)]
         batch.commands.append((b"ZADD", SORTED_SET, *scored))
-        batch.commands.extend((b"XADD", STREAM, b"*", b"user", each, b"page", b"/home") for each in items)
+        new = (each for each in items if each not in streamed)
+        batch.commands.extend((b"XADD", STREAM, b"*", b"user", each, b"page", b"/home") for each in new)
         return batch
 
     def reads(self, numbers: Sequence[int]) -> Batch:

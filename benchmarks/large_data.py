@@ -5,7 +5,7 @@ new replica.  A new node gets the backup, is compared with the dataset, and has 
 Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
 
 The full size takes hours.  With `--dir`, a run that failed or was interrupted before it began to delete keys
-continues after its last complete step.
+continues after its last complete step, or in the middle of its load.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections import UserDict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
@@ -41,16 +42,28 @@ from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.processes import Process
 from tests.support.cluster.wait import wait_until
 
-Rows = dict[str, dict[str, float]]
-
 SAMPLED_KEYS = 300_000
 """The number of random keys that are read, and of those that are overwritten."""
+RELOADED_KEYS = 100_000
+"""An interrupted load goes back by this many keys, which is far more than are in flight at a time."""
 PIPELINE = 32
 PAGE = 1000
 PROBE_S = 0.05
 LATE_S = 3600.0
 IDLE_CORES = 0.1
 """A server that uses less than this has finished its compactions."""
+
+
+class Rows(UserDict[str, dict[str, float]]):
+    """The figures of the steps that are complete, kept in a file from which a later run continues."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        super().__init__(json.loads(path.read_text()) if path.exists() else {})
+
+    def __setitem__(self, name: str, row: dict[str, float]) -> None:
+        super().__setitem__(name, row)
+        self._path.write_text(json.dumps(self.data))
 
 
 def cpu_s(process: Process) -> float:
@@ -93,7 +106,7 @@ class Server:
                 ended.set()
         took_s = time.monotonic() - began
         wait_until_idle(process)
-        row = self._rows[name] = {
+        row = {
             "s": took_s,
             "keys/s": keys / took_s,
             "CPU us/key": (cpu_s(process) - used_s) / keys * 1e6,
@@ -102,6 +115,7 @@ class Server:
         }
         if probe is not None:
             row["longest wait, s"] = probe.result()
+        self._rows[name] = row
         click.echo(f"{name}: " + "; ".join(f"{figure:,.2f} {unit}" for unit, figure in row.items()), err=True)
 
     def _longest_wait_s(self, ended: threading.Event) -> float:
@@ -114,8 +128,14 @@ class Server:
         return longest_s
 
     def load(self) -> None:
-        with self.step("load", self._data.keys):
-            send_all(self._port, map(self._data.creations, self._data.batches()))
+        """Load the keys that are missing, as the stream shows.  The row measures only those."""
+        data = self._data
+        with self.client() as client:
+            first = max(0, client.xlen(STREAM) * data.members.step - RELOADED_KEYS)
+            latest = client.xrevrange(STREAM, count=2 * RELOADED_KEYS // data.members.step)
+        creations = partial(data.creations, streamed={int(fields[b"user"]) for _, fields in latest})
+        with self.step("load", data.keys - first):
+            send_all(self._port, map(creations, data.batches(first)))
 
     def use(self, restart: Callable[[], None]) -> None:
         data, count = self._data, min(SAMPLED_KEYS, self._data.keys)
@@ -208,8 +228,6 @@ def start(node: Machine) -> int:
 def measure_loaded(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows, *, copies: bool) -> None:
     with running(directory, 0, limits) as node:
         server = Server(node.process, node.node.port, node.directory, data, rows)
-        if "load" not in rows:
-            shutil.rmtree(node.directory, ignore_errors=True)
         start(node)
         if "load" not in rows:
             server.load()
@@ -302,22 +320,22 @@ def main(
         (directory := Path(home, "large-data").resolve()).mkdir(parents=True, exist_ok=True)
         facts = machine.facts(directory)
         machine.show(console, facts)
-        saved = directory / "results.json"
-        results: dict[str, Rows] = json.loads(saved.read_text()) if saved.exists() else {}
+        results = {}
         for count in keys:
             data, is_small = Dataset(count, size), count <= small
             systems = {"redraft": partial(measure_redraft, copies=is_small)}
             if kvrocks and is_small:
                 systems["Kvrocks"] = partial(measure_kvrocks)
             for name, measure in systems.items():
-                rows = results.setdefault(title := f"{name}, {count:,} keys, {data.bytes / 1e9:.1f} GB", {})
+                title = f"{name}, {count:,} keys, {data.bytes / 1e9:.1f} GB"
+                rows = Rows(directory / f"{name}-{count}.json")
                 try:
                     if "delete half" not in rows:
                         measure(directory, data, limits, rows)
                 finally:
-                    saved.write_text(json.dumps(results))
+                    results[title] = rows.data
                     console.print(table_of(title, rows))
-        saved.unlink()
+        shutil.rmtree(directory)
     parameters = {"keys": keys, "size": size, "memory": memory}
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": results})
 
