@@ -29,6 +29,9 @@ MEMTABLES_PERCENT: Final = 50
 MEMTABLES_BYTES_MIN: Final = 4 * MIB
 """The memory that memtables may use no matter how low `maxmemory` is."""
 BLOCK_CACHE_PERCENT: Final = 20
+BLOCK_CACHE_PERCENT_MAX: Final = 40
+BLOCK_CACHE_BYTES_PER_KEY: Final = 5
+"""What a key takes in RocksDB's Bloom filters and indexes, which every lookup of an uncached key reads."""
 LOG_CACHE_PERCENT: Final = 10
 APPENDS_PERCENT: Final = 10
 """The share of the memory budget for log entries that followers have not yet acknowledged."""
@@ -87,6 +90,7 @@ class MemoryBudget:
         self._context = context
         self._replicas = replicas
         self._fixed_bytes = context.awake.total(_fixed_bytes)
+        self._keys = context.awake.total(lambda replica: replica.applier.keyspace.key_count)
         self._lacking = context.awake.total(_lacking_followers)
         self._links = links
         self._requests = requests
@@ -157,7 +161,7 @@ class MemoryBudget:
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
-        self._block_cache.limit(self._share(BLOCK_CACHE_PERCENT))
+        self._limit_block_cache()
         self.enforce()
 
     def enforce(self) -> None:
@@ -218,6 +222,15 @@ class MemoryBudget:
     def _share(self, percent: int) -> int:
         return self._shared_bytes * percent // 100
 
+    def _limit_block_cache(self) -> None:
+        """Let the block cache grow with the number of keys, at the expense of the engines' caches."""
+        wanted = min(self._keys() * BLOCK_CACHE_BYTES_PER_KEY, self._share(BLOCK_CACHE_PERCENT_MAX))
+        room = self._block_cache.bytes + self._room_for_caches() - self._share(CACHES_PERCENT_MIN)
+        self._block_cache.limit(max(min(wanted, room), self._share(BLOCK_CACHE_PERCENT)))
+
+    def _room_for_caches(self) -> int:
+        return self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
+
     def _limit_engines(self) -> None:
         if not self._replicas_bytes and self._context.config.engine == "hash":
             return
@@ -233,8 +246,7 @@ class MemoryBudget:
         if config.maxmemory and not self._context.evicts:
             bytes_max = min(bytes_max, max(config.share(config.maxmemory) // 2, MEMTABLES_BYTES_MIN))
         memtables.limit(bytes_max)
-        unused = self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
-        self._caches.limit(max(unused, self._share(CACHES_PERCENT_MIN)), self.bytes)
+        self._caches.limit(max(self._room_for_caches(), self._share(CACHES_PERCENT_MIN)), self.bytes)
 
     def _limit_appends(self) -> None:
         """Divide the memory for in-flight entries among all followers that are behind, even offline ones."""

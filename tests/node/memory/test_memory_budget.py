@@ -97,6 +97,28 @@ def test_all_groups_together_stay_within_the_budget() -> None:
         assert cluster.used <= BUDGET
 
 
+def test_block_cache_grows_with_the_keys_and_yields_to_clients(monkeypatch) -> None:
+    class FullCache:
+        bytes = 0
+
+        def limit(self, bytes_max: int) -> None:
+            self.bytes = bytes_max
+
+    monkeypatch.setattr(memory_budget, "BLOCK_CACHE_BYTES_PER_KEY", MIB)
+    cluster, blocks = Budgeted(groups=1), FullCache()
+    memory = cluster.node.memory
+    memory.attach(lambda: memory.system, FakeHeap(), log_cache=memory_budget.NoCache(), block_cache=blocks)
+    least, sizes = blocks.bytes, []
+    for keys in (1, 4, 20):  # The meta group has one more.
+        cluster.write(1, cluster.keys(1, keys))
+        memory.review()
+        sizes.append(blocks.bytes)
+    assert sizes == pytest.approx([least, 5 * MIB, 2 * least], rel=0.1)
+    monkeypatch.setattr(cluster.node.context.clients, "held_bytes", BUDGET * 3 // 4)
+    memory.review()
+    assert blocks.bytes <= least
+
+
 def test_largest_memtable_is_written_first_and_as_late_as_possible() -> None:
     """One busy group gets half of the memtables' share, far more than its eighth."""
     cluster = Budgeted()
