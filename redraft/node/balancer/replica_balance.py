@@ -164,6 +164,8 @@ def _next_move(
 
     A node without a possible move is added to `exhausted`, since its options only shrink during a plan.
     """
+    if cluster.is_large and not cluster.sizes.keys() <= cluster.facts.groups.keys():
+        return None  # A move that rests on a guessed size might have to be undone.
     found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
     # Try all pairs of nodes, because huge groups or small disks can skew the mean.
     if found is None and cluster.is_large and not cluster.changes:

@@ -12,6 +12,7 @@ from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic, decode_report, encode_report
 from redraft.node.balancer.plan import DecisionKind
 from redraft.node.balancer.remaining import remaining
+from redraft.node.balancer.replica_balance import spread_replicas
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.startup.initial_cluster import with_gathered_slots
@@ -155,6 +156,15 @@ def test_skewed_data_is_balanced_by_bytes_without_migrations(seed: int) -> None:
     cluster.run(600)
     assert unevenness(cluster, range(1, nodes + 1)) < 1.25
     assert DecisionKind.SLOTS not in kinds(cluster)
+
+
+def test_no_replica_moves_for_balance_while_a_size_is_unknown() -> None:
+    """A busy leader's report can be missing for a moment, and a move on a guess would have to be undone."""
+    cluster = large(5, 4 * GIB, groups=12)
+    facts = cluster.facts()
+    assert spread_replicas(ClusterState(facts, cluster.thresholds)).decisions
+    facts = replace(facts, groups={group: each for group, each in facts.groups.items() if group != 1})
+    assert not spread_replicas(ClusterState(facts, cluster.thresholds)).decisions
 
 
 def test_group_is_split_at_the_median_of_its_data() -> None:
