@@ -1,9 +1,10 @@
 """Finds broken links between running nodes, and decides which nodes are healthy and can serve a group.
 
 A node can't tell a dead peer from a broken link, so it asks a few other peers to ping the silent one (the
-indirect probe of SWIM).  If one of them gets an answer, the link is *broken*.  That peer also relays which
-groups the silent one leads.  Both ends report a broken link to all nodes, whereas a dead node causes no
-broadcast.  A link that fails in one direction is broken too, because a Ping and its Pong need both.
+indirect probe of SWIM).  If one of them gets an answer and this node still gets none, the link is *broken*.
+That peer also relays which groups the silent one leads.  Both ends report a broken link to all nodes, whereas
+a dead node causes no broadcast.  A link that fails in one direction is broken too, because a Ping and its
+Pong need both.
 
 Everything here is repeated and expires.  It decides only where leaders and clients should go, so safety
 doesn't depend on it.
@@ -33,6 +34,8 @@ KEPT_HEARTBEATS: Final = 50
 """A link counts as broken for this many heartbeats after the last evidence, so that leaders don't flap."""
 UP_HEARTBEATS: Final = 15
 """A peer behind a broken link counts as up for this many heartbeats after it has answered a probe."""
+GRACE_HEARTBEATS: Final = 3
+"""A peer that was only busy answers its links in any order, so it gets this long after answering a probe."""
 PROBERS_MAX: Final = 3
 """The number of peers that are asked to probe at a time.  They take turns."""
 CONNECTING_MS: Final = 2000.0
@@ -141,7 +144,12 @@ class Reachability:
             self._links.send(asker, NO_GROUP, ProbeReply(node, dict(state.claims)))
 
     def on_probe_reply(self, peer: int, _group: int, message: ProbeReply) -> None:
-        if not self._is_silent(message.node):
+        self._context.scheduler.spawn(self._judge_link, peer, message)
+
+    def _judge_link(self, peer: int, message: ProbeReply) -> None:
+        """Count the link to a node that has answered a peer as broken, unless it soon answers here too."""
+        grace_ms = 0 if message.node in self._probed else GRACE_HEARTBEATS * self._context.config.heartbeat_ms
+        if wait_until(lambda: not self._is_silent(message.node), grace_ms):
             return
         _, before = self._probed.get(message.node, (-inf, None))
         self._probed[message.node] = self._context.now_ms(), message.claims

@@ -15,7 +15,7 @@ from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.peers.peer_links import Links
-from redraft.node.transport.node_messages import BrokenLinks, ProbeReply, ProbeRequest
+from redraft.node.transport.node_messages import NO_GROUP, BrokenLinks, ProbeReply, ProbeRequest
 from redraft.server.monitoring.overview import overview_of
 from redraft.tools.status import Report
 from redraft.topology.records import Gathering
@@ -70,6 +70,17 @@ def test_waiting_clients_of_the_cut_off_node_are_served(site, cut):
     cut(site.cluster, 1, 2)
     assert client.call("RPUSH", "{b}q", "job") == 1
     assert worker.next() == ["{b}q", "job"]
+
+
+def test_busy_node_that_answers_another_node_first_has_no_broken_link(site):
+    cluster = site.cluster
+    cluster.paused.add(3)
+    cluster.run(1000)
+    cluster.nodes[2].on_frame(1, NO_GROUP, ProbeReply(3, {}))
+    cluster.run(100)
+    cluster.paused.clear()
+    assert not cluster.run(2000, until=lambda: bool(cluster.nodes[2].reachability.broken))
+    assert leaders(site) == [2, 2, 2]
 
 
 def test_leaders_return_only_when_the_link_has_stopped_flapping(site):
