@@ -161,7 +161,8 @@ class MemoryBudget:
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
-        self._limit_block_cache()
+        if config.engine == "rocksdb":
+            self._limit_block_cache()
         self.enforce()
 
     def enforce(self) -> None:
