@@ -116,8 +116,12 @@ def spread_replicas(cluster: ClusterState) -> RuleResult:
     decisions: list[Decision] = []
     alive = [node for node in cluster.regular if node in cluster.alive]
     exhausted: set[int] = set()
+    unmeasured = cluster.sizes.keys() - cluster.facts.groups.keys() if cluster.is_large else set()
     while cluster.may_change:
-        found = _move_for_space(cluster) or _next_move(cluster, alive, exhausted)
+        found = _move_for_space(cluster)
+        if found is None and unmeasured:  # A move that rests on a guessed size might have to be undone.
+            return RuleResult(decisions, [f"balancing waits for group {min(unmeasured)} to report its size."])
+        found = found or _next_move(cluster, alive, exhausted)
         if found is None:
             break
         source, best = found
@@ -164,8 +168,6 @@ def _next_move(
 
     A node without a possible move is added to `exhausted`, since its options only shrink during a plan.
     """
-    if cluster.is_large and not cluster.sizes.keys() <= cluster.facts.groups.keys():
-        return None  # A move that rests on a guessed size might have to be undone.
     found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
     # Try all pairs of nodes, because huge groups or small disks can skew the mean.
     if found is None and cluster.is_large and not cluster.changes:

@@ -164,7 +164,9 @@ def test_no_replica_moves_for_balance_while_a_size_is_unknown() -> None:
     facts = cluster.facts()
     assert spread_replicas(ClusterState(facts, cluster.thresholds)).decisions
     facts = replace(facts, groups={group: each for group, each in facts.groups.items() if group != 1})
-    assert not spread_replicas(ClusterState(facts, cluster.thresholds)).decisions
+    result = spread_replicas(ClusterState(facts, cluster.thresholds))
+    assert not result.decisions
+    assert result.held == ["balancing waits for group 1 to report its size."]
 
 
 def test_group_is_split_at_the_median_of_its_data() -> None:
