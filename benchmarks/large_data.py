@@ -4,8 +4,8 @@ The node is loaded with `benchmarks.dataset`, overwritten, killed, read, scanned
 new replica.  A new node gets the backup, is compared with the dataset, and has half of its keys deleted.
 Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
 
-The full size takes hours.  With `--dir`, a run that failed or was interrupted before it began to delete keys
-continues after its last complete step, or in the middle of its load.
+The full size takes hours.  With `--dir`, a run that failed or was interrupted continues after its last
+complete step, or in the middle of its load or its deletions.
 """
 
 from __future__ import annotations
@@ -154,8 +154,8 @@ class Server:
             for _ in self._scan():
                 pass
 
-    def _scan(self) -> Iterator[list[int]]:
-        """Yield the numbers of the keys in each page of a SCAN, and check that none is missing."""
+    def _scan(self, deleted: int = 0) -> Iterator[list[int]]:
+        """Yield the numbers of the keys in each page of a SCAN, and check how many are missing."""
         seen, cursor = bytearray(self._data.keys), None
         with self.client() as client:
             while cursor != 0:
@@ -164,7 +164,7 @@ class Server:
                 for number in found:
                     seen[number] += 1
                 yield found
-        expect("The keys that SCAN returned once", seen.count(1), len(seen))
+        expect("The keys that SCAN returned once", seen.count(1), len(seen) - deleted)
 
     def compare(self) -> None:
         data = self._data
@@ -185,8 +185,10 @@ class Server:
     def delete_half(self, *, is_counted: bool) -> None:
         """Delete the older half of the keys as SCAN finds them.  Only redraft counts the rest exactly."""
         count = self._data.keys // 2
-        older = ([number for number in page if number < count] for page in self._scan())
-        with self.step("delete half", count), self.client() as client:
+        with self.client() as client:
+            deleted = self._data.all_keys - client.dbsize() if is_counted else 0
+        older = ([number for number in page if number < count] for page in self._scan(deleted))
+        with self.step("delete half", count - deleted), self.client() as client:
             send_all(self._port, map(self._data.deletions, older))
             if is_counted:
                 expect("The keys that are left", client.dbsize(), self._data.all_keys - count)
