@@ -150,8 +150,11 @@ class Contender(SpeaksRedis):
         return connect(self.port(0), host=self.zones.of(0).host, **options)
 
     def ask_each_process(self, *words: str) -> list[Any]:
-        """Send a command to each process that serves clients, and return the replies."""
-        with self.client() as client:
+        """Send a command to each process that serves clients, and return the replies.
+
+        This uses RESP2, because the RESP3 handshake of redis-py 8 adds to a server's count of errors.
+        """
+        with self.client(protocol=2) as client:
             return [client.execute_command(*words)]
 
     def _tls_files(self) -> tuple[Path, Path]:
@@ -279,7 +282,7 @@ class DefaultCluster(Contender):
         replies = []
         for each in self._machines:
             for number in range(self._per_machine):
-                with each.client(PRIMARY_DISTANCE + number) as client:
+                with each.client(PRIMARY_DISTANCE + number, protocol=2) as client:
                     replies.append(client.execute_command(*words))
         return replies
 

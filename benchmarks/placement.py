@@ -93,11 +93,8 @@ def measure_cluster(program: Program, cluster: DefaultCluster, at: int | None, s
 def error_replies(system: Contender) -> Counter[str]:
     """Count errors at the nodes, because libraries retry silently.  NOSCRIPT only asks for a script."""
     errors: Counter[str] = Counter()
-    for info in system.ask_each_process("INFO", "errorstats", "commandstats"):
-        codes = (name.removeprefix("errorstat_") for name in info if name.startswith("errorstat_"))
-        errors.update({code: info[f"errorstat_{code}"]["count"] for code in codes})
-        # redis-py 8 follows each HELLO with a command that these servers lack.
-        errors["ERR"] -= info.get("cmdstat_hello", {}).get("calls", 0)
+    for info in system.ask_each_process("INFO", "errorstats"):
+        errors.update({name.removeprefix("errorstat_"): each["count"] for name, each in info.items()})
     del errors["NOSCRIPT"]
     return errors
 

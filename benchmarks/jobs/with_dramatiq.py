@@ -5,7 +5,8 @@ from dramatiq.brokers.redis import RedisBroker
 
 from benchmarks.jobs.pipes import PAYLOAD, URL, done, orders
 
-dramatiq.set_broker(RedisBroker(url=URL))
+# Its pool connects during a run, when the error in redis-py's RESP3 handshake would count as a failure.
+dramatiq.set_broker(RedisBroker(url=f"{URL}?protocol=2"))
 
 
 @dramatiq.actor

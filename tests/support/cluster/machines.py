@@ -75,9 +75,9 @@ class Machine:
         self.process.discard()
         wait_until(lambda: all(map(has_ended, children)), timeout_s=STOP_S, what="the processes end")
 
-    def client(self, offset: int = 0) -> redis.Redis:
+    def client(self, offset: int = 0, **options: object) -> redis.Redis:
         """Return a client of the shared port, or of the port so much above it."""
-        return connect(self.node.port + offset, host=self.node.host, decode_responses=True)
+        return connect(self.node.port + offset, host=self.node.host, decode_responses=True, **options)
 
     def report(self, process: int = 0) -> Report:
         """Return what one process knows."""
