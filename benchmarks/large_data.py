@@ -182,11 +182,11 @@ class Server:
                 users += sum(hash(fields[b"user"] + fields[b"page"]) for _, fields in entries)
             expect("The stream's digest", users, sum(hash(b"%d/home" % each) for each in data.members))
 
-    def delete_half(self, *, is_counted: bool) -> None:
+    def delete_half(self, *, is_counted: bool, is_resumed: bool = False) -> None:
         """Delete the older half of the keys as SCAN finds them.  Only redraft counts the rest exactly."""
         count = self._data.keys // 2
         with self.client() as client:
-            deleted = self._data.all_keys - client.dbsize() if is_counted else 0
+            deleted = self._data.all_keys - client.dbsize() if is_resumed else 0
         older = ([number for number in page if number < count] for page in self._scan(deleted))
         with self.step("delete half", count - deleted), self.client() as client:
             send_all(self._port, map(self._data.deletions, older))
@@ -259,9 +259,10 @@ def measure_redraft(
         start(node)
         if "restore" not in rows:
             server.run_tool(limits.launcher(), "restore", directory / "backup")
-        if "compare every item" not in rows:
+        is_resumed = "compare every item" in rows
+        if not is_resumed:
             server.compare()
-        server.delete_half(is_counted=True)
+        server.delete_half(is_counted=True, is_resumed=is_resumed)
     shutil.rmtree(node.directory)
     shutil.rmtree(directory / "backup")
 
