@@ -47,6 +47,8 @@ REST_S = 12.0
 POLL_S = 0.5
 ZONES, NODES_MAX = 3, 5
 CONNECTIONS = 16
+BASELINE_TRIES = 5
+STOLEN_PERCENT_MAX = 3.0
 
 
 class ZonedCluster:
@@ -121,7 +123,7 @@ class Drill:
         with start_writer("0-16383", rate, self._keys, self._size, "--reads=0.5", "--skewed") as load:
             self._aim(load)
             self._step("after the fill", partial(self._settle, calm_s))
-            calm = self._step("settled", partial(time.sleep, calm_s))
+            calm = self._baseline(calm_s)
             self._step("grow to five", partial(self._grow, load))
             self._step("lose one", partial(self._lose, load))
             self._step("shrink to three", partial(self._shrink, load))
@@ -139,6 +141,14 @@ class Drill:
             )
         if calm["p99_ms"] > calm_ms:
             raise click.ClickException(f"The settled cluster is not calm: p99 is {calm['p99_ms']:.0f} ms.")
+
+    def _baseline(self, calm_s: float) -> dict[str, Any]:
+        """Measure the settled cluster, and do so again if the host has stolen CPU time meanwhile."""
+        for _ in range(BASELINE_TRIES):
+            row = self._step("settled", partial(time.sleep, calm_s))
+            if row["stolen_percent"] <= STOLEN_PERCENT_MAX:
+                break
+        return row
 
     def _aim(self, load: subprocess.Popen[bytes], without: Node | None = None) -> None:
         aim(
