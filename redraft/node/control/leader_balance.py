@@ -126,7 +126,7 @@ class LeaderBalance:
             if choice is None:
                 return
             group, target = choice
-            why = "which is healthy" if self._health.sickness else "the preferred leader"
+            why = "the preferred leader" if target == group.voters[0] else "which is fit to lead"
             log.info("group %d: handing leadership to node %d, %s", group.group_id, target, why)
             led.remove(group)
             self._offer(group, target)
