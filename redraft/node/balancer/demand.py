@@ -11,9 +11,12 @@ Commands are counted as clients send them, so changing the layout does not chang
 from __future__ import annotations
 
 from statistics import median_low
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.node.balancer.cluster_state import ClusterState
+
+CLIENTS_STAY_MS: Final = 5000.0
+"""A node that has been silent for less than this may only be busy, so its load is unknown and not zero."""
 
 
 class Demand(NamedTuple):
@@ -40,6 +43,8 @@ def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
 
     Return None if the load is negligible or some node has not reported it.
     """
+    if any(0 < node.dead_ms < CLIENTS_STAY_MS for node in cluster.facts.nodes.values()):
+        return None
     sent = {
         node.node_id: traffic
         for node in cluster.facts.nodes.values()

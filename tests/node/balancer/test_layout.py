@@ -65,6 +65,7 @@ class Model:
         self.cpu_per_command = 1 / 30_000
         """The seconds that a leader needs, so that `everywhere` saturates a single one."""
         self.silent: set[int] = set()
+        self.silent_ms = 10_000.0
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
         self.keeps_spread = False
         self.now_ms = 1.7e12
@@ -86,7 +87,7 @@ class Model:
             nodes[node] = NodeFacts(
                 node, 0, min(1, used), is_full, sent, sent, self.stored, 0.0, min(1, used)
             )
-        nodes |= {node: NodeFacts(node, 1000.0) for node in self.silent}
+        nodes |= {node: NodeFacts(node, self.silent_ms) for node in self.silent}
         return ClusterFacts(
             self.topology,
             nodes,
@@ -201,6 +202,17 @@ def test_groups_that_cannot_be_gathered_share_a_leader(facts: dict) -> None:
     vars(model).update(facts)
     model.run(300, at(2, 200_000.0), step_s=10)
     assert (len(model.log), model.slots(), model.leaders()) == (1, Model().slots(), [2, 2, 2])
+
+
+@pytest.mark.parametrize(("silent_ms", "leader"), [(400.0, 2), (10_000.0, 1)])
+def test_leader_leaves_a_silent_node_only_when_its_clients_must_be_gone(silent_ms, leader) -> None:
+    model = Model()
+    model.may_gather = False
+    clients = {**at(1, 100.0), **at(2)}
+    model.run(15, clients)
+    model.silent, model.silent_ms = {2}, silent_ms
+    model.run(1, clients)
+    assert model.topology.gathering.leader == leader
 
 
 def test_shared_leader_stays_until_cluster_clients_saturate_it() -> None:
