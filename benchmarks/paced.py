@@ -55,6 +55,7 @@ class Connection(asyncio.Protocol):
         self._reader = hiredis.Reader()
         self._transport: asyncio.Transport | None = None
         self.owed: deque[Request] = deque()
+        self._held: list[bytes] | None = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio."""
@@ -62,10 +63,18 @@ class Connection(asyncio.Protocol):
         self._transport = transport
 
     def send(self, request: Request, *words: bytes) -> None:
-        """Send a command."""
+        """Send a command, or hold it back until `release`."""
         assert self._transport is not None
         self.owed.append(request)
-        self._transport.write(hiredis.pack_command(words))
+        if self._held is None:
+            self._transport.write(hiredis.pack_command(words))
+        else:
+            self._held.append(hiredis.pack_command(words))
+
+    def release(self) -> None:
+        assert self._transport is not None
+        self._transport.write(b"".join(self._held or ()))
+        self._held = None
 
     def close(self) -> None:
         assert self._transport is not None
@@ -117,11 +126,13 @@ class Load:
             await self._close_when_answered(each)
 
     async def _reconnect(self, number: int) -> None:
+        """Replace a connection.  New requests wait until the old ones are answered, to keep their order."""
         address = self._addresses[number % len(self._addresses)]
         _, new = await asyncio.get_running_loop().create_connection(lambda: Connection(self), *address)
-        if number in self._connections:
-            await self._close_when_answered(self._connections[number])
-        self._connections[number] = new
+        old, self._connections[number] = self._connections.get(number), new
+        if old is not None:
+            await self._close_when_answered(old)
+        new.release()
 
     async def _close_when_answered(self, connection: Connection) -> None:
         end = time.monotonic() + GRACE_S
