@@ -13,7 +13,11 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 TESTS, PACKAGE = ROOT / "tests", ROOT / "redraft"
 CROSS_CUTTING = {"cluster", "compatibility", "deploy", "drills", "programs", "project", "rules", "support"}
-TESTS_OF_BENCHMARKS = {"tests.cluster.test_benchmarks", "tests.node.test_counted_work"}
+TESTS_OF_BENCHMARKS = {
+    "tests.cluster.test_benchmarks",
+    "tests.cluster.test_paced_load",
+    "tests.node.test_counted_work",
+}
 CATALOGS = re.compile(r"tests\.rules(\.\w+)?|tests\.drills")
 """The lists of rules and of drills, which any test and the manual may read."""
 
