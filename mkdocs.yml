@@ -119,6 +119,7 @@ nav:
       - reference/search-queries.md
       - reference/search-aggregation.md
       - reference/performance.md
+      - reference/long-runs.md
   - Internals:
       - internals/tour.md
       - internals/architecture.md

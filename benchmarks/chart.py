@@ -33,7 +33,7 @@ def speed(workloads: Path, programs: Path, output: Path) -> None:
         names, ratios = [row["case"] for row in rows], [row["ratio"] for row in rows]
         axes.bar_label(axes.barh(names, ratios, color=colour, label=label), fmt="%.2f", padding=3, size=8)
     axes.axvline(1, color="grey", linestyle="--", linewidth=1)
-    axes.set_xlabel("rate of three redraft nodes ÷ rate of one Valkey with appendfsync always", size=9)
+    axes.set_xlabel("three redraft nodes ÷ one Valkey with appendfsync always", size=9)
     axes.margins(x=0.08, y=0.01)
     axes.invert_yaxis()
     axes.tick_params(labelsize=8, left=False)

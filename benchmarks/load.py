@@ -10,9 +10,8 @@ import csv
 import io
 import json
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,13 +22,11 @@ PILOT_CONNECTIONS_MAX = 50
 PILOT_MIN = 200
 PILOT_MAX = 20_000
 REQUESTS_MAX = 5_000_000
-ENDLESS_REQUESTS = 200_000_000
 WRITTEN_BYTES_MAX = (
     96 << 20
 )  # of values by one run: a log that is not compacted keeps all of them, three times
 ETCD_CONNECTIONS_MAX = 1_000
 GRACE_S = 60.0
-SUITE_S = 900.0
 ETCD_SCRIPT = Path(__file__).with_name("etcd.lua")
 
 
@@ -47,7 +44,8 @@ class Case:
     size: int
 
     def __str__(self) -> str:
-        return f"{self.command.upper()} -c {self.connections} -P {self.pipeline} -d {self.size}"
+        pipelines = f", pipelines of {self.pipeline}" if self.pipeline > 1 else ""
+        return f"{self.command.upper()} of {self.size:,} B, {self.connections:,} clients{pipelines}"
 
 
 @dataclass(frozen=True)
@@ -138,84 +136,6 @@ def divided_load(
     return Rate(
         rps, max(each.p50_ms for each in rates), max(each.p99_ms for each in rates), round(rps * seconds)
     )
-
-
-def cluster_load(
-    port: int,
-    connections: int,
-    pipeline: int,
-    requests: int,
-    keys: int,
-    *,
-    leaders: int,
-    command: str = "get",
-    size: int = 3,
-) -> Rate:
-    """Run redis-benchmark's GET or SET at all leaders' primary ports; it takes one leader for no cluster."""
-    flags = {
-        "-h": HOST,
-        "-p": port,
-        "-c": connections,
-        "-P": pipeline,
-        "-n": requests,
-        "-r": keys,
-        "-d": size,
-        "-t": command,
-    }
-    flat = [str(part) for pair in flags.items() for part in pair]
-    said = _run(["redis-benchmark", *flat, *(["--cluster"] if leaders > 1 else []), "--csv"], GRACE_S)
-    row = said[said.index('"test"') :]
-    for each in csv.DictReader(io.StringIO(row)):
-        return Rate(
-            float(each["rps"]), float(each["p50_latency_ms"]), float(each["p99_latency_ms"]), requests
-        )
-    raise LoadError(f"redis-benchmark said nothing: {said}")
-
-
-@contextmanager
-def endless_load(
-    commands: Sequence[tuple[int, Sequence[str]]], connections: int, pipeline: int, keys: int
-) -> Iterator[None]:
-    """Within this context, run a redis-benchmark for each (port, words).  The servers have to count.
-
-    Each has a session of its own, as the nodes have.  Linux shares the cores by session: in one session all
-    generators together would get the share of one node, and leave the nodes half idle, with small batches.
-    """
-    flags = ["-h", HOST, "-c", connections, "-P", pipeline, "-r", keys, "-n", ENDLESS_REQUESTS, "--csv"]
-    running: list[subprocess.Popen[str]] = []
-    try:
-        for port, words in commands:
-            line = ["redis-benchmark", *map(str, flags), "-p", str(port), *words]
-            running.append(
-                subprocess.Popen(
-                    line, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, start_new_session=True
-                )
-            )
-        yield
-        ended = [each for each in running if each.poll() is not None]  # as after an error reply
-    finally:
-        for each in running:
-            each.kill()
-        said = {each: each.communicate()[1] for each in running}
-    if ended:
-        raise LoadError(f"redis-benchmark ended with {ended[0].returncode}: {said[ended[0]]}")
-
-
-def suite_load(
-    port: int, connections: int, pipeline: int, requests: int, keys: int, tests: str = ""
-) -> dict[str, Rate]:
-    """Run redis-benchmark's default suite, or some of its tests, and return the rate of each."""
-    command = ["redis-benchmark", "-h", HOST, "-p", port, "-c", connections, "-P", pipeline, "-n", requests]
-    command += ["-r", keys] if keys else []
-    command += ["-t", tests] if tests else []
-    said = _run([*map(str, command), "--csv"], SUITE_S)
-    return {
-        row["test"].split()[0]: Rate(
-            float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), requests
-        )
-        for row in csv.DictReader(io.StringIO(said))
-        if "needed" not in row["test"]
-    }
 
 
 def etcd_load(port: int, case: Case, seconds: float) -> Rate:

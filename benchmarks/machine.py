@@ -85,13 +85,13 @@ def facts(directory: Path) -> dict[str, str]:
         "memory": f"{os.sysconf('SC_PAGE_SIZE') * os.sysconf('SC_PHYS_PAGES') / (1 << 30):.1f} GiB",
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}",
-        "redraft": f"{redraft.__version__} {_commit()}",
+        "redraft": f"{redraft.__version__} {commit()}",
         "redis-server": _said("redis-server", "--version"),
         "valkey-server": _said("valkey-server", "--version"),
         "kvrocks": _said("kvrocks", "--version"),
         "etcd": _said("etcd", "--version"),
         "wrk": _said("wrk", "-v"),
-        "data on": f"{directory} ({_file_system(directory)}), fdatasync {_sync_us(directory):.0f} us",
+        "disk": f"{_file_system(directory)}, {_sync_us(directory):.0f} µs per fdatasync",
         "load average": " ".join(f"{load:.2f}" for load in loads),
     }
 
@@ -125,7 +125,8 @@ def _said(*command: str) -> str:
     return ((ended.stdout or ended.stderr).splitlines() or ["unknown"])[0].strip()
 
 
-def _commit() -> str:
+def commit() -> str:
+    """Return the checkout's commit, followed by `-dirty` if files have changed."""
     said = _said("git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty")
     return "" if said.startswith("fatal") else said
 

@@ -384,7 +384,9 @@ def side_by_side(plan: Plan, *more: Contender, zones: Zones = LOOPBACK) -> Itera
         yield started
         for cluster, leaders in pinned.items():
             if cluster.leaders() != leaders:
-                click.echo(f"A leader of {cluster.name!r} moved, so its ratios are unreliable.", err=True)
+                raise click.ClickException(
+                    f"A leader of {cluster.name!r} moved, so its ratios are unreliable."
+                )
 
 
 def chosen(plan: Plan, cases: Sequence[Case]) -> list[Case]:
@@ -410,7 +412,7 @@ def run_rounds(plan: Plan, results: Results, case: Case, loads: dict[str, Callab
 def report(plan: Plan, results: Results, zones: Zones = LOOPBACK, **more: object) -> None:
     """Print the facts of the machine and the table, and write the JSON file, which also gets `more`."""
     console, facts = machine.console(), machine.facts(plan.parent)
-    console.print(f"{facts['cpu']}; {facts['data on']}; {facts['valkey-server']}", highlight=False)
+    console.print(f"{facts['cpu']}; {facts['disk']}; {facts['valkey-server']}", highlight=False)
     console.print(f"Network: {zones.name}", highlight=False)
     console.print(results.ratio_table(f"Ratios, medians of {plan.rounds} rounds"))
     parameters = {

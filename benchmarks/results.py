@@ -76,7 +76,7 @@ class Results:
             ratios = (
                 f"{self.ratio(case, system):.2f} ±{self.spread(case, system) / 2:4.0%}" for system in others
             )
-            table.add_row(str(case), f"{_short(self.median(case, self.base) or 0)}/s", *ratios)
+            table.add_row(str(case), short_rate(self.median(case, self.base) or 0), *ratios)
         table.add_section()
         for name, summary in (("geometric mean", statistics.geometric_mean), ("lowest", min)):
             table.add_row(name, "", *(f"{summary(self.ratios(each)):.2f}" for each in others), style="bold")
@@ -91,7 +91,7 @@ class Results:
         shown = f"[bold]{ratio:.2f}[/]  " if ratio is not None and system != self.base else ""
         cpu_us = statistics.median(rate.cpu_us for rate in self.rates[case][system])
         cpu = f"\nCPU {cpu_us:.1f} us" if cpu_us else ""
-        return f"{shown}{_short(rps)}/s\n[dim]p99 {p99:.1f} ms ±{self.spread(case, system) / 2:.0%}{cpu}[/]"
+        return f"{shown}{short_rate(rps)}\n[dim]p99 {p99:.1f} ms ±{self.spread(case, system) / 2:.0%}{cpu}[/]"
 
     def document(self, machine: dict[str, str], parameters: dict[str, object]) -> dict[str, object]:
         rows = [
@@ -114,8 +114,8 @@ def write_json(path: Path | None, document: dict[str, object]) -> None:
         path.write_text(json.dumps(document, indent=1) + "\n")
 
 
-def _short(rps: float) -> str:
+def short_rate(rps: float) -> str:
     for unit, suffix in ((1e6, "M"), (1e3, "k")):
         if rps >= unit:
-            return f"{rps / unit:.3g}{suffix}"
-    return f"{rps:.0f}"
+            return f"{rps / unit:.3g}{suffix}/s"
+    return f"{rps:.0f}/s"

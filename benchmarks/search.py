@@ -30,7 +30,6 @@ from rich.table import Table
 from benchmarks import machine
 from benchmarks.compare import numbers
 from benchmarks.load import HOST, LoadError, timed_load
-from benchmarks.memory import resident
 from benchmarks.results import write_json
 from benchmarks.systems import Redraft
 from tests.support import resources
@@ -181,13 +180,13 @@ def measure_indexing(system: Redraft, size: int, rounds: int) -> Figures:
             client.execute_command(CREATE.replace("doc:", "none:"))
             wait_for_index(ports, 0)
             client.execute_command("FT.DROPINDEX docs")
-        before = resident(system)
+        before = system.resident_bytes()
         with watched(port, figures, "the rebuild"):
             began_s = time.perf_counter()
             client.execute_command(CREATE)
             wait_for_index(ports, size)
             figures["rebuild, seconds"] = time.perf_counter() - began_s
-        figures["resident bytes per document"] = (resident(system) - before) / size
+        figures["resident bytes per document"] = (system.resident_bytes() - before) / size
         info = client.execute_command("FT.INFO docs")
         megabytes = float(info[info.index(b"total_index_memory_sz_mb") + 1])
         figures["reported bytes per document"] = megabytes * resources.MEBIBYTE / size

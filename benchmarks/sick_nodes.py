@@ -25,8 +25,10 @@ from typing import Any, Final
 import click
 import redis
 
+from benchmarks import machine
 from benchmarks.load import Route
 from benchmarks.paired import LOOPBACK, DefaultCluster, Zones, open_zones, zone_options
+from benchmarks.results import write_json
 from benchmarks.systems import NODES
 from tests.support.cluster.harness import connect
 
@@ -118,9 +120,10 @@ def measure(
 @click.command(help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(list(SICKNESSES)))
 @click.option("--seconds", default=10.0, type=click.FloatRange(1), show_default=True, help="Of each row.")
+@click.option("--json", "json_path", type=Path, help="Write the longest waits there.")
 @zone_options
-def main(names: tuple[str, ...], seconds: float, **network: Any) -> None:
-    failed = []
+def main(names: tuple[str, ...], seconds: float, json_path: Path | None, **network: Any) -> None:
+    failed, results = [], []
     with open_zones(**network) as plain:
         if plain is LOOPBACK:
             raise click.ClickException("This benchmark needs zones.")
@@ -140,8 +143,11 @@ def main(names: tuple[str, ...], seconds: float, **network: Any) -> None:
                     waits_s, errors = measure(cluster, zone, partial(SICKNESSES[name], patient))
                     figures = f"{max(waits_s):.2f} s | {median(waits_s) * 1000:.0f} ms | {len(waits_s)}"
                     click.echo(f"| {name} | {role} | {figures} | {len(errors)} |")
+                    results.append({"case": name, "at": role, "longest_s": max(waits_s)})
                     if errors or max(waits_s) >= WAIT_S_MAX:
                         failed.append(" ".join([name, "at", role, *errors[:1]]))
+    facts = machine.facts(Path(tempfile.gettempdir()))
+    write_json(json_path, {"machine": facts, "parameters": {"seconds": seconds}, "results": results})
     if failed:
         raise click.ClickException("These rows failed: " + "; ".join(failed))
 

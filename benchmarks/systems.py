@@ -85,6 +85,10 @@ class System(ABC):
         """What each of them has used so far."""
         return [resources.usage(process.pid).cpu_s for process in self.processes]
 
+    def resident_bytes(self) -> float:
+        """Return the memory of the average node."""
+        return sum(resources.usage(process.pid).resident_bytes for process in self.processes) / self.nodes
+
     @abstractmethod
     def port(self, turn: int) -> int:
         """The port to load; `turn` counts up, so that "any node" can be each in turn."""
@@ -136,6 +140,9 @@ class Redis(SpeaksRedis):
         command = [*self.program, *where, *self._flags]
         self._process = Process(self.name, command, self.directory / "log", os.environ)
         self.again()
+
+    def kill(self) -> None:
+        self.processes[0].kill()
 
     def again(self) -> None:
         """Start the process on its directory, and wait until it has loaded what is there."""
@@ -197,6 +204,15 @@ class Redraft(SpeaksRedis):
     def _start(self) -> None:
         command = redraft_command("--groups", str(self.groups), "--log-level", "debug", *self._flags)
         self.cluster = Cluster(self.directory, size=self.nodes, command=command, settings=self._settings)
+        self.again()
+
+    def kill(self) -> None:
+        assert self.cluster is not None
+        self.cluster.kill_all()
+
+    def again(self) -> None:
+        """Start the nodes on their directories, and wait until they serve."""
+        assert self.cluster is not None
         self.cluster.start()
 
     @property

@@ -86,37 +86,37 @@ EVERYDAY: Final = (
         "MULTI ; HSET j:__rand_1st__ data __data__ ; SADD queues a ; "
         "RPUSH queue __rand_1st__ ; LPOP queue ; EXEC",
     ),
-    Workload("script: rate limiter", f'EVAL "{RATE_LIMITER}" 1 l:__rand_int__'),
-    Workload("script: enqueue a job", f'EVAL "{ENQUEUE}" 2 jobs:id jobs:waiting'),
+    Workload("Script: rate limiter", f'EVAL "{RATE_LIMITER}" 1 l:__rand_int__'),
+    Workload("Script: enqueue a job", f'EVAL "{ENQUEUE}" 2 jobs:id jobs:waiting'),
     Workload("XADD MAXLEN", "XADD events MAXLEN ~ 10000 * data __data__"),
-    Workload("leaderboard", "ZINCRBY board 1 p:__rand_int__ ; ZREVRANGE board 0 9 WITHSCORES"),
+    Workload("Leaderboard", "ZINCRBY board 1 p:__rand_int__ ; ZREVRANGE board 0 9 WITHSCORES"),
     Workload("PUBLISH", "PUBLISH news __data__", writes=False),
 )
 MORE: Final = (
     Workload(
-        "reliable queue, 8 workers",
+        "Reliable queue, 8 workers",
         "LPUSH pending __data__ ; BRPOPLPUSH pending working 1 ; LREM working 1 __data__",
         clients=8,
     ),
     Workload(
-        "transfers between 10 accounts", "MULTI ; DECR a:__rand_int__ ; INCR a:__rand_int__ ; EXEC", "-r 10"
+        "Transfers between 10 accounts", "MULTI ; DECR a:__rand_int__ ; INCR a:__rand_int__ ; EXEC", "-r 10"
     ),
     Workload("DEL of 10", "DEL" + " d:__rand_int__" * 10),
     Workload(
-        "session in a hash",
+        "Session in a hash",
         "HSET s:__rand_1st__ seen __rand_int__ data __data__ ; "
         "EXPIRE s:__rand_1st__ 600 ; HGETALL s:__rand_1st__",
     ),
-    Workload("lock and unlock", "SET m:__rand_1st__ owner NX PX 30000 ; DEL m:__rand_1st__", clients=10),
+    Workload("Lock and unlock", "SET m:__rand_1st__ owner NX PX 30000 ; DEL m:__rand_1st__", clients=10),
     Workload(
-        "sliding window",
+        "Sliding window",
         "MULTI ; ZREMRANGEBYSCORE w:__rand_1st__ 0 __rand_int__ ; "
         "ZADD w:__rand_1st__ __rand_2nd__ __rand_2nd__ ; "
         "ZCARD w:__rand_1st__ ; EXPIRE w:__rand_1st__ 60 ; EXEC",
         "-r 1000",
     ),
-    Workload("capped list", "LPUSH recent __data__ ; LTRIM recent 0 999 ; LRANGE recent 0 9"),
-    Workload("unique visitors", "PFADD visitors __rand_int__ ; SETBIT active 7 1"),
+    Workload("Capped list", "LPUSH recent __data__ ; LTRIM recent 0 999 ; LRANGE recent 0 9"),
+    Workload("Unique visitors", "PFADD visitors __rand_int__ ; SETBIT active 7 1"),
     Workload(
         "PING, GET by TLS, user, database 1",
         f"PING ; {GET}",

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import subprocess
 import sys
 from contextlib import ExitStack
 from functools import partial
+from importlib import import_module
 from itertools import permutations
 from pathlib import Path
 
+import click
 import pytest
+import redis
 
-from benchmarks import commands
+from benchmarks import commands, machine, page, page_tables
 from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
-from benchmarks.first_write import first_write
 from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
 from redraft.commands.table.all_commands import COMMANDS
 from tests.support import redis_server
 from tests.support.cluster.harness import ROOT
+from tests.support.cluster.machines import Machine
+from tests.support.cluster.ports import free_client_port
+from tests.support.cluster.wait import wait_until
 
 CASE = Case("set", 50, 16, 64)
 
@@ -38,7 +44,18 @@ def test_benchmarks_take_the_median_of_ratios_within_rounds() -> None:
 
 def test_new_node_takes_less_than_10_mb(tmp_path: Path) -> None:
     """With default settings, after its first write; the log's two segments are most of it."""
-    assert 8 << 20 < first_write("redraft server", tmp_path).disk_bytes < 10_000_000
+    with Machine(tmp_path, free_client_port(1)) as node, node.client() as client:
+        node.start(None)
+        wait_until(
+            lambda: client.set("key", "value"),
+            timeout_s=60,
+            what="a write",
+            expected=(redis.ConnectionError,),
+        )
+        wait_until(
+            lambda: len(list(node.directory.glob("log/*.log"))) >= 2, timeout_s=60, what="the spare segment"
+        )
+        assert 8 << 20 < machine.disk_bytes(node.directory) < 10_000_000
 
 
 def test_benchmarks_bound_what_a_run_writes() -> None:
@@ -104,18 +121,57 @@ def test_benchmarks_placement_has_work_and_delays_in_every_zone(directory: Path)
 
 
 @pytest.mark.campaign
-def test_benchmarks_follower_reads_tells_who_served(directory: Path) -> None:
-    """As short as it goes: of one group, one node serves at leaders, two at replicas, all three at both."""
-    out = directory / "reads.json"
-    flags = ["--rounds", "1", "--seconds", "0.1", "--pipelines", "1", "--groups", "1"]
-    where = ["--json", str(out), "--dir", str(directory)]
-    command = [sys.executable, "-m", "benchmarks.follower_reads", *flags, *where]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    served = {row["load"]: row["served"][0] for row in json.loads(out.read_text())["results"]}
-    assert max(served["leaders"]) > 0.99
-    assert min(served["replicas too"]) > 0.1
-    assert min(served["replicas alone"]) < 0.01
+def test_benchmarks_footprint_measures_every_engine(directory: Path) -> None:
+    out = directory / "footprint.json"
+    page.run("footprint", "--keys", "50000", "--seconds", "0.1", "--json", out, "--dir", directory)
+    document = json.loads(out.read_text())
+    assert all(0 < each["empty_mb"] < each["full_mb"] for each in document["results"].values())
+    (table,) = page_tables.footprint(document)
+    assert set(table[0][1:]) == {"Redis", "`hash`", "`btree`", "`rocksdb`"}
+
+
+def test_every_table_of_the_performance_page_is_measured() -> None:
+    """Each section has as many commands as its tables need, and the benchmarks accept their options."""
+    rest = page.PAGE.read_text()
+    for heading, tables_of in page_tables.BY_HEADING.items():
+        section = page.section(rest, heading)
+        lines = page.COMMAND.findall(section)
+        inspect.signature(tables_of).bind(*lines)
+        for name, *flags in map(str.split, lines):
+            import_module(f"benchmarks.{name}").main.make_context(name, [*flags, "--json", "out"])
+        rest = rest.replace(section, "")
+    assert not page.TABLE.search(rest.replace(page.section(rest, "Method"), ""))
+
+
+def test_page_replaces_only_the_tables_of_a_section() -> None:
+    results = Results(PEER)
+    for case, ours in ((CASE, 500.0), (Case("get", 1000, 1, 64), 2000.0)):
+        results.add(case, PEER, Rate(2000, 1, 2, 1000))
+        results.add(case, DEFAULT, Rate(ours, 1, 2, 1000))
+    table = page_tables.ratios(results.document({}, {}))
+    text = "## One\nBefore.\n| old |\nAfter.\n### Two\n| old |\n"
+    assert page.with_tables(text, "One", [table]) == (
+        "## One\nBefore.\n"
+        "| Workload | Valkey | redraft |\n"
+        "| --- | --- | --- |\n"
+        "| SET of 64 B, 50 clients, pipelines of 16 | 2k/s | 0.25 |\n"
+        "| GET of 64 B, 1,000 clients | 2k/s | 1.00 |\n"
+        "| **Geometric mean** |  | **0.50** |\n"
+        "After.\n### Two\n| old |\n"
+    )
+    with pytest.raises(click.ClickException, match="instead of 2"):
+        page.with_tables(text, "One", [table, table])
+
+
+def test_page_refuses_a_busy_host_missing_zones_and_mixed_runs() -> None:
+    quiet = {"stolen_share": 0.01, "parameters": {"network": "loopback"}}
+    page.check_conditions("workloads --loopback", quiet)
+    with pytest.raises(click.ClickException, match="needs zones"):
+        page.check_conditions("workloads", quiet)
+    with pytest.raises(click.ClickException, match="took 20%"):
+        page.check_conditions("workloads --loopback", quiet | {"stolen_share": 0.2})
+    with pytest.raises(click.ClickException, match="mix new and old"):
+        page.check_one_run([{"machine": {"redraft": each, "cpu": "same"}} for each in ("old", "new")])
 
 
 def test_every_command_is_measured_or_left_out_for_a_reason() -> None:
@@ -154,24 +210,12 @@ def test_benchmarks_commands_measures_every_engine(directory: Path) -> None:
 
 
 @pytest.mark.campaign
-def test_benchmarks_latency_measures_both_loads(directory: Path) -> None:
-    """`python -m benchmarks.latency`, as short as it goes, with this checkout as the one before."""
-    out = directory / "latency.json"
-    flags = ["--rounds", "1", "--seconds", "0.1", "--systems", "redis,leader", "--before", str(ROOT)]
-    command = [
-        sys.executable,
-        "-m",
-        "benchmarks.latency",
-        *flags,
-        "--json",
-        str(out),
-        "--dir",
-        str(directory),
-    ]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+def test_benchmarks_compare_measures_another_checkout(directory: Path) -> None:
+    out = directory / "compare.json"
+    flags = ["--rounds", "1", "--seconds", "0.1", "--systems", "redis,leader", "--loads", "50:1:64"]
+    page.run("compare", *flags, "--before", ROOT, "--json", out, "--dir", directory)
     rows = [row for row in json.loads(out.read_text())["results"] if row["system"].endswith("before")]
-    assert [row["connections"] for row in rows] == [1, 50, 1, 50]
+    assert [row["command"] for row in rows] == ["set", "get"]
     assert all(0 < row["rounds"][0]["p50_ms"] <= row["rounds"][0]["p99_ms"] for row in rows)
 
 

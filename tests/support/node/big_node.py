@@ -1,7 +1,7 @@
 """One node of a large cluster, alone: what it holds and does for groups that stand elsewhere.
 
 The node is the real one, with its share of replicas in memory; its peers are links that lead nowhere and its
-log keeps nothing.  What it would be doing for replicas that somebody leads is not here (`benchmarks.idle`).
+log keeps nothing.  What it would be doing for replicas that somebody leads is not here.
 """
 
 from __future__ import annotations
