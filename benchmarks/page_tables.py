@@ -68,13 +68,16 @@ def ratios(document: Document, title: str = "Workload") -> Table:
 
 
 def latencies(document: Document) -> Table:
+    """The replicated Valkey is left out, because its latencies end before the reply to WAITAOF."""
+
     def cell(rounds: list[Document]) -> str:
         return " / ".join(f"{median(each[name] for each in rounds):.2f}" for name in ("p50_ms", "p99_ms"))
 
     cases = by_case(document)
-    table = [["Workload", *(SYSTEMS.get(name, name) for name in cases["SET"])]]
+    systems = [name for name in cases["SET"] if name != REPLICATED]
+    table = [["Workload", *(SYSTEMS.get(name, name) for name in systems)]]
     for case, title in BASIC_WORKLOADS.items():
-        table.append([title, *(cell(row["rounds"]) for row in cases[case].values())])
+        table.append([title, *(cell(cases[case][name]["rounds"]) for name in systems)])
     return table
 
 
@@ -141,7 +144,7 @@ def search(document: Document) -> list[Table]:
 
 def footprint(document: Document) -> list[Table]:
     templates = {
-        "First start": "{first_start_s:.1f} s",
+        "First start": "{first_start_s:.2f} s",
         "Share of a core when idle": "{idle_cores:.1%}",
         "Memory when empty": "{empty_mb:.0f} MB",
         "Memory with the keys": "{full_mb:.0f} MB",
