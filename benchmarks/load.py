@@ -45,7 +45,8 @@ class Case:
 
     def __str__(self) -> str:
         pipelines = f", pipelines of {self.pipeline}" if self.pipeline > 1 else ""
-        return f"{self.command.upper()} of {self.size:,} B, {self.connections:,} clients{pipelines}"
+        clients = f"{self.connections:,} clients" if self.connections > 1 else "one client"
+        return f"{self.command.upper()} of {self.size:,} B, {clients}{pipelines}"
 
 
 @dataclass(frozen=True)

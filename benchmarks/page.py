@@ -7,8 +7,10 @@ all of them pass, at one commit and on a quiet machine.  An interrupted run cont
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import time
@@ -27,6 +29,7 @@ PAGE: Final = ROOT / "docs/reference/performance.md"
 CHART: Final = ROOT / "docs/images/speed.svg"
 README: Final = ROOT / "README.md"
 STOLEN_SHARE_MAX: Final = 0.05
+PROGRAMS: Final = ("redis-server", "valkey-server", "kvrocks", "etcd", "wrk", "sidekiq", "node")
 COMMAND: Final = re.compile(r"(?m)^\$ python -m benchmarks\.(.+)$")
 TABLE: Final = re.compile(r"(?m)(?:^\|.*\n)+")
 
@@ -64,10 +67,9 @@ def file_of(command: str, results: Path) -> Path:
 
 def measured(command: str, results: Path) -> Document:
     """Return a benchmark's results.  It runs unless they have been saved."""
-    path, unchecked = file_of(command, results), results / "unchecked.json"
+    path, unchecked = file_of(command, results), results / "unchecked"
     if not path.exists():
-        if machine.commit().endswith("-dirty"):
-            raise click.ClickException("Commit your changes first, so that the page can name the code.")
+        check_ready(results)
         click.secho(f"\n{command}", bold=True)
         began_s, stolen_s = time.monotonic(), machine.stolen_s()
         run(*shlex.split(command), "--json", unchecked)
@@ -75,14 +77,27 @@ def measured(command: str, results: Path) -> Document:
         document = json.loads(unchecked.read_text()) | {"stolen_share": share}
         check_conditions(command, document)
         write_json(path, document)
+        unchecked.unlink()
     return json.loads(path.read_text())
+
+
+def check_ready(results: Path) -> None:
+    """Report now what would otherwise spoil the run after many minutes."""
+    if machine.commit().endswith("-dirty"):
+        raise click.ClickException("Commit your changes first, so that the page can name the code.")
+    if missing := [name for name in PROGRAMS if not shutil.which(name)]:
+        raise click.ClickException(f"These programs are not on the PATH: {', '.join(missing)}.")
+    if os.geteuid():
+        raise click.ClickException("The page needs root for its zones.")
+    saved = (json.loads(path.read_text()) for path in results.glob("*.json"))
+    check_one_run([{"machine": machine.facts(results)}, *saved])
 
 
 def check_conditions(command: str, document: Document) -> None:
     if document["stolen_share"] > STOLEN_SHARE_MAX:
         raise click.ClickException(f"The host took {document['stolen_share']:.0%} of the CPU time.")
     if document["parameters"].get("network") == "loopback" and "--loopback" not in command:
-        raise click.ClickException("The page needs zones, and therefore root.")
+        raise click.ClickException("The page needs zones, which this machine could not set up.")
 
 
 def check_one_run(documents: Sequence[Document]) -> None:

@@ -51,6 +51,10 @@ def by_case(document: Document, column: str = "system") -> dict[str, dict[str, D
     return cases
 
 
+def two_decimals(ratio: float) -> str:
+    return "< 0.01" if ratio < 0.01 else f"{ratio:.2f}"
+
+
 def mean_ratio(document: Document, system: str) -> float:
     return geometric_mean(row["ratio"] for row in document["results"] if row["system"] == system)
 
@@ -61,7 +65,7 @@ def ratios(document: Document, title: str = "Workload") -> Table:
     base, *others = next(iter(cases.values()))
     table = [[title, *(SYSTEMS.get(name, name) for name in (base, *others))]]
     for case, rows in cases.items():
-        cells = (f"{rows[name]['ratio']:.2f}" for name in others)
+        cells = (two_decimals(rows[name]["ratio"]) for name in others)
         table.append([case, short_rate(rows[base]["median_rps"]), *cells])
     means = ("" if name == REPLICATED else f"**{mean_ratio(document, name):.2f}**" for name in others)
     return [*table, ["**Geometric mean**", "", *means]]
@@ -98,19 +102,21 @@ def sick_nodes(document: Document) -> list[Table]:
 
 
 def commands(document: Document) -> list[Table]:
-    """Return the first row of some commands, and statistics of all rows that have a peer."""
+    """Return the worst row of some commands, and statistics of all rows that have a peer."""
     costs = [each for each in document["results"] if each["peer"]]
     engines = list(costs[0]["ours_us"])
-    table = [["Call", "Peer", *(f"`{engine}`" for engine in engines)]]
+    table = [["Command, at its worst ratio", "Peer", *(f"`{engine}`" for engine in engines)]]
     for name in SHOWN_COMMANDS.split():
-        cost = next(each for each in costs if each["row"].split()[0] == name)
+        variants = (each for each in costs if each["row"].split()[0] == name)
+        cost = max(variants, key=lambda each: each["ours_us"][engines[0]] / each["peer_us"])
         cells = (f"{us / cost['peer_us']:.1f}" for us in cost["ours_us"].values())
-        table.append([f"`{name}`", f"{cost['peer_us']:.1f} µs", *cells])
+        data = cost["row"].rpartition("(")[2].removesuffix(")")
+        table.append([f"`{name}`, {data}", f"{cost['peer_us']:.1f} µs, {cost['peer']}", *cells])
     columns = [[each["ours_us"][engine] / each["peer_us"] for each in costs] for engine in engines]
     table += [
         [f"**Median of all {len(costs)} calls**", "", *(f"**{median(each):.1f}**" for each in columns)],
-        ["Calls under 10", "", *(str(sum(ratio < 10 for ratio in each)) for each in columns)],
-        ["Calls over 30", "", *(str(sum(ratio > 30 for ratio in each)) for each in columns)],
+        ["Calls with a ratio under 10", "", *(str(sum(ratio < 10 for ratio in each)) for each in columns)],
+        ["Calls with a ratio over 30", "", *(str(sum(ratio > 30 for ratio in each)) for each in columns)],
     ]
     return [table]
 

@@ -241,7 +241,7 @@ def main(loopback: bool, rtt_ms: float, sync_ms: float, **options: Any) -> None:
                     started.drain()
                     loads[system.name] = started.measure
                 run_rounds(plan, results, program, loads)
-    report(plan, results, zones)
+        report(plan, results, zones)
     click.echo("A Valkey with synced replicas is not measured, because these programs cannot send WAITAOF.")
 
 

@@ -174,7 +174,7 @@ def main(
         for workload in workloads:
             loads = {system.name: partial(measure, system, workload) for system in systems}
             run_rounds(plan, results, workload, loads)
-    report(plan, results, zones)
+        report(plan, results, zones)
 
 
 if __name__ == "__main__":
