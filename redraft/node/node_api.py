@@ -135,6 +135,11 @@ class NodeApi:
         state, now_ms = self._node.liveness.peer(peer), self.now_ms()
         return now_ms - max(state.alive_ms(now_ms, self.config.heartbeat_ms), state.busy_ms)
 
+    def has_restarted(self, peer: int, incarnation: int) -> bool:
+        """Return whether this node is connected to a later incarnation of a peer."""
+        link = self._node.links.by_peer.get(peer)
+        return link is not None and link.incarnation > incarnation
+
     def is_gone(self, group: int) -> bool:
         """Return whether a group once existed and has since been removed."""
         return group < self._topology.current.next_group_id and group not in self._topology.records

@@ -20,7 +20,7 @@ from redraft.transactions.commit import Steps
 from redraft.transactions.step_results import Result, StepAnswer, groups_with, other_than
 
 ABANDONED_MS: Final = 1000.0
-"""How long a transaction whose coordinator is silent may make no progress before it is recovered."""
+"""How long a transaction whose coordinator is silent or has restarted may stall before it is recovered."""
 SLOW_MS: Final = 5000.0
 """How long a transaction whose coordinator is alive may make no progress before it is recovered.
 
@@ -94,6 +94,8 @@ class Recovery:
         origin, incarnation, _number = transaction_id
         if origin == self._node.node_id:
             is_alive = incarnation == self._node.incarnation
+        elif self._node.has_restarted(origin, incarnation):
+            is_alive = False  # The group's sessions show a restart only once the node has written to it.
         else:
             has_ended = replica.applier.sessions.has_ended(origin, incarnation)
             is_alive = not has_ended and self._node.silent_ms_of(origin) < self.abandoned_ms

@@ -233,6 +233,25 @@ def test_committed_transaction_of_a_dead_node_is_soon_forgotten(answers: bool) -
     assert [bool(each) for each in votes] == [answers, answers]
 
 
+@pytest.mark.parametrize("phase", [Phase.PREPARED, Phase.COMMITTED])
+def test_transaction_of_a_restarted_node_is_soon_ended(phase: Phase) -> None:
+    """The node answers heartbeats again, but has not written to these groups since its restart."""
+    old = FakeNode(node_id=2)
+    old.held = phase is Phase.PREPARED
+    Run(node=old)
+    if old.held:
+        old.release(1)
+    votes = old.contexts[1].keyspace.transactions.votes
+    assert [vote.phase for vote in votes.values()] == [phase]
+    leader = FakeNode(node_id=1, contexts=old.contexts)
+    leader.incarnations[2] = 2
+    bare_coordinator(leader)
+    for now_ms in range(0, int(ABANDONED_MS + 2 * RECOVERY_MS + 2 * FORGET_MS), 50):
+        leader.clock_ms = now_ms
+        leader.tick(now_ms)
+    assert not votes
+
+
 def test_commit_names_the_branches_that_any_group_has_left_out(run: Run) -> None:
     """Also those of a vote that had to be asked for."""
     run.answer("PREPARE", 1, b"+YES 0 2\r\n")

@@ -299,6 +299,10 @@ class Process:
         self._slow_turns = 0
         """The remaining turns in which the process handles only part of its backlog after a pause."""
 
+    @property
+    def incarnation(self) -> int:
+        return self.node.context.incarnation
+
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""
         return self._run_guarded(self._start)

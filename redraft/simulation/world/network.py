@@ -84,6 +84,8 @@ class Endpoint(Protocol):
     alive: bool
     semantics: int
 
+    @property
+    def incarnation(self) -> int: ...
     def receive(self, link: Link, messages: list[Message]) -> None: ...
     def receive_outside_link(self, sender: int, message: Message) -> None: ...
     def link_up(self, link: Link) -> None: ...
@@ -115,6 +117,10 @@ class Link:
     @property
     def semantics(self) -> int:
         return self.there.semantics
+
+    @property
+    def incarnation(self) -> int:
+        return self.there.incarnation
 
     def __init__(self, network: Network, here: Endpoint, there: Endpoint, session: int) -> None:
         self._network = network

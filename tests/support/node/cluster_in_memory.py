@@ -214,8 +214,8 @@ class Link:
     queued_bytes = 0
     semantics = NEWEST
 
-    def __init__(self, session: int) -> None:
-        self.link_id = session
+    def __init__(self, session: int, incarnation: int = 1) -> None:
+        self.link_id, self.incarnation = session, incarnation
         self.closed = False
         self.queue: deque[tuple[int, Any]] = deque()
 
@@ -410,7 +410,7 @@ class Cluster:
             return
         self.sessions += 1
         for sender, receiver in ((one, other), (other, one)):
-            self.links[sender, receiver] = Link(self.sessions)
+            self.links[sender, receiver] = Link(self.sessions, self.incarnations[receiver])
         for sender, receiver in ((one, other), (other, one)):
             self.nodes[sender].on_link_up(receiver, self.links[sender, receiver])
 

@@ -222,6 +222,7 @@ class FakeNode:
         self.unix_ms = NOW_UNIX_MS
         self.contexts = contexts if contexts is not None else keyspaces(self.map)
         self.silent_ms: dict[int, float] = {}  # peers that don't answer
+        self.incarnations: dict[int, int] = {}
         self.refusal: Refused | None = None
         node_context = NodeContext(self.config, node_id, 1, FakeClock(self))
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
@@ -411,6 +412,9 @@ class FakeNode:
 
     def is_gone(self, group: int) -> bool:
         return not group
+
+    def has_restarted(self, peer: int, incarnation: int) -> bool:
+        return self.incarnations.get(peer, 1) > incarnation
 
     def silent_ms_of(self, peer: int) -> float:
         return self.silent_ms.get(peer, 0.0)
