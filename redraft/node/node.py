@@ -136,7 +136,8 @@ class Node(NodeParts):
         now_ms, work, awake = self.context.now_ms(), self.work, self.context.awake
         request_clock = self.context.request_clock
         busy = self.liveness.busy_peers(now_ms)
-        if request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy)):
+        was_paused = request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy))
+        if was_paused:
             self.heartbeat.resume(self.replicas.values(), now_ms)
         self.links.release_deferred()
         awake.tick(now_ms)
@@ -148,6 +149,10 @@ class Node(NodeParts):
                 if gateway.route is not None:
                     self.heartbeat.watch(gateway.route.leader)
             self.heartbeat.beat(now_ms)
+            if was_paused:
+                # A second pause is excused only after new contact, and it may begin before this turn ends.
+                self.heartbeat.flush()
+                self.links.flush()
             self.reachability.beat(self.topology.cluster.members)
         if awake.replicas or not self.context.scheduler.idle:
             self.doze.rouse(now_ms)

@@ -156,6 +156,23 @@ def test_leader_that_pauses_again_and_again_without_contact_steps_down() -> None
 
 
 @checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
+def test_leader_that_pauses_again_before_its_turn_ends_keeps_its_groups() -> None:
+    """A slow lease read runs before the turn's messages are sent."""
+    cluster = settled_cluster()
+    leader = cluster.leader()
+    node = cluster.nodes[leader]
+    keep_busy(cluster, leader)
+    node.tick()
+    keep_busy(cluster, leader)
+    for peer in set(cluster.nodes) - {leader}:
+        unread = cluster.links[peer, leader].queue
+        while unread:
+            node.on_frame(peer, *unread.popleft())
+    node.tick()
+    assert node.leaders.leads(1)
+
+
+@checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
 def test_withdrawn_support_does_not_let_another_pause_count_as_contact() -> None:
     cluster = settled_cluster()
     leader = cluster.leader()
