@@ -9,7 +9,7 @@ import pytest
 
 from redraft.base.limits import TICK_MS
 from redraft.commands import semantics
-from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
+from redraft.commands.generic.keyspace_commands import SHOWN_POSITION_BITS
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, SILENT_MS_MAX
 from redraft.server.node_commands.keyspace import SCAN_REQUESTS_MAX
 from redraft.server.pubsub.peer_subscriptions import UPDATE_BYTES_MAX
@@ -279,4 +279,4 @@ def test_a_call_of_scan_asks_a_limited_number_of_groups():
     """They are asked one after the other."""
     with Site(groups=2 * SCAN_REQUESTS_MAX) as site:
         client = site.client()
-        assert b"%d" % (SLOTS // 2 << CURSOR_POSITION_BITS) in client.ask("SCAN", "0", "MATCH", "x*")
+        assert b"%d" % (SLOTS // 2 << SHOWN_POSITION_BITS) in client.ask("SCAN", "0", "MATCH", "x*")

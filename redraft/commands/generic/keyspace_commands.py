@@ -4,9 +4,13 @@ A node wraps such a command in REDRAFT SLOTS, which names the slots that the gro
 transaction, the command covers all the group's slots.  For a database other than 0, the database's key prefix
 is appended as an extra argument (`redraft.base.databases`).
 
-A SCAN cursor is `slot << 48 | position`.  It is valid on every engine and replica, so it survives a
-failover.  A group scans consecutive slots until it reaches one that it does not own.  It then returns the
-cursor, and the client's next call is routed to that slot's group.
+A SCAN cursor is valid on every engine and replica, so it survives a failover.  A group scans consecutive
+slots until it reaches one that it does not own.  It then returns the cursor, and the client's next call is
+routed to that slot's group.
+
+In requests to groups, the cursor is `slot << 48 | position`.  Clients keep cursors in doubles, so since
+release 0.6 they get `slot << 32 | position`.  They may send either form, because the two overlap only in
+slot 0, where they are equal.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from math import isqrt
 from typing import Final
@@ -47,6 +52,7 @@ from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
 
 CURSOR_POSITION_BITS: Final = 48
 """The lower bits of a cursor are the position in the slot, the upper bits the slot."""
+SHOWN_POSITION_BITS: Final = 32
 COUNTED_SLOTS: Final = 128
 """The number of slots whose keys RANDOMKEY counts at once, if all keys are in database 0."""
 
@@ -70,6 +76,22 @@ def format_cursor(slot: int, position: int) -> bytes:
     return b"%d" % (slot << CURSOR_POSITION_BITS | position) if slot < SLOTS else b"0"
 
 
+def shown_cursor(slot: int, position: int, version: int) -> bytes:
+    """Encode a SCAN cursor for a client, in a form that all nodes of that semantics version understand."""
+    if version < semantics.RELEASE_0_6 or slot >= SLOTS:
+        return format_cursor(slot, position)
+    return b"%d" % (slot << SHOWN_POSITION_BITS | min(position, POSITION_END - 1))
+
+
+def stored_cursor(text: bytes) -> bytes:
+    """Return a client's cursor in the form that groups understand.  An invalid one is left for the group."""
+    with suppress(CommandError):
+        slot, position = divmod(arguments.cursor(text), 1 << SHOWN_POSITION_BITS)
+        if slot < SLOTS:
+            return format_cursor(slot, position)
+    return text
+
+
 def scan(ctx: Context, args: list[bytes]) -> bytes:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: expired keys are skipped."""
     database, args = split_database(args)
@@ -87,7 +109,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
         if type_wanted is not None:
             found = [key for key in found if data_type_of(label_of[key]).name.lower() == type_wanted]
         found = unexpired(keyspace, found, label_of, ctx.now_ms)
-    return array([bulk(format_cursor(slot, position)), bulk_array(found, name_at)])
+    return array([bulk(shown_cursor(slot, position, ctx.semantics)), bulk_array(found, name_at)])
 
 
 def _scan_page(ctx: Context, database: int, first: int, start: int, limit: int) -> KeyPage:

@@ -54,7 +54,7 @@ from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.ports.client_ports import RouteQuery
-from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
+from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand, with_executed
@@ -445,8 +445,8 @@ class Planner:
             command.kind = row.kind
         if command.kind != KIND_SLOW and command.number in MOVABLE_KEY_COMMANDS:
             command.slot, command.group = _locate(connection, command)
-        may_need_prefix = database or MARK in sent or row.name in NAMES_DATABASES
-        if may_need_prefix and command.number not in script_calls.CALLS:
+        may_differ = database or MARK in sent or row.name in ALWAYS_REWRITTEN
+        if may_differ and command.number not in script_calls.CALLS:
             command.request = encode_request(
                 stored_words(row, split_request(sent), database, connection.databases)
             )

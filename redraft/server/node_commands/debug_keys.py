@@ -18,7 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED
-from redraft.commands.generic.keyspace_commands import parse_cursor
+from redraft.commands.generic.keyspace_commands import parse_cursor, stored_cursor
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.runtime.scheduler import Event
@@ -86,7 +86,8 @@ class KeyInspector:
         cursor = b"0"
         while True:
             words = [b"SCAN", cursor, b"COUNT", b"%d" % SCANNED_KEYS, *([prefix] if prefix else [])]
-            ((cursor, names),) = self._read([(parse_cursor(cursor)[0], words)])
+            ((shown, names),) = self._read([(parse_cursor(cursor)[0], words)])
+            cursor = stored_cursor(shown)
             yield from self._digests({prefix + name: _mix(_NOTHING, name) for name in names})
             if cursor == b"0" or self._connection.closed:
                 return

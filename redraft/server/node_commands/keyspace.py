@@ -21,7 +21,12 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
 from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
-from redraft.commands.generic.keyspace_commands import format_cursor, parse_cursor
+from redraft.commands.generic.keyspace_commands import (
+    format_cursor,
+    parse_cursor,
+    shown_cursor,
+    stored_cursor,
+)
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array
 from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
@@ -156,7 +161,7 @@ def clusterscan(connection: Session, args: list[bytes]) -> Value:
             options += (name, value)
         else:
             raise CommandError(SYNTAX)
-    cursor = args[1]
+    cursor = stored_cursor(args[1])
     if slot is not None and parse_cursor(cursor) == (0, 0):
         cursor = format_cursor(slot, 0)
     elif slot is not None and parse_cursor(cursor)[0] != slot:
@@ -189,13 +194,14 @@ def _scan(
         [reply] = ask_groups(connection, [(group, encode_request(words))], write=False)
         # An error after the first request is left for the next SCAN call.
         if not reply.startswith(b"*2\r\n$"):
-            return _scan_reply(cursor, found) if count_option else Encoded(reply)
-        _two, _length, following, names = reply.split(b"\r\n", 3)
+            return _scan_reply(connection, cursor, found) if count_option else Encoded(reply)
+        _two, _length, shown, names = reply.split(b"\r\n", 3)
+        following = stored_cursor(shown)
         if names != _NO_NAMES:
             found += split_request(names)
         slot = parse_cursor(following)[0]
         if only_slot is not None and (following == b"0" or slot != only_slot):
-            return _scan_reply(b"0", [each for each in found if key_slot(each) == only_slot])
+            return _scan_reply(connection, b"0", [each for each in found if key_slot(each) == only_slot])
         cursor = None if following == b"0" else _skip_unserved(following, group_of_slot, scope)
         missing, is_same_group = _scan_count(options) - len(found), group_of_slot[slot] == group
         if missing <= 0 or (is_same_group and group in asked_twice):
@@ -203,11 +209,12 @@ def _scan(
         if is_same_group:
             asked_twice.add(group)
         count_option = [b"COUNT", b"%d" % missing]
-    return _scan_reply(b"0" if cursor is None else cursor, found)
+    return _scan_reply(connection, b"0" if cursor is None else cursor, found)
 
 
-def _scan_reply(cursor: bytes, keys: list[bytes]) -> Encoded:
-    return Encoded(array([bulk(cursor), bulk_array(keys)]))
+def _scan_reply(connection: Session, cursor: bytes, keys: list[bytes]) -> Encoded:
+    shown = shown_cursor(*parse_cursor(cursor), connection.front.node.semantics)
+    return Encoded(array([bulk(shown), bulk_array(keys)]))
 
 
 def _scan_count(options: list[bytes]) -> int:

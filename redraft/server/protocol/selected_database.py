@@ -18,14 +18,17 @@ from typing import Final, NamedTuple
 from redraft.base.databases import has_prefix, name_of, prefix_of
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
-from redraft.commands.command import Command, CommandKind
+from redraft.commands.command import Command, CommandKind, Merge
 from redraft.commands.errors import DB_OUT_OF_RANGE, NOT_INTEGER, not_upgraded
+from redraft.commands.generic.keyspace_commands import stored_cursor
 from redraft.commands.table.all_commands import COMMANDS
 
 RESERVED_NAME: Final = b"ERR Names that begin with the byte 255 and 'redraft' are reserved for databases"
 NAMES_DATABASES: Final = frozenset(
     command.name for command in COMMANDS if command.databases and command.kind is not CommandKind.LOCAL
 )
+ALWAYS_REWRITTEN: Final = NAMES_DATABASES | {each.name for each in COMMANDS if each.merge is Merge.BY_CURSOR}
+"""The commands that need `stored_words` even in database 0."""
 
 
 class Databases(NamedTuple):
@@ -57,7 +60,7 @@ class Databases(NamedTuple):
 
 
 def stored_words(command: Command, words: list[bytes], database: int, databases: Databases) -> list[bytes]:
-    """Rewrite a command of valid arity with the database prefix on its keys.  May raise CommandError."""
+    """Rewrite a command of valid arity with its stored keys or cursor.  May raise CommandError."""
     name, prefix = command.name, prefix_of(database)
     if command.kind is CommandKind.LOCAL and name != b"watch":
         return words
@@ -68,6 +71,8 @@ def stored_words(command: Command, words: list[bytes], database: int, databases:
         raise CommandError(b"ERR %b is not allowed in cluster mode" % name.upper())
     if name == b"swapdb":
         return [b"-1" if (parse_integer(word) or 0) >= databases.end else word for word in words]
+    if command.merge is Merge.BY_CURSOR:
+        words = [words[0], stored_cursor(words[1]), *words[2:]]
     if command.all_groups:
         return [*words, prefix] if prefix and name != b"flushall" else words
     stored = words.copy()

@@ -24,7 +24,7 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task, pause_if_due
-from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
+from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Caller, Job
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
@@ -65,7 +65,7 @@ def _plain(version: int, may_write: bool) -> _Rules:
     rows = [
         row
         for row in COMMANDS
-        if row.name in _ALLOWED - _STREAM_READS - NAMES_DATABASES
+        if row.name in _ALLOWED - _STREAM_READS - ALWAYS_REWRITTEN
         and (row.kind is CommandKind.READ or (may_write and row.kind is CommandKind.WRITE))
         and row.semantics <= version
         and not row.subcommands
@@ -222,7 +222,7 @@ class ScriptHost(Host):
                 self._database = self._caller.databases.select(words[1])
                 self._workspace.allow(self._in_c, self._caller.permits, self._database)
                 return OK
-            if self._database or command.name in NAMES_DATABASES or MARK in b"".join(words):
+            if self._database or command.name in ALWAYS_REWRITTEN or MARK in b"".join(words):
                 words = stored_words(command, words, self._database, self._caller.databases)
                 command = find_row(words) or command
         except CommandError as refused:

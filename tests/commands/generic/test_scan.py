@@ -14,7 +14,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.commands.collections import member_scan
 from redraft.commands.context import Context
-from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
+from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS, stored_cursor
 from redraft.commands.reply import array, bulk, bulk_array
 from redraft.commands.splitmix import SplitMix64
 from redraft.storage.engine.hash_engine import HashEngine
@@ -51,7 +51,8 @@ def scan(contexts: list[Context], cursor: int, *options: bytes) -> tuple[int, li
     assert match is not None
     keys = re.findall(rb"\$\d+\r\n([^\r]*)\r\n", reply[match.end() :])
     assert len(keys) == int(match[2])
-    return int(match[1]), keys
+    assert int(match[1]) < 2**53
+    return int(stored_cursor(match[1])), keys
 
 
 def scan_all(contexts: list[Context], *options: bytes, limit: int = 100_000) -> list[bytes]:

@@ -400,7 +400,7 @@ def test_scan_stops_at_unserved_slots(source: Group) -> None:
     assert source.move("BEGIN", 7, A, 2, 1) == OK
     assert source.move("FREEZE", 7, 1).startswith(b":")
     first = source.ask(f"SCAN {(A - 5) << 48} COUNT 1000")
-    cursor = b"%d" % (A << 48)
+    cursor = b"%d" % (A << 32)
     assert first == b"*2\r\n$%d\r\n%b\r\n*0\r\n" % (len(cursor), cursor)
     assert source.ask(f"SCAN {A << 48}") == REFUSED
 
