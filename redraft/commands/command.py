@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of
-from redraft.base.denial import Denial, denies
+from redraft.base.denial import Denial, has_any_prefix
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.costs import UNKNOWN, Cost
@@ -191,6 +191,8 @@ class Command:
     """Whether Redis may replicate the command although it is not a write."""
     changes_catalog: bool = False
     """Whether the command changes users or deletes scripts, for which Redis has no flag."""
+    creates: Callable[[Sequence[bytes]], tuple[bytes, str]] | None = None
+    """For a command that can create any type, a function that returns the key and that type's `group`."""
     stores_at: int = 0
     """The position of an argument that can become the key's value without being copied, or 0."""
     edits_at: int = 0
@@ -280,9 +282,14 @@ class Command:
 
     def is_denied(self, denial: Denial, words: Sequence[bytes]) -> bool:
         """Return whether a call of the command must get -OOM."""
-        return self.denied_on_oom and (
-            denial is True or denies(denial, [words[at] for at in self.key_positions(words)])
-        )
+        if not self.denied_on_oom or isinstance(denial, bool):
+            return self.denied_on_oom and bool(denial)
+        if isinstance(denial, tuple):
+            return has_any_prefix([words[at] for at in self.key_positions(words)], denial)
+        if not self.accepts(len(words)):
+            return False
+        key, group = self.creates(words) if self.creates else (words[1], self.group)
+        return has_any_prefix([key], denial.get(group, ()))
 
     @property
     def is_blocking(self) -> bool:

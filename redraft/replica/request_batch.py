@@ -39,7 +39,7 @@ from redraft.accel.batches import (
     read_batches,
 )
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
-from redraft.base.denial import Denial
+from redraft.base.denial import ANY_TYPE, Denial
 from redraft.base.errors import OutdatedError
 from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
@@ -75,6 +75,7 @@ PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")
 
 _decode_settings: Final = msgspec.msgpack.Decoder(EntrySettings).decode
+_decode_denial: Final = msgspec.msgpack.Decoder(Denial).decode
 _decode_reserved: Final = msgspec.msgpack.Decoder(list[WaitCondition]).decode
 
 
@@ -168,7 +169,7 @@ def encode_payload(
     if version >= semantics.RELEASE_0_4:
         flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
     count = len(batches) | ON_DISK * (on_disk and version >= semantics.RELEASE_0_5)
-    if has_prefixes := type(deny_oom) is tuple and version >= semantics.RELEASE_0_5:
+    if has_prefixes := not isinstance(deny_oom, bool) and version >= semantics.RELEASE_0_5:
         count |= DENY_PREFIXES
     pieces = [PAYLOAD_HEADER.pack(version, flags, count, clock_ms, seed)]
     for batch in batches:
@@ -183,6 +184,8 @@ def encode_payload(
         encoded = msgspec.msgpack.encode(known)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_prefixes:
+        if isinstance(deny_oom, dict) and version < semantics.RELEASE_0_6:
+            deny_oom = deny_oom[ANY_TYPE]
         encoded = msgspec.msgpack.encode(deny_oom)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     return b"".join(pieces)
@@ -207,7 +210,7 @@ def decode_header(payload: bytes) -> PayloadHeader:
     deny_oom: Denial = flags & FLAG_DENY_OOM != 0
     if batch_count & DENY_PREFIXES and version >= semantics.RELEASE_0_5:
         end, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
-        deny_oom = tuple(msgspec.msgpack.decode(payload[end : -LENGTH.size]))
+        deny_oom = _decode_denial(payload[end : -LENGTH.size])
     if flags & FLAG_SETTINGS:
         start = _trailer_at(payload, end)
         settings, end = _decode_settings(payload[start : end - LENGTH.size]), start

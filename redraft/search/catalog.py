@@ -5,12 +5,14 @@ Every node has a catalog even if search is never used, so this module imports no
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from msgspec import msgpack
 
+from redraft.base.denial import ANY_TYPE, IndexedPrefixes
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
@@ -28,7 +30,7 @@ class IndexCatalog(VersionedHash[Definition]):
     def __init__(self, node: NodeApi) -> None:
         super().__init__(node, INDEXES, Definition, DEFINITIONS_BYTES_MAX, _change_command)
         self._refresh: Task | None = None
-        self._prefixes: tuple[int, tuple[bytes, ...]] = 0, ()
+        self._prefixes: tuple[int, IndexedPrefixes] = 0, {}
 
     def stored(self) -> Collection[Definition]:
         """Return the cached definitions without waiting, and begin to fetch newer ones if there are any."""
@@ -36,12 +38,15 @@ class IndexCatalog(VersionedHash[Definition]):
             self._refresh = self._node.scheduler.spawn(self._try_refresh)
         return self.cached.values()
 
-    def prefixes(self) -> tuple[bytes, ...] | None:
+    def prefixes(self) -> IndexedPrefixes | None:
         """Return the prefixes of the cached indexes, or None if there are none but the cache is behind."""
         if self._prefixes[0] != self.version:
-            distinct = {prefix for each in self.cached.values() for prefix in each.prefixes}
-            self._prefixes = self.version, tuple(sorted(distinct))
-        return self._prefixes[1] or (None if self.is_behind() else ())
+            found = defaultdict[str, set[bytes]](set)
+            for each in self.cached.values():
+                for group in (ANY_TYPE, "json" if each.on_json else "hash"):
+                    found[group].update(each.prefixes)
+            self._prefixes = self.version, {group: tuple(sorted(found[group])) for group in found}
+        return self._prefixes[1] or (None if self.is_behind() else {})
 
     def remove_unused_files(self) -> None:
         """Remove the saved indexes whose definition or replica is gone."""

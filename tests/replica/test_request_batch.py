@@ -60,6 +60,13 @@ def test_denied_prefixes_come_last_and_only_since_release_0_5() -> None:
     assert denied == allowed
 
 
+def test_denied_prefixes_have_types_since_release_0_6() -> None:
+    denial = {"": (b"d", b"j"), "hash": (b"d",), "json": (b"j",)}
+    versions = semantics.RELEASE_0_5, semantics.RELEASE_0_6
+    old, new = (decode_header(encode_payload(1, 2, denial, [], each)).deny_oom for each in versions)
+    assert (old, new) == ((b"d", b"j"), denial)
+
+
 @given(
     st.lists(
         st.tuples(

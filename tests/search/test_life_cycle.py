@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from redraft.node.control import index_health, migration_driver
 from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.runtime.scheduler import wait_until
 from redraft.raft.history import History
-from redraft.search.cluster import live_index, replica_indexes, replica_keys, saved_index
+from redraft.search.cluster import group_query, live_index, replica_indexes, replica_keys, saved_index
 from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.cluster.replica_keys import ReplicaKeys
 from redraft.server.monitoring.checks import Checks
@@ -261,6 +262,32 @@ def test_full_index_refuses_a_script_as_a_whole_and_only_if_it_adds_data(monkeyp
         assert client.call(*SEARCH)[0] == 19
 
 
+@pytest.mark.parametrize("groups", [1, 3])
+def test_full_index_of_all_keys_refuses_only_what_could_enter_it(monkeypatch, groups):
+    served = """SET s 1|INCR n|LPUSH l 1|XADD x * a b|SADD t 1|ZADD z 1 a|MSET a 1 b 2|JSON.SET j $ 1
+        BF.ADD f a|SORT l STORE sorted|LMOVE l l2 LEFT LEFT|RESTORE r 0 <string> REPLACE"""
+    refused = "HSET h a 1|HINCRBY d:1 n 1|COPY d:1 h|RESTORE h 0 <hash>"
+    with ServedCluster(size=1, groups=groups) as site:
+        client = site.client()
+        client.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+        client.call("HSET", "d:1", "n", 1)
+        client.call("SET", "s", 1)
+        payloads = {
+            name: client.ask("DUMP", key).split(b"\r\n", 1)[1][:-2]
+            for name, key in (("<string>", "s"), ("<hash>", "d:1"))
+        }
+        client.call("FT.SEARCH", "i", "*")
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+        site.run(400)
+        for line in re.split(r"\||\n", f"{served}|{refused}"):
+            words = [payloads.get(word, word) for word in line.split()]
+            replies = [client.call(*words), client.call("EVAL", "return redis.call(unpack(ARGV))", 0, *words)]
+            for queued in ["MULTI"], ["HGET", "d:1", "n"], ["DBSIZE"], words:
+                client.call(*queued)
+            replies.append(client.call("EXEC"))
+            assert ["OOM" in str(each) for each in replies] == [line in refused] * 3, line
+
+
 def test_full_index_is_dropped_before_the_kernel_would_end_the_node(monkeypatch):
     with ServedCluster(size=1, groups=1) as site:
         client, expected = fill(site)
@@ -345,6 +372,34 @@ def test_no_replica_returns_or_deletes_a_document_that_does_not_fit_an_added_fie
             assert site.client(node).call("FT.SEARCH", "i", "@n:[1 2]", "NOCONTENT") == [1, "d:2"]
         assert client.call("FT.DROPINDEX", "i", "DD") == "OK"
         assert sorted(client.call("KEYS", "*")) == ["d:1", "d:9"]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "FT.SEARCH i * LIMIT 0 0",
+        "FT.SEARCH i red NOCONTENT SORTBY n LIMIT 0 1",
+        "FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0",
+        "FT.TAGVALS i k",
+    ],
+)
+def test_totals_leave_out_documents_that_do_not_fit_an_added_field(held, monkeypatch, query):
+    with ServedCluster(size=1, groups=2) as site:
+        client, _ = fill(site)
+        client.call("FT.ALTER", "i", "SCHEMA", "ADD", "k", "TAG")
+        client.call("HSET", "d:5", "c", "word", "k", "gone")
+        client.call("HSET", "d:6", "k", "kept")
+        site.run(500)
+        before = client.call(*query.split())
+        held.add(1)
+        client.call("FT.ALTER", "i", "SCHEMA", "ADD", "c", "NUMERIC")
+        during = client.call(*query.split())
+        with monkeypatch.context() as patch:
+            patch.setattr(group_query, "read_document", lambda *_: pytest.fail("a row was checked again"))
+            assert client.call(*query.split()) == during
+        held.clear()
+        site.run(500)
+        assert before != during == client.call(*query.split())
 
 
 def test_text_index_fits_into_the_memory_that_release_0_4_needed(monkeypatch):

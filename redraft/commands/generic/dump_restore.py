@@ -6,9 +6,11 @@ RESTORE parses the whole payload before it writes anything.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.databases import MARK
+from redraft.base.denial import ANY_TYPE
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
@@ -92,6 +94,12 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
 def payload_of(ctx: Context, key: bytes, record: bytes) -> bytes:
     """Return the DUMP payload of a key, given its record."""
     return add_footer(data_type_of(record).dump(ctx, key))
+
+
+def created_by(args: Sequence[bytes]) -> tuple[bytes, str]:
+    """Return the key of a RESTORE, and the command group of its type if the payload's first byte shows it."""
+    known = BY_RDB_TYPE.get(args[3][0]) if args[3] else None
+    return args[1], known.commands[0].group if known else ANY_TYPE
 
 
 def restore(ctx: Context, args: list[bytes]) -> bytes:

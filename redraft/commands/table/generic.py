@@ -7,6 +7,7 @@ from functools import partial
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK
+from redraft.base.denial import ANY_TYPE
 from redraft.commands import costs, semantics
 from redraft.commands.command import ALL_KEYS, ONE_KEY, WITH_ARGUMENTS, Audit, Command, Merge, make_command
 from redraft.commands.generic import (
@@ -135,7 +136,7 @@ GENERIC: tuple[Command, ...] = (
         "copy", -3, "write denyoom", _PAIR, "RO access/OW update",
         since="6.2.0", summary="Copies the value of a key to another key",
         usage="source destination [DB destination-db] [REPLACE]", handler=key_commands.copy, event=b"copy_to",
-        verbatim=True, databases=_after_db, cost=costs.COPIES,
+        verbatim=True, databases=_after_db, cost=costs.COPIES, creates=lambda words: (words[2], ANY_TYPE),
     ),
     _generic(
         "expire", -3, "write fast", ONE_KEY, "RW update",
@@ -219,7 +220,7 @@ GENERIC: tuple[Command, ...] = (
         usage="key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         complexity="O(N) where N is the size of the value", handler=dump_restore.restore,
         categories="keyspace write slow dangerous", idempotent=True, event=_restore_events,
-        cost=costs.UNKNOWN,
+        cost=costs.UNKNOWN, creates=dump_restore.created_by,
     ),
     _generic(
         "sort", -2, "write denyoom movablekeys", ONE_KEY,

@@ -3,7 +3,7 @@
 1. A node reports the state of each replica's indexes whenever a peer asks for its progress.
 2. A node whose indexes are not ready sends a group's queries to a voter whose indexes are.
 3. A learner's promotion and a migration's switch wait for the indexes, but at most for WAIT_MS_MAX.
-4. While a voter's indexes are full, its groups refuse writes that may add data under an index's prefix.
+4. While a voter's indexes are full, its groups refuse writes that may add data to an index.
 
 No answer depends on the first three rules.  A cluster without indexes sends nothing and waits for nothing.
 """
@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from redraft.base.denial import IndexedPrefixes
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.heartbeat import Heartbeat
@@ -46,7 +47,7 @@ class IndexHealth:
     ) -> None:
         self._context, self._replicas, self._topology = context, replicas, topology
         self._health, self._heartbeat, self._progress = health, heartbeat, progress
-        self.prefixes: Callable[[], tuple[bytes, ...] | None] = tuple
+        self.prefixes: Callable[[], IndexedPrefixes | None] = dict
         """Returns the prefixes of all indexes, or None until the node has read their definitions."""
         self.state_of: Callable[[int], IndexState] = lambda _group: IndexState.READY
         progress.index_states = self._states
@@ -54,7 +55,7 @@ class IndexHealth:
     @property
     def applies(self) -> bool:
         """Whether the cluster may have indexes, and all nodes report on theirs."""
-        return self._context.semantics >= RELEASE_0_5 and self.prefixes() != ()
+        return self._context.semantics >= RELEASE_0_5 and self.prefixes() != {}
 
     def _states(self) -> dict[int, int]:
         states = {}

@@ -11,6 +11,7 @@ from enum import IntFlag
 from operator import attrgetter
 from typing import Final
 
+from redraft.base.denial import IndexedPrefixes
 from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
@@ -79,7 +80,7 @@ class Health:
         self.stall_level = 0
         self.indexes_full = False
         """Whether the search indexes are full.  `node.control.index_health` sets this and the next two."""
-        self.full_prefixes: dict[int, tuple[bytes, ...]] = {}
+        self.full_prefixes: dict[int, IndexedPrefixes] = {}
         """Maps each group of which a voter has full indexes to the prefixes of keys that must not grow."""
         self.search_peers: dict[int, int] = {}
         """Maps groups whose local indexes are not ready to a voter whose indexes are."""

@@ -20,7 +20,7 @@ from typing import Final
 
 from redraft.accel.scan import LOOSE, configure, scan_args
 from redraft.base.databases import split_database
-from redraft.base.denial import Denial, denies
+from redraft.base.denial import Denial, has_any_prefix
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.long_reply import Reply
@@ -354,7 +354,13 @@ def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> 
 def _is_denied(denial: Denial, requests: bytes) -> bool:
     numbers = scan_args(requests)[0][::3]
     may_grow = any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
-    return may_grow and (denial is True or denies(denial, keys_of_requests(requests)))
+    if not may_grow or isinstance(denial, bool):
+        return may_grow and bool(denial)
+    if isinstance(denial, tuple):  # Release 0.5 counts all keys of a transaction, even those that it reads.
+        keys = keys_of_requests(requests)
+        return keys is None or has_any_prefix(keys, denial)
+    known = (each for each in requests_of(requests) if each.number >= 0)
+    return any(COMMANDS[each.number & (LOOSE - 1)].is_denied(denial, each.words) for each in known)
 
 
 _TRANSACTION: Final = replace(

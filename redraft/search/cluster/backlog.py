@@ -34,6 +34,8 @@ class Backlog:
         """The rows whose keys may have changed or gone together with their slots."""
         self.incomplete = BitMap()
         """The rows that have not been read since fields were added."""
+        self.fitting = BitMap()
+        """The incomplete rows whose documents a query has found to fit the added fields."""
         self.saved_at: int | None = None
         """The log index as of which a loaded index knows all keys, until it has caught up."""
         self.is_closed = False

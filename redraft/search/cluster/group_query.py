@@ -12,9 +12,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from msgspec import Raw, msgpack
+from pyroaring import BitMap
 
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.errors import CorruptionError
@@ -127,10 +129,7 @@ class GroupQuery:
                 defer(changes.close)
             elif not self._reload(changes):
                 continue
-            may_have_misfits = self._live.added_fields and self._selection.tags_of is None
-            found = self._run_selection()
-            if may_have_misfits:
-                self._check_fit(found.hits)
+            found = self._run_selection(changes)
             if (hits := self._load_hits(found.hits, changes)) is not None:
                 self._loaded.clear()  # This makes room for the encoded reply.
                 self._indexes.query_memory.require(self._hits_bytes + self._loaded_bytes)
@@ -141,16 +140,30 @@ class GroupQuery:
                     loaded_bytes=self._hits_bytes + self._loaded_bytes,
                 )
 
-    def _check_fit(self, hits: list[Hit]) -> None:
-        """Have the query repeated without the hits that don't fit a field which FT.ALTER has added."""
-        live, misfits = self._live, []
-        for hit in hits:
-            if live.read(self._is_misfit, hit.key):
-                misfits.append(hit.key)
-            self._pause()
-        if misfits:
-            live.watch.on_keys(misfits)
-            raise CommandError(REPLACED)
+    def _fit_check(self, changes: KeyWatch, pause: Callable[[], None]) -> Callable[[BitMap], None]:
+        """Return a check that has the query repeated without the rows that don't fit an added field.
+
+        Each row is checked once.  A document that has changed since the instant may not have fitted then.
+        """
+        live = self._live
+        unchecked, fitting = live.begin_fit_check()
+
+        def check(counted: BitMap) -> None:
+            is_wrong, remaining = False, iter(counted & unchecked)
+            while rows := list(islice(remaining, BATCH_KEYS)):
+                keys = [live.index.keys[row] for row in rows]
+                live.read(live.watch.keyspace.engine.expect_keys, keys)
+                for row, key in zip(rows, keys, strict=True):
+                    if is_misfit := live.read(self._is_misfit, key):
+                        live.watch.on_keys([key])
+                    else:
+                        fitting.add(row)
+                    is_wrong |= is_misfit or self._has_changed([key], changes)
+                    pause()
+            if is_wrong:
+                raise CommandError(REPLACED)
+
+        return check
 
     def _is_misfit(self, key: bytes) -> bool:
         document = read_document(self._live.context(), self._live.definition, key)
@@ -215,7 +228,7 @@ class GroupQuery:
         elif keys:
             read.expiry.wait_for_entry(read.replica, read.requests[0], clock_ms, keys)
 
-    def _run_selection(self) -> Found:
+    def _run_selection(self, changes: KeyWatch) -> Found:
         live, epoch, slow_from = self._live, self._live.epoch, self._slices + SLOW_SLICES
         self._passes += 1
         if self._passes <= 2:  # Only a query that finds other changed hits in every pass holds writes back.
@@ -230,7 +243,8 @@ class GroupQuery:
 
         live.queries.add(self)
         try:
-            found = Evaluation(live.index, self._selection, pause).run(self._expect_hits)
+            check = self._fit_check(changes, pause)
+            found = Evaluation(live.index, self._selection, pause, check).run(self._expect_hits)
         finally:
             live.queries.discard(self)
             live.slow_queries.discard(self)

@@ -187,6 +187,10 @@ class LiveIndex:
         self.ids.add(definition.id)
         self._on_stale()
 
+    def begin_fit_check(self) -> tuple[BitMap, BitMap]:
+        """Return the rows that may not fit an added field, and the set to which to add those that do."""
+        return self._backlog.incomplete - self._backlog.fitting, self._backlog.fitting
+
     def wait_for_slice(self, *, delays_apply: bool) -> None:
         """Wait for a later time slice.  With `delays_apply`, the replica applies no entries meanwhile."""
         self.replica.lagging_indexes += delays_apply
@@ -412,6 +416,7 @@ class LiveIndex:
     def _add_fields(self) -> None:
         self.added_fields += self.definition.fields[len(self.index.definition.fields) :]
         self.index.extend(self.definition)
+        self._backlog.fitting = BitMap()
         if len(rows := self.index.used_rows) > FEW_KEYS:
             self._backlog.incomplete = rows
         else:

@@ -68,10 +68,19 @@ def _has_positions(clause: Clause) -> bool:
 
 
 class Evaluation:
-    """One run of a selection on an index.  In its methods, a field `name` of None stands for the score."""
+    """One run of a selection on an index.  In its methods, a field `name` of None stands for the score.
 
-    def __init__(self, index: Index, selection: Selection, pause: Callable[[], None]) -> None:
-        self._index, self._selection, self._pause = index, selection, pause
+    `check` receives the rows that the answer counts or returns, and may raise to prevent the answer.
+    """
+
+    def __init__(
+        self,
+        index: Index,
+        selection: Selection,
+        pause: Callable[[], None],
+        check: Callable[[BitMap], None] = lambda _rows: None,
+    ) -> None:
+        self._index, self._selection, self._pause, self._check = index, selection, pause, check
         self._query = selection.query
         self._aliases: dict[bytes, Nearest | VectorRange] = {}
         self._proximities: dict[int, Proximity] = {}
@@ -88,6 +97,7 @@ class Evaluation:
         """Return the top matches in sort order.  A KNN query returns its nearest neighbors by distance."""
         with self._index.pinned() as rows:
             if self._selection.tags_of is not None:
+                self._check(rows)
                 return self._tags(self._selection.tags_of, rows)
             found = self._select(rows, expect_hits)
             if neighbors := self._selection.neighbors:
@@ -100,7 +110,7 @@ class Evaluation:
         self, selection: Selection, pinned: BitMap, expect_hits: Callable[[int], None]
     ) -> list[Hit]:
         """Return the hits of a hybrid search's vector query, among the rows that its text query has seen."""
-        return Evaluation(self._index, selection, self._pause)._select(pinned, expect_hits).hits
+        return Evaluation(self._index, selection, self._pause, self._check)._select(pinned, expect_hits).hits
 
     def _select(self, pinned: BitMap, expect_hits: Callable[[int], None]) -> Found:
         self._texts = TextReader(self._index.texts, self._pause)
@@ -122,6 +132,7 @@ class Evaluation:
             rows = vectors.candidates(nearest, rows, self._pause)
             limit = min(limit, total) if not limit or (name == nearest.alias and not is_descending) else total
             name, is_descending = nearest.alias, False
+        self._check(rows)
         expect_hits(min(limit, total))
         if len(rows) <= min(limit, BLOCK_ROWS) and name is None and not (self._scorer or self._aliases):
             return Found(total, list(map(Hit, sorted(map(index.keys.__getitem__, rows)))), self._statistics)
