@@ -153,6 +153,15 @@ groups:
           summary: "{{ $labels.instance }} is over maxmemory, so writes are rejected."
           runbook_url: docs/operating/runbooks.md#out-of-memory
 
+      - alert: RedraftRefusingRequests
+        # A full disk and maxmemory have alerts of their own.
+        expr: redraft_refusing{reason!~"disk_full|maxmemory"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses some requests: {{ $labels.reason }}."
+          runbook_url: docs/operating/runbooks.md#requests-refused
+
       - alert: RedraftCertificateExpiring
         expr: 0 < redraft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

@@ -81,7 +81,7 @@ class NodeApi:
         self.memory = node.memory
         self.divisions = node.divisions
         self.index_files = node.index_files
-        self.index_health = node.index_health
+        self.health, self.index_health = node.health, node.index_health
         self.pacer = node.context.pacer
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms

@@ -120,6 +120,14 @@ class SetAsideRow(msgspec.Struct):
     rebuilt_from: int = 0
 
 
+class RefusalRow(msgspec.Struct):
+    """A state in which a node refuses a class of requests."""
+
+    node: int
+    reason: str
+    text: str
+
+
 class Report(msgspec.Struct):
     """One node's view of itself and its cluster."""
 
@@ -138,6 +146,7 @@ class Report(msgspec.Struct):
     operations: list[Operation] = []
     semantics: int = 0
     set_aside: list[SetAsideRow] = []
+    refusals: list[RefusalRow] = []
     home_group: int = 0
     """The group in which the slots are gathered, or 0."""
     why_together: str = ""

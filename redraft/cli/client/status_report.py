@@ -91,7 +91,7 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
     """Combine the status reports of several nodes, starting from `first`.
 
     Each group is taken from its leader's report, and each migration from that of the source group's leader.
-    The long-running operations of all nodes are included.
+    The long-running operations and the refusals of all nodes are included.
     """
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
@@ -106,4 +106,5 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         groups=[groups[number] for number in sorted(groups)],
         migrations=list(migrations.values()),
         operations=[each for report in (first, *others) for each in report.operations],
+        refusals=[each for report in (first, *others) for each in report.refusals],
     )

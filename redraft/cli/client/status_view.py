@@ -57,6 +57,11 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
     if report.broken_links:
         head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
+    refusing = defaultdict(list)
+    for each in report.refusals:
+        refusing[each.text].append(each.node)
+    for text, nodes in refusing.items():
+        head.append(f"\n{plural(len(nodes), 'Node')} {format_numbers(nodes)}: {text}.", "bold red")
     console.print(head, Text(), sep="\n")
     _print_members(report, console, len(report.nodes) if in_full else NODES_SHOWN_MAX)
     if in_full or len(report.groups) <= GROUPS_SHOWN_MAX:

@@ -137,6 +137,7 @@ class ReplicaIndexes:
             live.resume()
         self._keys = {group: keys for group, keys in self._keys.items() if keys.is_current()}
         self._keep_to_budget()
+        self.node.health.has_dropped_index = any(live.failure for live in self.live.values())
         missing = (
             (group, each) for group in replicas for each in definitions if (group, each) not in self.live
         )

@@ -19,6 +19,7 @@ from redraft.server.monitoring.exposition import Family, histograms, labelled, s
 from redraft.server.monitoring.observer import Observer
 from redraft.server.monitoring.overview import reachable_leader
 from redraft.server.monitoring.redis_metrics import number_of, redis_metrics
+from redraft.server.sessions.refusals import REASONS, refusals
 from redraft.topology.state import TOPOLOGY_GROUP
 
 _BY_REPLICA: Final[tuple[tuple[str, str, Callable[[Replica], float]], ...]] = (
@@ -80,6 +81,13 @@ def _node(observer: Observer) -> Iterator[Family]:
     yield single("redraft_ready", "Whether /readyz succeeds.", not observer.checks.why_cluster_is_not_ready())
     yield single("redraft_semantics_version", "The version that the cluster uses.", node.context.semantics)
     yield single("redraft_over_memory", "Whether maxmemory makes writes fail.", node.health.over_memory)
+    refused = refusals(observer.front)
+    yield labelled(
+        "redraft_refusing",
+        "Whether the node refuses or holds back a class of requests for this reason.",
+        "reason",
+        {reason: reason in refused for reason in REASONS},
+    )
     yield single(
         "redraft_memory_budget_bytes",
         "The engine's memory budget for memtables, caches and buffers.",

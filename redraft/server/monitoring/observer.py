@@ -36,6 +36,7 @@ from redraft.server.node_commands.info.sections import sections
 from redraft.server.ports.client_ports import Port
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Reply, reply_when
+from redraft.server.sessions.refusals import refusals
 from redraft.server.sessions.session import Services, Session
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
 
@@ -150,17 +151,14 @@ class Observer:
 
     def _problems(self, info: dict[str, object]) -> Iterator[str]:
         health, offset_ms = self.node.health, self.node.heartbeat.wall_offset_ms
-        if health.is_full:
-            yield "its disk is full"
-        elif self.activity.log_stall_s:
+        yield from refusals(self.front).values()
+        if self.activity.log_stall_s:
             yield f"a write has waited for its disk for {self.activity.log_stall_s:.0f} s"
         elif health.sickness:
             yield f"it is sick, because {health.sickness}"
         for group, node_id, report in self.node.crash_loops.listing():
             if node_id == self.node.context.node_id:
                 yield f"its replica of {describe(group, report)}"
-        if health.over_memory:
-            yield "it is over maxmemory"
         if abs(offset_ms) > CLOCK_OFF_MS:
             yield f"its clock is {abs(offset_ms) / 1000:.1f} s {'behind' if offset_ms > 0 else 'ahead'}"
         if info["archive_last_status"] == "err":

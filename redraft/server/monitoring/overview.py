@@ -102,6 +102,7 @@ def overview_of(
         decisions=sorted(decisions, key=lambda each: each.age_s)[:ROWS_MAX],
         operations=[each for peer in sorted(current) for each in current[peer].operations],
         why_together=node.controller.why_together(),
+        is_standby=node.context.role.is_standby,
     )
 
 

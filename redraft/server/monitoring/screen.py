@@ -87,11 +87,12 @@ class Screen(Struct):
 
 def screen_of(view: Overview) -> Screen:
     under_way = [each for each in (_migrations(view), _operations(view)) if each.rows]
+    role = "This cluster is a standby, and refuses writes." if view.is_standby else ""
     return Screen(
         Cell(view.health, _TONES.get(view.health, "warn")),
         f"cluster {view.cluster_id[:12]}, seen from node {view.node}",
         view.problems,
-        [view.why_together] if view.why_together else [],
+        [each for each in (role, view.why_together) if each],
         _totals(view),
         _charts(view),
         [

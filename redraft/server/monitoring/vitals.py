@@ -181,3 +181,4 @@ class Overview(Struct):
     decisions: list[DecisionView]
     operations: list[Operation] = []
     why_together: str = ""
+    is_standby: bool = False

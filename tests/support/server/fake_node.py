@@ -229,6 +229,9 @@ class FakeNode:
         self.reachability = Reachability(node_context, Links(self.now_ms), self, self)
         self.transactions: Any = NoTransactions()
         self.read_executor = SimpleNamespace()
+        self.health = SimpleNamespace(
+            is_full=False, over_memory=False, indexes_full=False, has_dropped_index=False
+        )
         self.index_health = SimpleNamespace(review=lambda: None)
         self.index_files = SimpleNamespace(keep_only=lambda _is_wanted: None)
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)

@@ -40,6 +40,7 @@ from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Text, Value
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions.handler import Handler, Requester, in_task, wait_for
+from redraft.server.sessions.refusals import refusals
 from redraft.server.sessions.session import Session
 
 Fields = dict[str, object]
@@ -350,7 +351,7 @@ def _status(connection: Session, args: list[bytes]) -> Value:
         case []:
             return _whole_status(connection)
         case [b"own"]:
-            return json.dumps(connection.front.node.status(own=True))
+            return json.dumps(_completed(connection, connection.front.node.status(own=True)))
         case [b"check", name] if name in _CHECKS:
             return _check(connection, _CHECKS[name])
     raise CommandError(SYNTAX)
@@ -368,17 +369,22 @@ def _whole_status(connection: Session) -> Value:
     """Return REDRAFT STATUS as JSON.  With many groups, yield to other clients while building it."""
     node = connection.front.node
     if len(node.cluster.groups) <= STATUS_SLICE_GROUPS or not connection.may_wait:
-        return json.dumps(_with_tls_ports(connection, node.status()))
+        return json.dumps(_completed(connection, node.status()))
     status, groups = node.status_in_parts()
     del status["groups"]
-    head, slices = json.dumps(_with_tls_ports(connection, status)), []
+    head, slices = json.dumps(_completed(connection, status)), []
     while not connection.closed and (rows := list(islice(groups, STATUS_SLICE_GROUPS))):
         slices.append(json.dumps(rows)[1:-1])
         pause_if_due()
     return f'{head[:-1]}, "groups": [{", ".join(slices)}]}}'
 
 
-def _with_tls_ports(connection: Session, status: dict[str, Any]) -> dict[str, Any]:
+def _completed(connection: Session, status: dict[str, Any]) -> dict[str, Any]:
+    """Add what only the front end knows to a node's status."""
+    status["refusals"] = [
+        {"node": connection.front.node.node_id, "reason": reason, "text": text}
+        for reason, text in refusals(connection.front).items()
+    ]
     tls_ports = connection.front.leaders.tls_ports
     for row in status.get("nodes", ()):
         if row["id"] in tls_ports:

@@ -1,0 +1,54 @@
+"""The table of states in which a node refuses, or holds back, a whole class of requests.
+
+`redraft status`, the live view, the metric `redraft_refusing` and its alert all read this table, so a new
+state needs only a row here and one in the runbook.  Groups without a leader, replicas that are set aside and
+sick nodes are reported with more detail elsewhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from redraft.server.sessions.session import Services
+from redraft.topology.role import FENCED, RETIRED
+
+RECENT_MS: Final = 60_000.0
+"""How long a refused connection is reported, so that a scrape doesn't miss it."""
+
+_STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
+    "disk_full": ("its disk is full", lambda front: front.node.health.is_full),
+    "maxmemory": ("it is over maxmemory", lambda front: front.node.health.over_memory),
+    "indexes_full": (
+        "its search indexes are full, so writes of documents fail",
+        lambda front: front.node.health.indexes_full,
+    ),
+    "index_dropped": (
+        "it has dropped a search index, whose queries may fail",
+        lambda front: front.node.health.has_dropped_index,
+    ),
+    "busy_script": (
+        "it runs a long script, and answers BUSY",
+        lambda front: front.scripts.long_scripts.is_busy,
+    ),
+    "client_pause": ("CLIENT PAUSE holds its clients", lambda front: front.pause.is_on),
+    "connections": (
+        "it has refused connections in the last minute",
+        lambda front: front.node.now_ms() - front.counters.rejected_ms < RECENT_MS,
+    ),
+    "overload": ("it is overloaded, so new connections wait", lambda front: front.clients.admission.is_on),
+    "standby_loading": (
+        "it refuses reads while the standby loads its source's data",
+        lambda front: front.node.role.is_standby and front.node.role.is_loading,
+    ),
+    "switched_over": (
+        "it refuses writes because of a switch to the standby",
+        lambda front: front.node.role.is_standby and front.node.role.owner in {FENCED, RETIRED},
+    ),
+}
+REASONS: Final = tuple(_STATES)
+
+
+def refusals(front: Services) -> dict[str, str]:
+    """Return the states that the node is in, each with a clause that describes it to an operator."""
+    return {reason: clause for reason, (clause, holds) in _STATES.items() if holds(front)}

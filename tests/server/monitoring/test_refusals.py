@@ -1,0 +1,102 @@
+"""Each state in which a node refuses requests shows in status, the live view, a metric and the runbook."""
+
+import io
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from redraft.base.address import Address
+from redraft.cli.client.status_report import merge_reports, read_report
+from redraft.cli.client.status_view import print_report
+from redraft.node.memory.memory_budget import MemoryBudget
+from redraft.server.clients.admission import Admission
+from redraft.server.monitoring.screen import screen_of
+from redraft.server.scripts.host import LongScripts
+from redraft.server.sessions.refusals import REASONS, RECENT_MS, refusals
+from redraft.topology.role import FENCED
+
+ADDRESS = Address("127.0.0.1", 6379)
+RUNBOOKS = Path(__file__).parents[3] / "docs/operating/runbooks.md"
+
+
+def disk_full(site, _patch):
+    site.cluster.disks[2].full = True
+
+
+def maxmemory(site, _patch):
+    site.client(2).call("CONFIG", "SET", "maxmemory", 1)
+
+
+def indexes_full(site, patch):
+    site.client().call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+    site.client(2).call("FT.SEARCH", "i", "*")
+    patch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+
+
+def index_dropped(site, patch):
+    patch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+    site.client().call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+
+
+def busy_script(site, patch):
+    patch.setattr(LongScripts, "is_busy", property(lambda _: True, lambda *_: None), raising=False)
+
+
+def client_pause(site, _patch):
+    site.client(2).call("CLIENT", "PAUSE", 60_000, "WRITE")
+
+
+def connections(site, _patch):
+    site.fronts[2].counters.rejected += 1
+
+
+def overload(_site, patch):
+    patch.setattr(Admission, "is_on", True)
+
+
+def standby_loading(site, _patch):
+    owner = site.client()
+    for words in ["BEGIN", "me", "east:6379"], ["ATTACH", "me"], ["LOADING", "me"]:
+        owner.call("REDRAFT", "STANDBY", *words)
+
+
+def switched_over(site, _patch):
+    site.client().call("REDRAFT", "STANDBY", "BEGIN", FENCED, "west")
+
+
+def status_text(site):
+    first = read_report(site.client(1).call("REDRAFT", "STATUS").encode(), ADDRESS)
+    second = read_report(site.client(2).call("REDRAFT", "STATUS", "OWN").encode(), ADDRESS)
+    console = Console(file=io.StringIO(), width=200, record=True)
+    print_report(merge_reports(first, [second]), ADDRESS, console)
+    return console.export_text()
+
+
+@pytest.mark.parametrize("reason", REASONS)
+def test_refusal_shows_everywhere(site, monkeypatch, reason):
+    site.client().call("HSET", "a", "n", 1)
+    assert site.metrics(2)["redraft_refusing", reason] == 0
+    globals()[reason](site, monkeypatch)
+    site.run(1500)
+    assert site.metrics(2)["redraft_refusing", reason] == 1
+    clause, view = refusals(site.fronts[2])[reason], site.overview()
+    assert view.health == "degraded"
+    assert f"Node 2: {clause}." in view.problems
+    assert f"2: {clause}." in status_text(site)
+    assert f"`{reason}`" in RUNBOOKS.read_text(encoding="utf-8")
+
+
+def test_refused_connection_is_forgotten(site, monkeypatch):
+    connections(site, monkeypatch)
+    site.run(1500)
+    assert "connections" in refusals(site.fronts[2])
+    site.fronts[2].counters.rejected_ms -= RECENT_MS
+    site.run(1500)
+    assert not refusals(site.fronts[2])
+
+
+def test_live_view_says_that_a_healthy_standby_refuses_writes(site):
+    site.client().call("REDRAFT", "STANDBY", "BEGIN", "me", "east:6379")
+    site.run(1000)
+    assert "is a standby" in str(screen_of(site.overview()))
