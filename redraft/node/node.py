@@ -92,8 +92,7 @@ class Node(NodeParts):
             self.on_link_down(peer)
         self.links.add(peer, link)
         self.role_fence.report_to(peer)
-        self.liveness.link_up(peer, self.context.now_ms())
-        self.heartbeat.open_round((peer,))
+        self.heartbeat.link_up(peer)
         for group, replica in self.replicas.items():
             if replica.leads:
                 replica.raft.peer_reset(peer)
@@ -143,7 +142,7 @@ class Node(NodeParts):
         awake.tick(now_ms)
         self.raft_timers.tick(now_ms)
         self._log.maintain(now_ms)
-        if now_ms - self._beat_ms >= self.context.config.heartbeat_ms - TICK_MS / 2:
+        if now_ms - self._beat_ms >= self.heartbeat.interval_ms - TICK_MS / 2:
             self._beat_ms = now_ms
             for gateway in work.unanswered:
                 if gateway.route is not None:

@@ -32,6 +32,7 @@ from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.operations import Operations
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.kept_promise import keep_earlier_promises
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_progress import PeerProgress
 from redraft.node.peers.peer_questions import PeerQuestions
@@ -121,6 +122,7 @@ class NodeParts:
         self.requests = RequestRouter(context, gateways, work, write_window)
         client = TopologyClient(context, self.requests.submit)
         self.users = ClusterUsers(context, startup, links, self.requests.submit)
+        self.submit_save: Submit = partial(store.worker.submit, lane=Lane.METADATA)
         loader = ReplicaLoader(
             context,
             startup,
@@ -129,8 +131,8 @@ class NodeParts:
             storage=storage,
             liveness=self.liveness,
             rng=rng,
+            promised_until_ms=keep_earlier_promises(context, startup.metadata, self.submit_save),
         )
-        self.submit_save: Submit = partial(store.worker.submit, lane=Lane.METADATA)
         self.hosted = HostedReplicas(
             replicas,
             gateways,

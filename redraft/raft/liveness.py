@@ -105,10 +105,14 @@ class Liveness:
 
     # ---- links ----
 
-    def link_up(self, peer: int, now_ms: float) -> None:  # noqa: ARG002 - all inputs have a time
-        """Reset a peer's state for a new link, even if the loss of the old link went unnoticed."""
+    def link_up(self, peer: int, now_ms: float, lease_ms: float = 0.0) -> None:  # noqa: ARG002 - all inputs have a time
+        """Reset a peer's state for a new link, even if the loss of the old link went unnoticed.
+
+        Each of the peer's replies on this link supports a lease of `lease_ms`.
+        """
         state = self.peer(peer)
         self._reset(peer, state)
+        state.lease_ms = lease_ms
         self.change_count += 1
         self._send_all_claims(peer, state)
 
@@ -212,8 +216,8 @@ class Liveness:
     def quorum_contact_ms(self, group: int, configuration: Configuration) -> float:
         """Return the start time of the latest round in which a quorum confirmed this leader, or NEVER_MS.
 
-        The quorum consists of this node and the peers that support its term.  Leases and CheckQuorum are
-        measured from this time.  It is infinite for the only voter of a group.
+        The quorum consists of this node and the peers that support its term.  CheckQuorum is measured from
+        this time.  It is infinite for the only voter of a group.
         """
         term = self._led.get(group)
         if term is None:
@@ -221,6 +225,22 @@ class Liveness:
         return configuration.quorum_value(
             lambda voter: inf if voter == self.node_id else self._contact(voter, group, term)
         )
+
+    def lease_end_ms(self, group: int, configuration: Configuration) -> float:
+        """Return until when a quorum has promised to elect no other leader than this node, or NEVER_MS."""
+        term = self._led.get(group)
+        if term is None:
+            return NEVER_MS
+
+        def promised_ms(voter: int) -> float:
+            if voter == self.node_id:
+                return inf
+            state = self.peers.get(voter)
+            if state is None or state.supporters.get(group) != term:
+                return NEVER_MS
+            return state.contact_ms + state.lease_ms
+
+        return configuration.quorum_value(promised_ms)
 
     def oldest_contact_ms(self) -> float:
         """Return the start time of the latest round that all supporters answered, or infinity if none exist.

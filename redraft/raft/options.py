@@ -9,10 +9,7 @@ from redraft.base.errors import ConfigError
 
 @dataclass(frozen=True)
 class RaftOptions:
-    """The Raft options of a group.
-
-    Leases rely on `election_timeout_ms` and `lease` being the same on all its nodes.
-    """
+    """The Raft options of one replica.  Those of the group's other replicas may differ."""
 
     election_timeout_ms: float = 500.0
     """The election timeout, from which all other Raft times are derived.
@@ -29,10 +26,7 @@ class RaftOptions:
     deferred_bytes_max: int = 256 << 10
     """The most entry data that a leader holds back from followers that its quorum does not need."""
     lease: bool = False
-    """Whether leaders serve reads under a lease.
-
-    If so, nodes never vote early, even when their link to the leader breaks.
-    """
+    """Whether this node supports leases: it then never votes early, even if its link to the leader breaks."""
 
     def __post_init__(self) -> None:
         if self.election_timeout_ms <= 0:

@@ -39,6 +39,7 @@ class PeerLiveness:
         "flags",
         "heard_ms",
         "known_version",
+        "lease_ms",
         "linked",
         "ping_due",
         "pong_due",
@@ -68,6 +69,8 @@ class PeerLiveness:
         self.acked_round = 0
         self.contact_ms = NEVER_MS
         """The start time of the latest heartbeat round that the peer answered."""
+        self.lease_ms = 0.0
+        """For how long after `contact_ms` the peer is certain to vote for no other node."""
         self.asked_round = 0
         """The latest round sent to the peer.  A reply is outstanding while `acked_round` is lower."""
         self.asked_ms = NEVER_MS

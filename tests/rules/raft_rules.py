@@ -116,6 +116,13 @@ LEASE_STARTS_AT_SEND = Rule(
     without_it="Replies take long, and the lease outlives the promises of the followers.",
     mutations=("lease-too-long",),
 )
+LEASE_RESTS_ON_STATED_PROMISES = Rule(
+    "A lease relies on a follower only for as long as that follower has promised in its handshake. A node "
+    "without leases, or of an earlier release, promises nothing.",
+    without_it="During a rolling change of `election_timeout_ms` or `read_mode`, the followers elect a new "
+    "leader while the old one still serves reads.",
+    mutations=("lease-from-own-settings",),
+)
 LEASE_CLOCK_COUNTS_SUSPENSION = Rule(
     "Leases use a clock that keeps counting while the machine is suspended. The lease is checked when the "
     "read arrives.",
@@ -129,9 +136,10 @@ NO_VOTE_DURING_LEASE = Rule(
     mutations=("vote-despite-lease", "leader-contact-forgotten-with-link"),
 )
 VOTE_DELAYED_AFTER_RESTART = Rule(
-    "A restarted node waits for an election timeout before it votes.",
+    "A restarted node waits for an election timeout before it votes, and for as long as its earlier "
+    "settings promised.",
     without_it="It has forgotten its promise to a leader with a lease.",
-    mutations=("vote-at-once-after-restart",),
+    mutations=("vote-at-once-after-restart", "promise-forgotten-with-settings"),
 )
 NO_EARLY_CAMPAIGN = Rule(
     "Only a sole voter, or a replica that has never known a term, campaigns at startup without waiting for "

@@ -28,6 +28,7 @@ from redraft.base.limits import (
     SECRET_BYTES_MIN,
     SENTINEL_REPLICA_PORT_OFFSET,
 )
+from redraft.base.timing import Timing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -221,9 +222,13 @@ class Config(Settings):
         return self.tls_ca_cert_file is not None or self.tls_ca_cert_dir is not None
 
     @property
-    def lease_ms(self) -> float:
-        """The length of a leader's lease, measured from sending a heartbeat round that a quorum answers."""
-        return self.election_timeout_ms * (1 - self.clock_drift_percent_max / 100)
+    def timing(self) -> Timing:
+        """What this node tells its peers.  Without leases it may vote early, and so promises nothing."""
+        return Timing(self.heartbeat_ms, self.election_timeout_ms if self.read_mode == "lease" else 0)
+
+    def lease_ms(self, peer: Timing) -> float:
+        """Return for how long a leader may rely on a peer's reply, from the sending of the heartbeat."""
+        return min(self.timing.promise_ms, peer.promise_ms) * (1 - self.clock_drift_percent_max / 100)
 
     def changed(self, **values: object) -> Self:
         """Return a copy with the given settings changed, for CONFIG SET.  Raise ConfigError if invalid."""

@@ -284,6 +284,7 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         previous=config.previous_address,
         machine=config.machine,
         process=config.process,
+        timing=config.timing,
     )
 
 

@@ -66,8 +66,11 @@ class ReplicaLoader:
         storage: ReplicaStorage,
         liveness: Liveness,
         rng: Random,
+        promised_until_ms: float,
     ) -> None:
+        """`promised_until_ms` is the time until which earlier runs may have promised not to vote."""
         self._context = context
+        self._promised_until_ms = promised_until_ms
         self._startup = startup
         self._log = node_log
         self._snapshots = snapshots
@@ -222,6 +225,7 @@ class ReplicaLoader:
         self, group: Group, applier: Applier, configuration: Configuration, *, waits: bool
     ) -> Replica:
         config, now_ms = self._context.config, self._context.now_ms()
+        may_vote_from_ms = max(now_ms + config.election_timeout_ms, self._promised_until_ms)
         raft = Raft(
             node_id=self._context.node_id,
             configuration=configuration,
@@ -236,7 +240,7 @@ class ReplicaLoader:
             random=self._rng.random,
             now_ms=now_ms,
             applied_index=applier.applied_index,
-            may_vote_from_ms=now_ms + config.election_timeout_ms if waits else 0.0,
+            may_vote_from_ms=may_vote_from_ms if waits else 0.0,
             leader_contact_ms=partial(_leader_contact_ms, self._liveness, group.group_id),
             timeline_seed=self._timeline_seed,
         )

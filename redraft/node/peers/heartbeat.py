@@ -16,6 +16,7 @@ a leader its supporters, the oldest of the peers' latest replies is a valid cont
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from redraft.base.wiring import unwired
@@ -99,6 +100,8 @@ class Heartbeat:
 
         This can't wait for a tick, because a new leader may immediately be busy with its predecessor's entry.
         """
+        self.interval_ms: float = context.config.heartbeat_ms
+        """The shortest `heartbeat_ms` of this node and its peers, so that no follower times out."""
         self.wall_offset_ms = 0.0
         """The median of the linked nodes' wall clocks minus this node's own."""
 
@@ -134,10 +137,23 @@ class Heartbeat:
         """Schedule a Ping to each node that the topology's leader reports as unresponsive."""
         self._schedule.watched.update(message.nodes)
 
+    def link_up(self, peer: int) -> None:
+        """Adopt the timing of a newly linked peer, and send it a heartbeat."""
+        context = self._context
+        lease_ms = context.config.lease_ms(self._links.by_peer[peer].timing)
+        self._liveness.link_up(peer, context.now_ms(), lease_ms)
+        self._choose_interval()
+        self.open_round((peer,))
+
+    def _choose_interval(self) -> None:
+        wanted = [link.timing.heartbeat_ms or inf for link in self._links.by_peer.values()]
+        self.interval_ms = min([self._context.config.heartbeat_ms, *wanted])
+
     def link_down(self, peer: int, now_ms: float) -> None:
         """Remember when a disconnected peer was last alive, and reset its liveness state."""
         self._answered_ms[peer] = self._alive_ms(peer, now_ms)
         self._liveness.link_down(peer, now_ms)
+        self._choose_interval()
 
     def step(self, peer: int, _group: int, message: Any) -> None:
         """Handle a liveness message from a peer."""
@@ -236,11 +252,11 @@ class Heartbeat:
 
     def lease_holds(self, replica: Replica) -> bool:
         """Return whether a leader's lease is valid: a quorum recently promised to elect no other node."""
-        raft, context = replica.raft, self._context
+        raft = replica.raft
         if raft.transferred_in_term:
             return False
-        contact_ms = self._liveness.quorum_contact_ms(replica.group.group_id, raft.configuration)
-        return context.now_ms() < contact_ms + context.config.lease_ms
+        end_ms = self._liveness.lease_end_ms(replica.group.group_id, raft.configuration)
+        return self._context.now_ms() < end_ms
 
     def wall_ms(self) -> float:
         """Return the median wall clock of the linked nodes."""

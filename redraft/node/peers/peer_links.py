@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from redraft.base.limits import DEFERRED_BYTES_MAX
+from redraft.base.timing import Timing
 
 
 class PeerLink(Protocol):
@@ -26,6 +27,11 @@ class PeerLink(Protocol):
     @property
     def incarnation(self) -> int:
         """How many times the peer has started."""
+        ...
+
+    @property
+    def timing(self) -> Timing:
+        """The timing that the peer has stated for this link."""
         ...
 
     @property

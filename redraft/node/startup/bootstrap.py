@@ -22,6 +22,7 @@ import msgspec
 from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
+from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
 from redraft.node.startup.data_directory import (
     DUPLICATE,
@@ -73,6 +74,7 @@ class Bootstrap:
         previous: Address | None = None,
         machine: str = "",
         process: int = 0,
+        timing: Timing = UNKNOWN_TIMING,
     ) -> None:
         """Load the bootstrap state.  Raises DirectoryError if it belongs to another node or cluster.
 
@@ -102,6 +104,7 @@ class Bootstrap:
             machine=self._machine,
             process=process,
             gathers=gathers,
+            timing=timing,
         )
         self._peer_starts = directory.peer_starts
         self._known_members: KnownMembers | None = None

@@ -152,6 +152,7 @@ class Identity(msgspec.Struct, frozen=True):
     - `founding_semantics` is the newest semantics version that all founders supported (0 before release 0.3).
     - `incidents` are the log entries during which the node has died, with the requests that it must skip.
     - `role` is the cluster's role, and is set only if the cluster has ever been a standby.
+    - `promise_ms` is how long a leader's lease may rely on this node not voting after it has stopped.
 
     The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
 
@@ -185,6 +186,7 @@ class Identity(msgspec.Struct, frozen=True):
     abandoned: str = ""
     incidents: tuple[Incident, ...] = ()
     role: ClusterRole | msgspec.UnsetType = msgspec.UNSET
+    promise_ms: int | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def member_id(self) -> int:
@@ -290,6 +292,15 @@ class DataDirectory:
     def save_role(self, role: ClusterRole) -> None:
         """Durably save whether the cluster is a primary or a standby."""
         self.update(role=role)
+
+    @property
+    def promise_ms(self) -> int:
+        """The saved length of the node's promises not to vote."""
+        return self.identity.promise_ms or 0
+
+    def save_promise(self, promise_ms: int) -> None:
+        """Durably save the length of the node's promises not to vote."""
+        self.update(promise_ms=promise_ms)
 
     @property
     def peer_starts(self) -> dict[str, PeerStart]:

@@ -40,6 +40,13 @@ class NodeMetadata(Protocol):
     def save_role(self, role: ClusterRole) -> None:
         """Save whether the cluster is a primary or a standby, for the next start."""
 
+    @property
+    def promise_ms(self) -> int:
+        """The saved length of the node's promises not to vote (`redraft.node.peers.kept_promise`)."""
+
+    def save_promise(self, promise_ms: int) -> None:
+        """Save the length of the node's promises not to vote."""
+
     def save_topology(self, topology: Topology) -> None:
         """Save a topology for the next start."""
         ...

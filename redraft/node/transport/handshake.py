@@ -52,6 +52,7 @@ from msgspec import Meta
 from redraft.base.address import TlsPorts, join_host_port
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX, NODES_MAX, PORT_MAX
+from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.node.transport.frames import PROTOCOL_VERSION
 
 MAGIC: Final = "redraft peer"
@@ -175,6 +176,7 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     """Whether the acceptor may keep this connection as the link (`redraft.node.transport.peers`)."""
     gathers: bool = False
     """Whether the node wants a new cluster to start with nearly all slots gathered in one group."""
+    timing: Timing = UNKNOWN_TIMING
 
     @property
     def address(self) -> str:

@@ -23,6 +23,7 @@ from contextlib import suppress
 from select import EPOLLERR, EPOLLET, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP
 
 from redraft.accel.frames import append_frame
+from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.node.transport.frame_receiver import FrameReceiver
 from redraft.node.transport.frames import JOIN_BYTES_MAX, URGENT, FrameError, Message, encode
 from redraft.node.transport.reactor import Reactor
@@ -52,7 +53,7 @@ _link_ids = itertools.count(1)
 class Link:
     """One end of a connection to a peer, driven by a reactor.
 
-    `node_id`, `incarnation` and `semantics` are the peer's.  `link_id` is unique in this process.
+    `node_id`, `incarnation`, `semantics` and `timing` are the peer's.  `link_id` is unique in this process.
     """
 
     __slots__ = (
@@ -76,6 +77,7 @@ class Link:
         "link_id",
         "node_id",
         "semantics",
+        "timing",
         "tls",
     )
 
@@ -91,6 +93,7 @@ class Link:
         on_close: Callable[[Link, str], None],
         queue_bytes_max: int,
         on_backlog: Callable[[Link], None] = lambda _link: None,
+        timing: Timing = UNKNOWN_TIMING,
     ) -> None:
         """Take ownership of `connection`.  `on_message` receives the peer's node ID, a group and a message.
 
@@ -99,6 +102,7 @@ class Link:
         self._on_backlog = on_backlog
         self.node_id = node_id
         self.semantics = semantics
+        self.timing = timing
         self.incarnation = incarnation
         self.link_id = next(_link_ids)
         self.tls = isinstance(connection, TlsSocket)

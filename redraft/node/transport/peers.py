@@ -502,6 +502,7 @@ class Peers:
                 node_id=member.node_id,
                 incarnation=peer.incarnation,
                 semantics=peer.semantics,
+                timing=peer.timing,
                 reactor=self._reactor,
                 on_message=self._on_message,
                 on_close=self._on_link_closed,

@@ -90,6 +90,11 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "read-before-apply": (requests.lagging_follower, Checker.LINEARIZABILITY),
     "read-index-before-noop": (requests.new_leader_is_read, Checker.LINEARIZABILITY),
     "lease-too-long": (requests.paused_leader, Checker.LINEARIZABILITY),
+    "lease-from-own-settings": (requests.leader_has_longer_timeout, Checker.LINEARIZABILITY),
+    "promise-forgotten-with-settings": (
+        requests.followers_restart_with_shorter_timeout,
+        Checker.LINEARIZABILITY,
+    ),
     "read-index-id-reused": (requests.late_answers_to_round, Checker.LINEARIZABILITY),
     "lease-kept-during-transfer": (requests.late_transfer, Checker.LINEARIZABILITY),
     "vote-despite-lease": (requests.campaign_during_lease, Checker.LINEARIZABILITY),

@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator
 
+from redraft.base.configuration.config import Config
 from redraft.base.long_reply import Reply
+from redraft.node import parts
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control import reconciler
 from redraft.node.control.leader_balance import LeaderBalance
@@ -113,16 +115,22 @@ def leader_contact_forgotten_with_link() -> Iterator[None]:
         yield
 
 
+@mutation("a lease lasts only as long as the followers have promised, whatever the leader's own settings")
+def lease_from_own_settings() -> Iterator[None]:
+    lease_ms = Config.lease_ms
+    with replaced(Config, lease_ms=lambda config, _peer: lease_ms(config, config.timing)):
+        yield
+
+
+@mutation("a restarted node keeps the promises of its earlier settings")
+def promise_forgotten_with_settings() -> Iterator[None]:
+    with replaced(parts, keep_earlier_promises=lambda *_: 0.0):
+        yield
+
+
 @mutation("a lease is shorter than an election timeout by the drift of clocks")
 def lease_too_long() -> Iterator[None]:
-    def lease_holds(heartbeat: Heartbeat, replica: Replica) -> bool:
-        if replica.raft.transferred_in_term:
-            return False
-        contact_ms = heartbeat._liveness.quorum_contact_ms(replica.group.group_id, replica.raft.configuration)
-        context = heartbeat._context
-        return context.now_ms() < contact_ms + 3 * context.config.election_timeout_ms
-
-    with replaced(Heartbeat, lease_holds=lease_holds):
+    with replaced(Config, lease_ms=lambda _config, peer: 3 * peer.promise_ms):
         yield
 
 

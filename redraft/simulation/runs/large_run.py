@@ -131,11 +131,12 @@ class LargeRun:
     def _set_up(self, process: Process) -> None:
         number = process.number
         zone = number % ZONES if number <= self._founders else 1 + number % (ZONES - 1)
-        process.machine.locality, process.machine.turn_duration_us = f"zone={zone}", TURN_US
+        process.machine.settings["locality"], process.machine.turn_duration_us = f"zone={zone}", TURN_US
         process.machine.clock.drift(1 + process.machine.rng.uniform(-DRIFT, DRIFT))
 
     def _zone(self, zone: int) -> list[int]:
-        return [each.number for each in self.cluster.usable_machines if each.locality == f"zone={zone}"]
+        machines = self.cluster.usable_machines
+        return [each.number for each in machines if each.settings["locality"] == f"zone={zone}"]
 
     def _start(self) -> None:
         for number in list(self.cluster.machines):
@@ -202,7 +203,7 @@ class LargeRun:
         found = violations(clients.history)
         Checker.LINEARIZABILITY.require(not found, "\n".join(map(str, found)))
         progress.check_replicas(self.cluster)
-        zones = {each.number: each.locality for each in self.cluster.usable_machines}
+        zones = {each.number: each.settings["locality"] for each in self.cluster.usable_machines}
         for group, voters in self._placements.items():
             is_apart = len({zones[voter] for voter in voters}) == len(voters)
             Checker.LAYOUT.require(is_apart, f"group {group} has two replicas in one zone")

@@ -24,6 +24,7 @@ from redraft.simulation.workloads.long_operations import OPERATIONS, LongOperati
 from redraft.simulation.workloads.queues import LIST, SORTED_SET, STREAM
 from redraft.simulation.workloads.transactions import Kind as TransactionKind
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
 
 STEPS = 10_000
 """The default number of events that a run processes before its faults end."""
@@ -55,6 +56,8 @@ SEARCH_SHARE = 0.2
 """The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
 """The fraction of runs with front ends that begin with one group's clock ahead of the others."""
+DIFFERING_SHARE = 0.3
+"""The fraction of runs in which each start of a node draws its own settings."""
 
 
 class Kind(Enum):
@@ -120,6 +123,15 @@ class RandomRun(Run):
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )
+        self._own_rng = self.rng_of("own settings")
+        may_differ = self.kind not in {Kind.BUSY, Kind.LONG} and not shape.old_nodes
+        if may_differ and self._own_rng.random() < DIFFERING_SHARE:
+            self.cluster.on_start.append(self._draw_own_settings)
+
+    def _draw_own_settings(self, process: Process) -> None:
+        """Give a process other settings than its peers and its predecessor, as a rolling change does."""
+        process.machine.settings = _own_settings(self._own_rng)
+        self.cluster.trace_event(process.number, f"has the settings {process.machine.settings}")
 
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events
@@ -308,6 +320,27 @@ def _settings(rng: random.Random, factor: int) -> dict[str, Any]:
         "replication_factor": factor,
         "request_timeout_ms": rng.choice((600, 1500)),
         "ordered_pipelines": rng.random() < 0.5,
+        **_tuning(rng),
+    }
+
+
+def _own_settings(rng: random.Random) -> dict[str, Any]:
+    election_timeout_ms, heartbeat_ms = rng.choice(((200, 60), (200, 60), (120, 40), (700, 230)))
+    return {
+        "election_timeout_ms": election_timeout_ms,
+        "heartbeat_ms": heartbeat_ms,
+        "leader_wait_ms": rng.choice((300, 500)),
+        "request_timeout_ms": rng.choice((600, 1500)),
+        "clock_drift_percent_max": rng.choice((5, 20)),
+        "inflight_parts_max": rng.choice((1, 4)),
+        "inflight_entries_max": rng.choice((2, 16)),
+        "thrifty_delay_ms": rng.choice((0, 5)),
+        **_tuning(rng),
+    }
+
+
+def _tuning(rng: random.Random) -> dict[str, Any]:
+    return {
         "read_mode": rng.choice(("index", "lease", "lease")),
         "entry_commands_max": rng.choice((2, 4096)),
         "append_bytes_max": rng.choice((4096, 1 << 20)),

@@ -9,10 +9,12 @@ from redraft.raft.messages import AppendEntries, AppendReply, Ping, Pong, Reques
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.caches import SMALL_CACHE
+from redraft.simulation.world.event_queue import MS
 
 LEASES = Shape(settings={"read_mode": "lease"})
 UNNOTICED_US = (200_000, 200_000)
 """The delay before nodes notice a broken link, chosen to outlast the leader's lease."""
+LONG_TIMEOUT_MS = 1500
 
 # ---- reads ----
 
@@ -138,6 +140,58 @@ def campaign_after_restart(stage: Stage) -> None:
         stage.restart(2)
 
     _campaign_during_lease(stage, restart)
+
+
+def _restart_with(stage: Stage, number: int, **settings: object) -> None:
+    stage.cluster.machines[number].settings = settings
+    stage.restart(number)
+
+
+def _lead_with(stage: Stage, **settings: object) -> None:
+    """Restart node 1 with other settings, and let it lead again."""
+    _restart_with(stage, 1, **settings)
+    while not stage.leads(1):
+        stage.transfer(1)
+    stage.write(1)
+    stage.await_sent(Match(Pong, receiver=1))
+    stage.wait(2)
+
+
+def _replace_unheard(stage: Stage) -> None:
+    stage.write(stage.leader([2, 3]))
+    stage.read(1)
+
+
+@scenario(LEASES)
+def leader_has_longer_timeout(stage: Stage) -> None:
+    """A leader is cut off, and its followers replace it long before its own election timeout."""
+    _lead_with(stage, election_timeout_ms=LONG_TIMEOUT_MS)
+    stage.isolate(1)
+    _replace_unheard(stage)
+
+
+@scenario(Shape())
+def only_leader_has_leases(stage: Stage) -> None:
+    """Followers without leases lose their links to a leader with leases, and replace it at once."""
+    _lead_with(stage, read_mode="lease")
+    stage.isolate(1)
+    for follower in (2, 3):
+        stage.network.break_link(1, follower, UNNOTICED_US)
+        stage.process(follower).link_down(stage.network.links[follower, 1])
+    _replace_unheard(stage)
+
+
+@scenario(Shape(settings={"read_mode": "lease", "election_timeout_ms": LONG_TIMEOUT_MS}))
+def followers_restart_with_shorter_timeout(stage: Stage) -> None:
+    """During a leader's long lease, its followers restart twice with a short timeout and without leases."""
+    stage.write(1)
+    stage.isolate(1)
+    for follower in (2, 3):
+        stage.network.break_link(1, follower, (LONG_TIMEOUT_MS * MS, LONG_TIMEOUT_MS * MS))
+    for follower in (2, 3, 2, 3):
+        _restart_with(stage, follower, election_timeout_ms=200, read_mode="index")
+        stage.wait(20)
+    _replace_unheard(stage)
 
 
 # ---- writes ----

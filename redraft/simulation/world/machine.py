@@ -27,6 +27,7 @@ from typing import Any, Protocol
 from redraft.base.configuration.config import Config
 from redraft.base.errors import CorruptionError, DirectoryError, RedraftError
 from redraft.base.limits import TICK_MS
+from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
@@ -178,7 +179,6 @@ class Machine:
         "has_disk_engine",
         "incarnation",
         "load_fails",
-        "locality",
         "member",
         "metadata",
         "number",
@@ -186,6 +186,7 @@ class Machine:
         "retired",
         "rng",
         "semantics",
+        "settings",
         "sync_latency_us",
         "turn_duration_us",
         "witness",
@@ -194,7 +195,8 @@ class Machine:
     def __init__(self, number: int, member: Member, clock: SimulatedClock, rng: random.Random) -> None:
         self.number = number
         self.member = member
-        self.locality = ""
+        self.settings: dict[str, Any] = {}
+        """The settings in which the next process differs from the cluster's."""
         self.clock = clock
         self.rng = rng
         self.files = SimulatedFileTree(random.Random(rng.getrandbits(64)))
@@ -303,6 +305,10 @@ class Process:
     def incarnation(self) -> int:
         return self.node.context.incarnation
 
+    @property
+    def timing(self) -> Timing:
+        return self.node.context.config.timing if self.semantics >= semantics.RELEASE_0_6 else UNKNOWN_TIMING
+
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""
         return self._run_guarded(self._start)
@@ -326,7 +332,7 @@ class Process:
         had_entries = {group for group, view in self._views() if view.last_index >= view.first_index}
         with replaced(files, failing=failing):
             self.node = Node(
-                replace(cluster.config, locality=machine.locality) if machine.locality else cluster.config,
+                replace(cluster.config, **machine.settings) if machine.settings else cluster.config,
                 self._startup_state(),
                 machine.incarnation,
                 _WatchedLog(self, cluster.invariants),

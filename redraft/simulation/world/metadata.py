@@ -16,7 +16,7 @@ from redraft.topology.role import ClusterRole
 class SimulatedMetadata:
     """A simulated `redraft.node.startup.startup_state.NodeMetadata`, which survives restarts."""
 
-    __slots__ = ("dropped", "effect", "role", "semantics", "topology", "wall_offset_ms")
+    __slots__ = ("dropped", "effect", "promise_ms", "role", "semantics", "topology", "wall_offset_ms")
 
     def __init__(self) -> None:
         self.dropped: set[int] = set()
@@ -24,6 +24,7 @@ class SimulatedMetadata:
         self.wall_offset_ms: float | None = None
         self.semantics = semantics.OLDEST
         self.role = ClusterRole()
+        self.promise_ms = 0
         self.effect: Callable[[], None] = lambda: None
 
     def mark_dropped(self, group: int) -> None:
@@ -42,6 +43,10 @@ class SimulatedMetadata:
     def save_role(self, role: ClusterRole) -> None:
         self.effect()
         self.role = role
+
+    def save_promise(self, promise_ms: int) -> None:
+        self.effect()
+        self.promise_ms = promise_ms
 
     def save_wall_offset(self, offset_ms: float) -> None:
         self.wall_offset_ms = offset_ms

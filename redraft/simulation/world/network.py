@@ -22,6 +22,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from redraft.accel.keepalive import BUSY_MAX_S
+from redraft.base.timing import Timing
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.frames import URGENT
 from redraft.node.transport.keepalive import SEMANTICS_MIN
@@ -86,6 +87,8 @@ class Endpoint(Protocol):
 
     @property
     def incarnation(self) -> int: ...
+    @property
+    def timing(self) -> Timing: ...
     def receive(self, link: Link, messages: list[Message]) -> None: ...
     def receive_outside_link(self, sender: int, message: Message) -> None: ...
     def link_up(self, link: Link) -> None: ...
@@ -121,6 +124,10 @@ class Link:
     @property
     def incarnation(self) -> int:
         return self.there.incarnation
+
+    @property
+    def timing(self) -> Timing:
+        return self.there.timing
 
     def __init__(self, network: Network, here: Endpoint, there: Endpoint, session: int) -> None:
         self._network = network

@@ -20,6 +20,7 @@ from redraft.base.address import Address
 from redraft.base.configuration.config import Config
 from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
+from redraft.base.timing import UNKNOWN_TIMING
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
@@ -214,8 +215,8 @@ class Link:
     queued_bytes = 0
     semantics = NEWEST
 
-    def __init__(self, session: int, incarnation: int = 1) -> None:
-        self.link_id, self.incarnation = session, incarnation
+    def __init__(self, session: int, incarnation: int = 1, timing=UNKNOWN_TIMING) -> None:
+        self.link_id, self.incarnation, self.timing = session, incarnation, timing
         self.closed = False
         self.queue: deque[tuple[int, Any]] = deque()
 
@@ -258,7 +259,11 @@ class MetadataInMemory:
         self.wall_offset_ms: float | None = None
         self.semantics = OLDEST
         self.role = ClusterRole()
+        self.promise_ms = 0
         self.disk_full = False
+
+    def save_promise(self, promise_ms: int) -> None:
+        self.promise_ms = promise_ms
 
     def save_wall_offset(self, offset_ms: float) -> None:
         self.wall_offset_ms = offset_ms
@@ -410,7 +415,9 @@ class Cluster:
             return
         self.sessions += 1
         for sender, receiver in ((one, other), (other, one)):
-            self.links[sender, receiver] = Link(self.sessions, self.incarnations[receiver])
+            self.links[sender, receiver] = Link(
+                self.sessions, self.incarnations[receiver], self.nodes[receiver].context.config.timing
+            )
         for sender, receiver in ((one, other), (other, one)):
             self.nodes[sender].on_link_up(receiver, self.links[sender, receiver])
 
