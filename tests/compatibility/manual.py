@@ -13,9 +13,9 @@ from tests.compatibility import release
 
 SKIPPED = {
     "needs containers": r"^(docker|helm|kubectl) |^\S+/containers\.md$",
-    "administers the machine": r"^(sudo|systemctl|useradd|chown|ln|cp) |^install .* -o ",
-    "installs or builds": r"\b(pip|npm) (install|wheel) |-m venv |bin/activate$|^deploy/",
-    "is for contributors": r"^(pytest|ruff|mypy|python -m|redraft simulate|tests/)",
+    "administers the machine": r"^(sudo|systemctl|useradd|chown|ln|cp) |^install .* -o |/etc/default/",
+    "installs or builds": r"\b(pip|npm) (install|wheel) |-m venv |bin/activate$|^deploy/|SHA256SUMS",
+    "is for contributors": r"^(pytest|ruff|mypy|python -m|redraft simulate|tests/|bash .ci/)",
     "needs another host": r"s3://|^export AWS_",
     "needs a terminal": r"^redraft top |--duration 0",
     "has a placeholder": r"…|slots cancel 7|group (retry|skip) 1 6|--remove \w{12}|--to 2026-",

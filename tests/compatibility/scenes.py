@@ -180,7 +180,7 @@ SCENES = {
     "standby": r"""
         node 10.0.0.1; node 10.0.1.1; fill east
         $ redraft standby follow redis://east.*
-        $ redraft standby status .*
+        $ redraft standby (status|compare) .*
         $ redraft standby promote redis://east.*
         wait $!
         $ redraft standby follow redis://west.*
@@ -203,6 +203,12 @@ SCENES = {
     "cache": r"$ REDRAFT_MAXMEMORY=.* redraft local",
     "web_page": r"$ redraft local --http-port .*",
     "any_port": r"$ redraft server --port 0 .*",
+    "waiting": r"""
+        launch 127.0.0.1 --requirepass-file /etc/redraft/password
+        $ export REDISCLI_AUTH=.*/etc/redraft/.*
+        $ redraft ping --wait .*
+        """,
+    "target_of_restore": r"$ redraft server --listen \S+ --dir restored",
     "all_cores": r"$ redraft server --processes auto",
     "locality": r"""
         touch redraft.toml

@@ -66,7 +66,14 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", ["0.4-rocksdb-stopped", "0.3-rocksdb-stopped", "0.2-rocksdb-stopped", "rocksdb-stopped"]
+    "name",
+    [
+        "0.5-rocksdb-stopped",
+        "0.4-rocksdb-stopped",
+        "0.3-rocksdb-stopped",
+        "0.2-rocksdb-stopped",
+        "rocksdb-stopped",
+    ],
 )
 def test_store_of_the_release_is_split_in_place(name: str, tmp_path: Path) -> None:
     """Before release 0.3, a store does not know its bytes by slot until it has been read."""

@@ -105,7 +105,7 @@ def test_store_goes_back_and_forth_without_a_snapshot(
 
 
 @EACH_ENGINE
-@pytest.mark.parametrize("number", ["0.2", "0.3", "0.4"])
+@pytest.mark.parametrize("number", ["0.2", "0.3", "0.4", "0.5"])
 def test_all_nodes_up_and_back_and_up_for_good(
     code_of: Callable[[str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: str, engine: str
 ) -> None:

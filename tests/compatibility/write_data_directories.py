@@ -48,8 +48,13 @@ WAYS_TO_END = {
     "0.4-btree-stopped": ("0.4", "btree", "stop"),
     "0.4-rocksdb-stopped": ("0.4", "rocksdb", "stop"),
     "0.4-rocksdb-killed": ("0.4", "rocksdb", "kill"),
+    "0.5-hash-killed": ("0.5", "hash", "kill"),
+    "0.5-hash-stopped": ("0.5", "hash", "stop"),
+    "0.5-btree-stopped": ("0.5", "btree", "stop"),
+    "0.5-rocksdb-stopped": ("0.5", "rocksdb", "stop"),
+    "0.5-rocksdb-killed": ("0.5", "rocksdb", "kill"),
 }
-WITH_BACKUP = ("0.2-hash-stopped", "0.3-hash-stopped", "0.4-hash-stopped")
+WITH_BACKUP = ("0.2-hash-stopped", "0.3-hash-stopped", "0.4-hash-stopped", "0.5-hash-stopped")
 """These also have a backup that lacks the last write, and the log archive that has it."""
 ARCHIVED_S = 3
 """After this time the archive has the last write."""
