@@ -19,6 +19,14 @@ Estimate = Callable[[Sequence[bytes], float, bytes | None], float]
 
 Its arguments are the request, the total size of the request and its keys' values, and the first key's record.
 """
+Edit = Callable[[Sequence[bytes], float, float, bytes | None], tuple[float, float]]
+"""A function that bounds the steps of a command on one key, and the memory that stays in use after it.
+
+Its arguments are the request, its estimate, the memory that directly preceding edits of the key have kept,
+and the key's record.
+"""
+ESTIMATED_BYTES_PER_STEP: Final = 4
+"""A command without `visits` or `edit` takes at most one step for this many bytes of its estimate."""
 
 
 class Cost(NamedTuple):
@@ -33,6 +41,10 @@ class Cost(NamedTuple):
     """Whether a short transaction of only such commands may skip the memory estimate."""
     visits: int = 0
     """How often the command may visit each member of its keys, or 0 if its work follows from `estimate`."""
+    edit: Edit | None = None
+    """Since release 0.6, the tighter bound for a command that changes only some pieces of its key's value."""
+    has_offset: bool = False
+    """Whether the command is `NAME key offset value`, and its estimate grows only with the offset."""
     before_0_5: Cost | None = None
     """The cost in entries of earlier releases, if it had another `estimate` or other `member_steps`."""
 
@@ -46,9 +58,29 @@ def passes(count: int) -> Estimate:
     return lambda _words, size, _record: count * size
 
 
+def in_place(piece_steps: int) -> Edit:
+    """Return the bound for a command whose estimate covers its whole value, but which rewrites one piece.
+
+    A series of such commands pays only once for the value.
+    """
+
+    def edit(_words: Sequence[bytes], estimate: float, kept: float, _record: object) -> tuple[float, float]:
+        built = max(0.0, estimate - kept)
+        return min(estimate, built + piece_steps * ESTIMATED_BYTES_PER_STEP) / ESTIMATED_BYTES_PER_STEP, built
+
+    return edit
+
+
+EDITS_STRING: Final = in_place(512)
+
+
 def up_to_offset(units_per_byte: int) -> Cost:
     """Return the cost of a command that extends a string to the offset in its second argument."""
-    return Cost(lambda words, _size, _record: max(0, parse_integer(words[2]) or 0) // units_per_byte)
+    return Cost(
+        lambda words, _size, _record: max(0, parse_integer(words[2]) or 0) // units_per_byte,
+        edit=EDITS_STRING,
+        has_offset=True,
+    )
 
 
 def _repeated_bytes(words: Sequence[bytes], size: float, record: bytes | None) -> float:

@@ -180,6 +180,38 @@ def test_a_long_transaction_on_large_values_is_executed_only_once(monkeypatch, l
     assert b"-ERR" not in reply
 
 
+@pytest.mark.parametrize(("before", "line"), [
+    ("SET k a", "SETBIT k 9#000 1"), ("SET k a", "SETRANGE k 1#00 abc"),
+    ("SET k a", "BITFIELD k SET u8 1#000 1"), ("JSON.SET k $ {}", "JSON.SET k $.f# 1"),
+    (f"BF.INSERT k CAPACITY 10 ITEMS {numbers(3000)}", "BF.ADD k v#"),
+], ids=["setbit", "setrange", "bitfield", "json", "bloom"])  # fmt: skip
+def test_many_edits_of_one_value_are_executed_only_once(monkeypatch, before, line):
+    replicas, rehearsed = Replicas(version=semantics.RELEASE_0_5), []
+    del replicas.appliers[1:]
+    replicas.apply(before)
+    monkeypatch.setattr(admission, "rehearse", lambda ctx, *_: rehearsed.append(ctx.semantics))
+    for replicas.version in semantics.RELEASE_0_5, semantics.NEWEST:
+        (reply,) = replicas.apply(multi(*(line.replace("#", str(nth)) for nth in range(500))))
+        assert reply.startswith(b"*500\r\n")
+    assert rehearsed == [semantics.RELEASE_0_5]
+
+
+@pytest.mark.parametrize("other", ["5", "-5", "x" * 20, "9" * 30])
+@pytest.mark.parametrize("at", [0, 20, 40])
+def test_one_far_offset_in_a_run_of_edits_is_noticed(other, at):
+    lines = [f"SETBIT k {other} 1", "SETBIT other 1 1"] * 20
+    lines.insert(at, "SETBIT k 4000000000 1")
+    Replicas().assert_discards("SET a 1", *lines, "GET a")
+
+
+@pytest.mark.parametrize("removal", ["DEL k", "FLUSHALL", "RENAME k other"])
+def test_edits_pay_again_for_a_value_that_was_removed(monkeypatch, removal):
+    rehearsed = []
+    monkeypatch.setattr(admission, "rehearse", lambda *_: rehearsed.append(1))
+    Replicas().apply(multi(*["SETBIT k 8000000 1", removal] * 40))
+    assert rehearsed
+
+
 def test_long_elements_count_as_work_in_a_transaction(monkeypatch):
     monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 200_000)
     monkeypatch.setattr(budget, "BATCH_STEPS", 1000)

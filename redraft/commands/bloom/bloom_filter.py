@@ -9,6 +9,7 @@ reads and writes one piece per hash function: 8 at an error rate of 1%, and 11 a
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from math import inf
 from typing import Final, Self
 
@@ -18,6 +19,7 @@ from redraft.commands.bloom.layout import Layer, Layout
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 BLOOM: Final = ord("f")
 
@@ -38,9 +40,22 @@ def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float
     """Estimate the memory needed to add or look up items, at one stored piece per hash of each item."""
     if size == inf:  # The key may contain a different filter by the time the command runs.
         return size
-    layers = layout_of(record).layers if record is not None and type_of(record) == BLOOM else ()
-    hashes = max(_DEFAULT_HASHES, sum(layer.hashes for layer in layers))
-    return (len(words) - 2) * hashes * 2 * PIECE_BYTES
+    return (len(words) - 2) * max(_DEFAULT_HASHES, sum(_hashes_by_layer(record))) * 2 * PIECE_BYTES
+
+
+def edit(words: Sequence[bytes], estimate: float, _kept: float, record: bytes | None) -> tuple[float, float]:
+    """Bound the steps and the lasting memory of adding items, which read all layers but write only one."""
+    written = (len(words) - 2) * max([_DEFAULT_HASHES, *_hashes_by_layer(record)]) * 2 * PIECE_BYTES
+    return estimate / PIECE_BYTES * _PIECE_STEPS + written / BYTES_PER_STEP, written
+
+
+def _hashes_by_layer(record: bytes | None) -> tuple[int, ...]:
+    return _hashes_of_filter(record) if record is not None and type_of(record) == BLOOM else ()
+
+
+@lru_cache(maxsize=16)
+def _hashes_of_filter(record: bytes) -> tuple[int, ...]:
+    return tuple(layer.hashes for layer in layout_of(record).layers)
 
 
 def check_chunk(words: Sequence[memoryview]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands.bloom import bloom_commands, bloom_payload, creation
-from redraft.commands.bloom.bloom_filter import BLOOM, check_chunk, estimate, layout_of
+from redraft.commands.bloom.bloom_filter import BLOOM, check_chunk, edit, estimate, layout_of
 from redraft.commands.command import ONE_KEY, make_command
 from redraft.commands.costs import Cost
 from redraft.commands.data_type import DataType
@@ -13,6 +13,7 @@ from redraft.commands.semantics import RELEASE_0_3
 
 _bloom = partial(make_command, group="bloom", semantics=RELEASE_0_3)
 _on_items = partial(_bloom, cost=Cost(estimate))
+_adding = partial(_bloom, cost=Cost(estimate, edit=edit))
 _BY_HASHES = "O(K) where K is the number of hashes of all layers"
 _BY_ITEMS = "O(N*K) for N items, where K is the number of hashes of all layers"
 _BY_CHUNK = "O(N) where N is the size of the chunk"
@@ -24,13 +25,13 @@ _COMMANDS = (
         usage="key error_rate capacity [EXPANSION expansion] [NONSCALING]",
         handler=bloom_commands.reserve, event=b"bloom.reserve",
     ),
-    _on_items(
+    _adding(
         "bf.add", 3, "write denyoom fast", ONE_KEY, "RW access insert",
         since="1.0.0", summary="Adds an item to a Bloom filter and returns whether it is new",
         usage="key item", complexity=_BY_HASHES, handler=bloom_commands.add, event=b"bloom.add",
         rewrite=creation.added_items, idempotent=True,
     ),
-    _on_items(
+    _adding(
         "bf.madd", -3, "write denyoom", ONE_KEY, "RW access insert",
         since="1.0.0", summary="Adds items to a Bloom filter and returns which are new",
         usage="key item [item ...]", complexity=_BY_ITEMS, handler=bloom_commands.madd, event=b"bloom.add",

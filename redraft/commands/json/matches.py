@@ -18,10 +18,11 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.command import Handler
 from redraft.commands.context import Context
-from redraft.commands.costs import Cost
+from redraft.commands.costs import Cost, in_place
 from redraft.commands.json.document import Change, Document
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import ARRAYS, OBJECTS, Location, Value, Work
+from redraft.commands.json.pieces import PIECE_BYTES
 from redraft.commands.reply import NIL, array
 from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_5
 
@@ -63,6 +64,8 @@ _MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
 COST: Final = Cost(partial(_estimate, slice(2, None)), member_steps=16)
 WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3)))
 """The cost of JSON commands that have value arguments, which must not be mistaken for paths."""
+SET_COST: Final = WRITE_COST._replace(edit=in_place(5 * PIECE_BYTES))
+"""The cost of JSON.SET, which parses and writes one piece of a large document, and frees what it replaces."""
 
 
 def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:

@@ -17,7 +17,7 @@ from redraft.commands.json import (
     write_commands,
 )
 from redraft.commands.json.document import JSON, PACKED_JSON, check_lengths
-from redraft.commands.json.matches import COST, WRITE_COST, MeteredHandler, metered
+from redraft.commands.json.matches import COST, SET_COST, WRITE_COST, MeteredHandler, metered
 from redraft.commands.json.replica_edits import changed_part
 from redraft.commands.semantics import RELEASE_0_3
 
@@ -49,7 +49,7 @@ _DEBUG = (
 _COMMANDS = (
     _grow(
         "json.set", -4, key_flags="RW update", summary="Sets JSON values, or creates a document",
-        usage="key path value [NX | XX] [FPHA type]", run=write_commands.set_,
+        usage="key path value [NX | XX] [FPHA type]", run=write_commands.set_, cost=SET_COST,
     ),
     _grow(
         "json.mset", -4, keys=(1, -1, 3), key_flags="RW update", since="2.6.0",

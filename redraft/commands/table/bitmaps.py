@@ -72,7 +72,8 @@ BITMAPS: tuple[Command, ...] = (
         "|INCRBY <encoding offset increment>>> [<GET <encoding offset>|[OVERFLOW <WRAP|SAT|FAIL>] "
         "<SET <encoding offset value>|INCRBY <encoding offset increment>>> ...]]",
         complexity="O(1) for each number", handler=bitfield.bitfield, event=b"setbit",
-        rewrite=_unless_saturating, cost=costs.estimated_since_0_5(bitfield.estimate),
+        rewrite=_unless_saturating,
+        cost=costs.estimated_since_0_5(bitfield.estimate)._replace(edit=costs.EDITS_STRING),
     ),
     _bitmap(
         "bitfield_ro", -2, "readonly fast", ONE_KEY, "RO access",

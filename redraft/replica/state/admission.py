@@ -12,9 +12,9 @@ Only a rehearsal refuses.  No check changes the keyspace, and each has the same 
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Sequence
-from itertools import accumulate
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, groupby, starmap
 from math import inf
 from typing import Final
 
@@ -23,8 +23,10 @@ from msgspec import Struct
 from redraft.accel.scan import LOOSE, key_slot, scan_args
 from redraft.base.limits import PIPELINE_COMMANDS_MAX, REQUEST_STEPS_MAX, SHORT_TRANSACTION_COMMANDS
 from redraft.commands import costs, semantics
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.costs import ESTIMATED_BYTES_PER_STEP, Edit, Estimate
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
@@ -39,9 +41,6 @@ from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, col
 from redraft.storage.keyspace.budget import BYTES_PER_STEP
 from redraft.storage.keyspace.keyspace import Keyspace
 
-ESTIMATED_BYTES_PER_STEP: Final = 4
-"""A command that declares no `Cost.visits` takes at most one step for this many bytes of its estimate."""
-
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
 _COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
 _NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
@@ -49,6 +48,10 @@ _NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost 
 _ON_KEYS_AND_PLAIN: Final = frozenset(
     number for number in _COSTS.keys() - _NOT_PLAIN if COMMANDS[number & (LOOSE - 1)].key_specs
 )
+_WITH_OFFSET: Final = frozenset(number for number, cost in _COSTS.items() if cost.has_offset)
+_OFFSET_WORDS: Final = 4
+
+_Repeated = tuple[Command, list[bytes], int]
 
 
 def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
@@ -64,8 +67,7 @@ def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
             <= ctx.keyspace.budget.steps_left
         )
     else:
-        forecast = _Forecast(ctx)
-        fits = all(forecast.add(row, words) for row, words, _request in client_commands(requests))
+        fits = all(starmap(_Forecast(ctx).add, _worst_commands(requests, numbers, ctx.semantics)))
     if not fits:
         rehearse(ctx, requests, execute)
 
@@ -95,6 +97,48 @@ def _plain_steps(keyspace: Keyspace, data: bytes) -> float:
     return sum(costs.PLAIN.estimate((), 0, record) for record in records) / ESTIMATED_BYTES_PER_STEP
 
 
+def _worst_commands(requests: Sequence[bytes], numbers: list[int], version: int) -> Iterator[_Repeated]:
+    """Yield commands that cost at least as much as a transaction's, with a count for each.
+
+    A forecast of one SETBIT takes longer than its execution in C, so a run of them is forecast by key.
+    """
+    if version < semantics.RELEASE_0_6 or _WITH_OFFSET.isdisjoint(numbers):
+        yield from _one_by_one(requests)
+        return
+    for data in joined_runs(requests):
+        commands, spans = scan_args(data)
+        begin = first = 0
+        for (number, argc), run in groupby(zip(commands[::3], commands[2::3], strict=True)):
+            last = first + 2 * argc * len(list(run))
+            end = spans[last - 1] + len(b"\r\n")
+            is_run = number in _WITH_OFFSET and argc == _OFFSET_WORDS
+            furthest = _furthest(COMMANDS[number & (LOOSE - 1)], data, spans[first:last]) if is_run else []
+            yield from furthest or _one_by_one([data[begin:end]])
+            begin, first = end, last
+
+
+def _one_by_one(requests: Sequence[bytes]) -> Iterator[_Repeated]:
+    return ((row, words, 1) for row, words, _request in client_commands(requests))
+
+
+def _furthest(row: Command, data: bytes, spans: Sequence[int]) -> list[_Repeated]:
+    """Return each key's edit with the largest offset and value, or nothing if an offset is no number."""
+
+    def column(at: int) -> Iterator[bytes]:
+        step = 2 * _OFFSET_WORDS
+        return map(data.__getitem__, map(slice, spans[2 * at :: step], spans[2 * at + 1 :: step]))
+
+    keys, value = list(column(1)), max(column(3), key=len)
+    try:
+        offsets = dict(sorted(zip(keys, map(int, column(2)), strict=True)))
+    except ValueError:
+        return []
+    return [
+        (row, [row.name, key, b"%d" % min(offsets[key], INT64_MAX), value], count)
+        for key, count in Counter(keys).items()
+    ]
+
+
 class _Bound(Struct, gc=False):
     """Upper bounds on a key's value after the commands so far.  Infinity means that nothing is known."""
 
@@ -116,13 +160,21 @@ class _Forecast:
         self._ctx, self._budget, self._get = ctx, ctx.keyspace.budget, ctx.keyspace.engine.get
         self._bounds: dict[bytes, _Bound] = {}
         self._steps = self._built_bytes = self._shifted_bytes = 0.0
+        self._edited_bytes: dict[bytes, float] = {}
+        """Maps keys to the memory that edits in place have built since the key's last other write."""
         self._known_bytes = 0
         """The size of all requests and stored values so far, beyond which moving members can't grow a key."""
 
-    def add(self, row: Command, words: list[bytes]) -> bool:
-        """Add the next command, and return whether the transaction is still certain to fit."""
+    def add(self, row: Command, words: list[bytes], count: int) -> bool:
+        """Add the next command, and return whether the transaction is still certain to fit.
+
+        Only an edit may have a `count` above 1.
+        """
+        if row.cost.edit and self._ctx.semantics >= semantics.RELEASE_0_6:
+            return self._add_edit(words, count, row.cost.estimate, row.cost.edit)
         if row.all_groups:
             self._steps += SLOTS_STEPS + visits_of(self._ctx, words)
+            self._edited_bytes.clear()
             keeps_bounds = row.kind is not CommandKind.WRITE or row.handler in (flushall, flushdb)
             return keeps_bounds and self._steps <= self._budget.steps_left
         cost, (read, written) = row.cost, _keys_of(row, words)
@@ -144,6 +196,7 @@ class _Forecast:
         moves_values = not row.divides_by_key and len({*read, *written}) > 1
         for key in written:
             bound = self._bounds.get(key) or self._bound_of(key, self._get(key_slot(key), key))
+            self._edited_bytes.pop(key, None)
             if moves_values and cost is costs.PLAIN and size < inf:  # It moves one member, as LMOVE does.
                 bound.size, bound.members = min(bound.size + size, self._known_bytes), bound.members + 1
             elif moves_values:
@@ -162,6 +215,23 @@ class _Forecast:
                 self._shifted_bytes += 2 * bound.size - bound.shifted_bytes
                 bound.shifted_bytes = 2 * bound.size
         return self._budget.can_buffer(self._shifted_bytes)
+
+    def _add_edit(self, words: list[bytes], count: int, estimate_of: Estimate, edit: Edit) -> bool:
+        key, request_bytes = words[1], sum(map(len, words))
+        record, kept = self._get(key_slot(key), key), self._edited_bytes.get(key, 0.0)
+        bound = self._bound_of(key, record)
+        estimate = estimate_of(words, bound.size + request_bytes, record)
+        if self._built_bytes + estimate > self._budget.bytes_left:
+            return False
+        steps, built = edit(words, estimate, kept, record)
+        self._steps += steps if count == 1 else steps + (count - 1) * edit(words, estimate, inf, record)[0]
+        self._known_bytes += request_bytes
+        self._built_bytes += built
+        bound.built_bytes += built
+        self._edited_bytes[key] = kept + built
+        bound.size += request_bytes + (built and min(built, estimate_of(words, 0, record)))
+        bound.members += len(words)
+        return self._steps <= self._budget.steps_left
 
     def _bound_of(self, key: bytes, record: bytes | None) -> _Bound:
         bound = self._bounds.get(key)
