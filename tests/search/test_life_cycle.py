@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from redraft.accel.native import NATIVE
 from redraft.base.checks import Check
 from redraft.node.control import index_health, migration_driver
 from redraft.node.memory.memory_budget import MemoryBudget
@@ -18,6 +19,7 @@ from redraft.search.cluster import group_query, live_index, replica_indexes, rep
 from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.cluster.replica_keys import ReplicaKeys
 from redraft.server.monitoring.checks import Checks
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.support.node.engines import Mixed
 from tests.support.server.served_cluster import ServedCluster
 
@@ -286,6 +288,9 @@ def test_full_index_of_all_keys_refuses_only_what_could_enter_it(monkeypatch, gr
                 client.call(*queued)
             replies.append(client.call("EXEC"))
             assert ["OOM" in str(each) for each in replies] == [line in refused] * 3, line
+        if NATIVE is not None:
+            monkeypatch.setattr(Keyspace, "put", lambda *_: pytest.fail("INCR ran in Python"))
+            assert client.call("INCR", "n") == 4
 
 
 def test_full_index_is_dropped_before_the_kernel_would_end_the_node(monkeypatch):

@@ -12,6 +12,7 @@ so they must not become a reply, which would have to be the same on every replic
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -75,6 +76,12 @@ def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) ->
     If the batch exhausts its work budget or its reply size limit, `ctx.reply_bytes_left` becomes negative,
     and the remaining requests are neither executed nor answered.  These limits never stop the first request.
     """
+    if type(denial := ctx.deny_oom) is dict and not _document_writers(*denial).search(data):
+        ctx.deny_oom = False  # It covers none of these requests, and would keep them from running in C.
+        try:
+            return execute_batch(ctx, data, runs)
+        finally:
+            ctx.deny_oom = denial
     # The C executor would stop immediately at a transaction step.
     if ctx.write and data.startswith(group_transactions.MARK, len(b"*4\r\n$7")):
         return execute_guarded(ctx, data, runs, execute_served, _execute_step)
@@ -87,6 +94,13 @@ def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) ->
     if stop >= 0:
         replies += _execute_checked(ctx, data[stop:], _runs_after(runs, len(replies)))
     return replies
+
+
+@cache
+def _document_writers(*groups: str) -> re.Pattern[bytes]:
+    """Return a pattern for the names of the commands that can add data to indexes of these types."""
+    names = [row.name for row in COMMANDS if row.denied_on_oom and (row.creates or row.group in groups)]
+    return re.compile(rb"\n(?:%b)\r" % b"|".join(map(re.escape, names)), re.IGNORECASE)
 
 
 def _runs_after(runs: Sequence[tuple[int, int]], done: int) -> Sequence[tuple[int, int]]:
