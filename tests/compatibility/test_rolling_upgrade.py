@@ -171,3 +171,33 @@ def test_scripts_count_once_through_an_upgrade(
         report("scripts through an upgrade", load.summary())
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
         cluster.check_digests()
+
+
+def test_scan_misses_nothing_through_an_upgrade(code_of: Callable[[str], Path], tmp_path: Path) -> None:
+    """One cursor passes between nodes of both releases, and is small enough for a double after the switch."""
+    release.build(code_of("0.5"))
+    keys, found, cursor = [f"key:{number}".encode() for number in range(3000)], [], 0
+    with MixedCluster(tmp_path, code_of("0.5")) as cluster:
+
+        def scan_at_each_node() -> None:
+            nonlocal cursor
+            for node in cluster.nodes:
+                with cluster.client(node, protocol=2) as client:
+                    cursor, page = client.scan(cursor, count=100)
+                    found.extend(page)
+                assert cursor
+
+        with cluster.client(0, protocol=2) as client:
+            client.mset(dict.fromkeys(keys, 1))
+        for node in cluster.nodes:
+            scan_at_each_node()
+            node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
+            cluster.switch(node, today=True)
+        split_after_the_switch(cluster, "hash", 1, 4)
+        scan_at_each_node()
+        with cluster.client(0, protocol=2) as client:
+            while cursor:
+                assert cursor < 2**53
+                cursor, page = client.scan(cursor, count=100)
+                found += page
+    assert sorted(found) == sorted(keys)
