@@ -221,7 +221,12 @@ LOGIN_RETRY_MS: Final = 500
 LOGIN_FAILURES_FREE: Final = 5
 """The number of failed logins allowed without delay.  Each further failure doubles the next login's delay."""
 LOGIN_DELAY_FIRST_MS: Final = 20
-LOGIN_DELAY_LAST_MS: Final = 1000
+LOGIN_DELAY_LAST_MS: Final = 950
+"""The longest delay of a login, which leaves time to reply within a second."""
+LOGIN_GUESSES_PER_SECOND: Final = 64
+"""The rate of new wrong passwords for one address and user, beyond which logins are refused unchecked."""
+LOGIN_PASSWORDS_MAX: Final = 10_000
+"""The number of wrong passwords that a node recognizes when they are tried again."""
 LOGIN_FAILURES_FORGOTTEN_MS: Final = 60_000
 LOGIN_NAMES_MAX: Final = 8
 """The number of user names per client address whose login failures are counted separately."""

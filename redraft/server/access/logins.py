@@ -7,11 +7,11 @@ Only the node's local user can log in while the node's copy of the users may be 
 from __future__ import annotations
 
 import ipaddress
-import itertools
 import logging
 import math
+import os
 import re
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Final, Protocol
 
 from redraft.base.limits import (
@@ -26,14 +26,15 @@ from redraft.base.resp import CommandError
 from redraft.commands.acl.denial_log import DenialLog, Event
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import hash_password
-from redraft.commands.acl.throttle import LoginThrottle
+from redraft.commands.acl.throttle import Attempt, LoginThrottle
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.node_api import NodeApi
 from redraft.server.clients.connection import Connection
-from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
+from redraft.server.clients.waiting import BlockedOn, Postponed, Wait, keep_waiting
 from redraft.topology.users import DEFAULT_USER, EVERYTHING, UserRecord
 
 LOGIN_FAILED: Final = "WRONGPASS invalid username-password pair or user is disabled."
+TOO_MANY_FAILURES: Final = "TRYAGAIN Too many failed logins from this address"
 NO_LOGIN: Final = "NOAUTH Authentication required."
 PROTECTED: Final = (
     b"DENIED redraft is running in protected mode: the default user has no password, so only clients on the "
@@ -68,10 +69,7 @@ class Logins:
         self._version = self._cluster.acl.version
         self.users = {record.name: User(record) for record in self._cluster.acl.users}
         self.denials = DenialLog()
-        self._throttle = LoginThrottle()
-        self._ranks = itertools.count(1)
-        self._waiting: dict[float, dict[int, Connection]] = {}
-        """Maps a retry time to the throttled logins that wait for it, keyed by their order of arrival."""
+        self._throttle = LoginThrottle(os.urandom(32))
         self._unconfirmed_ms = -math.inf
         password = self._cluster.local_password
         hashes = (hash_password(password),) if password else ()
@@ -163,54 +161,62 @@ class Logins:
 
         return Postponed(block)
 
-    def wait_for_turn(self, connection: Connection, name: bytes) -> Postponed | None:
+    def wait_out_delay(self, connection: Connection, name: bytes, password: bytes) -> Postponed | None:
         """Postpone a login that is throttled, or return None if its password may be checked now.
 
-        A login that is postponed again keeps its place in the queue.
+        A client that has stopped sending waits like any other, because it may still read the reply.
         """
-        due_ms = self.next_try_ms(connection, name)
-        if due_ms <= connection.clients.now_ms:
-            connection.login_rank = 0
+        attempt = self._attempt(connection, name, password)
+        if connection.delayed_login == attempt or not (delay_ms := self.delay_ms(connection, name, password)):
             return None
-        rank = connection.login_rank = connection.login_rank or next(self._ranks)
 
         def block() -> None:
-            if due_ms not in self._waiting:
-                self._node.scheduler.call_later(partial(self._wake, due_ms), due_ms - self._node.now_ms())
-            waiting = self._waiting.setdefault(due_ms, {})
-            waiting[rank] = connection
-            connection.block(BlockedOn.LOGIN, Wait(end=partial(waiting.__delitem__, rank)))
+            connection.delayed_login = attempt
+            due_ms = self._node.now_ms() + delay_ms
+            connection.block(BlockedOn.LOGIN, Wait(connection.unblock, due_ms, hang_up=keep_waiting))
 
         return Postponed(block)
 
-    def _wake(self, due_ms: float) -> None:
-        for _rank, connection in sorted(self._waiting.pop(due_ms).items()):
-            connection.unblock()
-
-    def next_try_ms(self, connection: Endpoints, name: bytes) -> float:
-        """Return the earliest time at which this client's password may be checked.
+    def delay_ms(self, connection: Endpoints, name: bytes, password: bytes) -> float:
+        """Return how long a login that arrives now must wait.
 
         The local user is never throttled, because its password can't be guessed.
         """
-        return 0.0 if name == LOCAL_USER else self._throttle.next_try_ms(_origin(connection), name)
+        if name == LOCAL_USER:
+            return 0.0
+        return self._throttle.delay_ms(self._attempt(connection, name, password), self._node.now_ms())
+
+    def end_delay(self, connection: Connection, name: bytes, password: bytes) -> None:
+        """Use up a login's wait.  Raises CommandError if it had to wait and could not, as inside EXEC."""
+        delayed, connection.delayed_login = connection.delayed_login, None
+        if self.delay_ms(connection, name, password) and delayed != self._attempt(connection, name, password):
+            raise CommandError(TOO_MANY_FAILURES)
 
     def authenticate(self, connection: Endpoints, name: bytes, password: bytes) -> User | None:
-        """Return the user, or None if the password is wrong.  Raises CommandError if the login must wait."""
+        """Check a login after its delay, and return the user, or None if the password is wrong.
+
+        Raises CommandError if the password can't be checked now.
+        """
+        attempt = self._attempt(connection, name, password)
         if name == LOCAL_USER:
             user = self.local if _is_on_this_machine(connection) else _NOBODY
         elif not self._cluster.is_current(name):
             raise CommandError(NOT_CURRENT)
-        elif self.next_try_ms(connection, name) > self._node.now_ms():
-            raise CommandError("TRYAGAIN Too many failed logins from this address")
+        elif not self._throttle.may_check(attempt, self._node.now_ms()):
+            raise CommandError(TOO_MANY_FAILURES)
         else:
             user = self.users.get(name, _NOBODY)
         if user.accepts(password):
+            self._throttle.succeeded(attempt)
             return user
-        self._failed(connection, name)
+        self._failed(connection, name, attempt)
         return None
 
-    def _failed(self, connection: Endpoints, name: bytes) -> None:
-        count = self._throttle.failed(_origin(connection), name, self._node.now_ms())
+    def _attempt(self, connection: Endpoints, name: bytes, password: bytes) -> Attempt:
+        return self._throttle.attempt(_origin(connection), name, password)
+
+    def _failed(self, connection: Endpoints, name: bytes, attempt: Attempt) -> None:
+        count = self._throttle.failed(attempt, self._node.now_ms())
         if count.bit_count() == 1:  # Log only the 1st, 2nd, 4th, 8th, ... failure.
             who = repr(name.decode(errors="replace")) if self.known_name(name) else "an unknown user"
             log.warning("failed login as %s from %s (%d recent failures)", who, connection.address, count)

@@ -51,6 +51,7 @@ from redraft.base.limits import (
 )
 from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, error
+from redraft.commands.acl.throttle import Attempt
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
@@ -102,8 +103,8 @@ class Connection:
     __slots__ = (
         "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
         "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls", "clients",
-        "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port", "proto",
-        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "delayed_login", "fd", "local_address", "may_wait", "memory", "number", "output", "port",
+        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -132,7 +133,7 @@ class Connection:
         self._wait: Wait | None = None
         self._timer = 0  # The scheduler's timer for `_wait`.
         self.may_wait = True  # This is False while a transaction or a script runs a node-local command.
-        self.login_rank = 0  # The position in the queue of throttled logins, or 0.
+        self.delayed_login: Attempt | None = None  # The login that need not wait again.
         self.active_ms = clients.now_ms
         self._execute: Callable[[Any, bytes | bytearray, int], None] = execute
         self.reader = RequestReader(sock, self.memory)

@@ -16,7 +16,7 @@ from redraft.commands.table.all_commands import ids_of
 from redraft.server.diagnostics.audit_log import Entry, record
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.execution.queued_commands import QUEUED, Way
-from redraft.server.node_commands.connection import login_name
+from redraft.server.node_commands.connection import credentials
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 
@@ -49,8 +49,8 @@ def with_audit(connection: Session, command: ScannedCommand, queue: CommandQueue
 
 def _entry(connection: Session, command: ScannedCommand, **details: object) -> Entry | None:
     words = next(short_requests(command.sent))
-    if (name := login_name(words)) is not None:
-        return partial(_record_failed_login, connection, name, words[0].lower().decode())
+    if (login := credentials(words)) is not None:
+        return partial(_record_failed_login, connection, login[0], words[0].lower().decode())
     user = connection.user.name if connection.user else None
     return connection.clients.audit.entry(user, connection.address, words, command.sent, **details)
 

@@ -19,7 +19,7 @@ from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.server.cluster import sentinel
-from redraft.server.node_commands.connection import login_name
+from redraft.server.node_commands.connection import credentials
 from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions import authentication
 from redraft.server.sessions.multi import EXEC, CommandQueue
@@ -113,11 +113,11 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
     logins, command = connection.front.logins, command_of(words)
     if command.name == b"quit":
         return None
-    name = login_name(words)
-    if name is not None or not logins.needs_password:
-        if name is None and connection.user is not None:
+    login = credentials(words)
+    if login is not None or not logins.needs_password:
+        if login is None and connection.user is not None:
             return None
-        if postponed := logins.wait_until_current(connection, DEFAULT_USER if name is None else name):
+        if postponed := logins.wait_until_current(connection, DEFAULT_USER if login is None else login[0]):
             return postponed
     if connection.user is None:
         if logins.shuts_out(connection):
@@ -125,7 +125,7 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
         connection.set_user(logins.without_login(connection))
     if connection.user is None and "no_auth" not in command.flags:
         raise CommandError(NO_LOGIN)
-    return None if name is None else logins.wait_for_turn(connection, name)
+    return None if login is None else logins.wait_out_delay(connection, *login)
 
 
 def _waits_for_role(connection: Session, words: list[bytes]) -> bool:

@@ -51,7 +51,7 @@ from redraft.server.execution.long_commands import (
 )
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
-from redraft.server.node_commands.connection import login_name, parse_hello
+from redraft.server.node_commands.connection import credentials, parse_hello
 from redraft.server.node_commands.scripting import QueuedScripts
 from redraft.server.protocol.selected_database import stored_words
 from redraft.server.sessions.handler import run_at_once
@@ -183,9 +183,9 @@ def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:
         except CommandError as failure:
             return failure.reply
         is_forbidden |= row.no_multi or (row.name == b"config|set" and sets_password(words))
-    elif command.number == _HELLO and (name := login_name(split_request(command.request))) is not None:
+    elif command.number == _HELLO and (login := credentials(split_request(command.request))) is not None:
         # The groups need the protocol version before the password is checked, so the login must not fail.
-        is_forbidden |= not (name == DEFAULT_USER and connection.front.node.users.acl.is_open)
+        is_forbidden |= not (login[0] == DEFAULT_USER and connection.front.node.users.acl.is_open)
     elif command.number in {_DROP, _DROP_INDEX}:  # Deleting an index's documents is not atomic.
         options = [word.upper() for word in split_request(command.request)[2:]]
         is_forbidden = b"KEEPDOCS" not in options if command.number == _DROP else b"DD" in options

@@ -80,15 +80,14 @@ async def _confirm_users(front: Services, name: bytes) -> None:
 
 async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
     front = visitor.front
-    while True:
-        await _confirm_users(front, name)
-        if (wait_ms := front.logins.next_try_ms(visitor, name) - front.now_ms) <= 0:
-            break
+    due_ms = front.node.now_ms() + front.logins.delay_ms(visitor, name, password)
+    while (wait_ms := due_ms - front.node.now_ms()) > 0:
         await trio.sleep(max(wait_ms, TICK_MS) / 1000)
+    await _confirm_users(front, name)
     try:
         user = front.logins.authenticate(visitor, name, password)
-    except CommandError:  # The confirmation that the users are current has just expired.
-        raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT) from None
+    except CommandError as refusal:
+        raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, refusal.reply[1:].decode().strip()) from None
     if user is None:
         _record(visitor, "auth", b"AUTH", name)
         audit_log.record(front.logins.known_name(name), visitor.address, "http", error(LOGIN_FAILED))

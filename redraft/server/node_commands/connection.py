@@ -73,15 +73,14 @@ def auth(connection: Session, args: list[bytes]) -> Value:
     return OK
 
 
-def login_name(args: list[bytes]) -> bytes | None:
-    """Return the name of the user that a command logs in as, or None if the command isn't a login."""
+def credentials(args: list[bytes]) -> tuple[bytes, bytes] | None:
+    """Return the user name and password with which a command logs in, or None if it isn't a login."""
     command = args[0].lower()
     if command == b"auth":
-        return args[1] if len(args) == 3 else DEFAULT_USER
+        return args[1] if len(args) == 3 else DEFAULT_USER, args[-1]
     if command == b"hello":
         with suppress(CommandError):
-            login = parse_hello(args, 2, b"")[2]
-            return login[0] if login else None
+            return parse_hello(args, 2, b"")[2]
     return None
 
 

@@ -21,6 +21,7 @@ from redraft.server.sessions.session import Services, Session
 
 def log_in(connection: Session, name: bytes, password: bytes, command: bytes) -> None:
     """Authenticate a session.  Raises CommandError on failure, or if an AUTH in MULTI would have to wait."""
+    connection.front.logins.end_delay(connection, name, password)
     user = connection.front.logins.authenticate(connection, name, password)
     if user is None:
         record(connection, "auth", command, name)

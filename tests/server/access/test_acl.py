@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.base.configuration.config_loader import load_config
-from redraft.base.limits import LOGIN_DELAY_LAST_MS, LOGIN_FAILURES_FREE, LOGIN_RETRY_MS, LONG_REQUEST_BYTES
+from redraft.base.limits import LOGIN_RETRY_MS, LONG_REQUEST_BYTES
 from redraft.server.clients.connection import FAST_PATH
 from tests.support.server.harness import Client, Site, request
 
@@ -248,22 +248,6 @@ def test_requests_before_a_login_are_small(site: Site, pieces: list[bytes], what
     assert client.closed
     other.send(request("AUTH", "x") + request("SET", "a", b"x" * 200_000))
     other.expect(OK * 2)
-
-
-def test_failed_logins_delay_only_their_address_and_user(site: Site) -> None:
-    """All its connections take turns, whether their passwords are right or not."""
-    set_user(site, "on >secret")
-    wrong, right = site.client(), site.client()
-    wrong.send(request("AUTH", "u", "x") * 100)
-    site.tick(0)
-    assert wrong.read().count(b"WRONGPASS") == LOGIN_FAILURES_FREE + 1
-    right.send(request("AUTH", "u", "secret"))
-    assert site.client(shown_address=ELSEWHERE).ask("AUTH", "u", "secret") == OK
-    assert site.client().ask("AUTH", "default", "x") == OK
-    for expected in (b"", OK):
-        site.tick(LOGIN_DELAY_LAST_MS)
-        right.expect(expected)
-    assert wrong.read().count(b"WRONGPASS") == LOGIN_FAILURES_FREE + 3
 
 
 def test_refusals_are_logged_without_passwords(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -115,18 +115,6 @@ def test_timeouts_come_once_by_deadline(site: Site) -> None:
     clients[0].expect(b"+PONG\r\n")
 
 
-def test_logins_take_turns_in_the_order_in_which_they_came(site: Site) -> None:
-    """A client that guesses passwords without a break keeps nobody else from trying."""
-    guesser, others, guess = site.client(), [site.client(), site.client()], request("AUTH", "nobody", "x")
-    guesser.send(guess * (LOGIN_FAILURES_FREE + 10))
-    for other in others:
-        other.send(guess)
-    before = guesser.read().count(b"WRONGPASS")
-    for _ in range(3):
-        site.tick(5000)
-    assert [each.read().count(b"WRONGPASS") for each in (guesser, *others)] == [before + 1, 1, 1]
-
-
 def test_every_reason_is_documented() -> None:
     """Operators read them in CLIENT LIST."""
     page = (Path(__file__).parents[3] / "docs/operating/diagnostics.md").read_text()

@@ -71,8 +71,8 @@ async def test_http_goes_by_the_users_of_the_cluster(site):
 async def test_http_waits_for_the_throttle_of_the_client_port(site):
     admin = site.client()
     admin.call("CONFIG", "SET", "requirepass", "secret")
-    for _ in range(LOGIN_FAILURES_FREE + 7):
-        admin.call("AUTH", "wrong")
+    for number in range(LOGIN_FAILURES_FREE + 7):
+        admin.call("AUTH", f"wrong{number}")
     began_ms = site.cluster.now
     async with serving(site) as web:
         assert await web.get("/", ":secret") == 200
