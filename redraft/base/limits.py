@@ -329,9 +329,8 @@ APPLY_SLICE_BYTES: Final = 256 * KIB
 GIVEN_UP_MS: Final = 100
 GIVEN_UP_CLIENTS_MAX: Final = 16
 """New connections take turns while a node works for more clients that hung up after waiting GIVEN_UP_MS."""
-HALF_CLOSED_MS: Final = 1000
-HALF_CLOSED_CLIENTS_MAX: Final = 2
-"""If more clients have stopped sending, one of them HALF_CLOSED_MS ago, the node checks which have gone."""
+HALF_CLOSED_CLIENTS_MAX: Final = 32
+"""The number of clients that have stopped sending whose costly reads a node keeps.  Further ones fail."""
 SCAN_DELETED_MAX: Final = 2000
 """The deleted keys or members that one step of a scan passes over, which takes about 2 ms."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16

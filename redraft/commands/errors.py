@@ -78,7 +78,7 @@ DISK_FULL: Final = (
 NOT_CURRENT: Final = (
     "CLUSTERDOWN This node can't confirm the cluster's users with a quorum, so it lets nobody in"
 )
-ABANDONED: Final = b"ERR The read was canceled because its client has gone"
+ABANDONED: Final = b"ERR The read was canceled, because too many clients have stopped sending while they wait"
 NO_QUORUM: Final = b"TIMEOUT no answer from a quorum in time; outcome unknown"
 PARTLY_EXECUTED: Final = b"TIMEOUT not all groups have executed the command; outcome unknown"
 

@@ -53,8 +53,8 @@ class ReadIndexQueue:
         """The number of requests whose read index is applied, but which could not be answered at once."""
         self.from_peers = 0
         """The number of unanswered requests that peers have forwarded."""
-        self.awaited: set[tuple[int, int]] = set()
-        """The (peer, request id) pairs of those requests, unless the peer has canceled them."""
+        self.awaited: dict[tuple[int, int], bool] = {}
+        """Maps the (peer, request id) of each to whether it is deferred, unless the peer has canceled it."""
 
     def has_room(self) -> bool:
         """Return whether the number of unconfirmed read batches is below its limit."""

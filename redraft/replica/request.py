@@ -39,6 +39,10 @@ class Client(Protocol):
     def is_abandoned(self) -> bool:
         """Whether nobody waits for the reply any more."""
 
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the client has stopped sending, so that perhaps nobody waits for the reply."""
+
 
 class Request:
     """The commands that one connection sends to one group.  Subclasses deliver the replies.
@@ -94,6 +98,11 @@ class Request:
     def is_abandoned(self) -> bool:
         """Whether the client has gone, so that a costly read should fail instead of taking its next turn."""
         return self.client is not None and self.client.is_abandoned
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the client may have gone, so that a costly read should run after those of other clients."""
+        return self.client is not None and self.client.is_deferred
 
     def complete(self, replies: list[bytes]) -> None:
         """Deliver `count` replies in the order of the commands; called exactly once."""

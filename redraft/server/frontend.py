@@ -279,6 +279,10 @@ class FrontEnd(Services):
         return self.memory.is_over
 
     @property
+    def received_bytes(self) -> int:
+        return self.counters.bytes_in
+
+    @property
     def held_bytes(self) -> int:
         return self.memory.held_bytes
 

@@ -13,7 +13,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.semantics import RELEASE_0_5, RELEASE_0_6
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.peer_replies import ForwardedRead
@@ -24,7 +24,7 @@ from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN, prefetch_for
 from redraft.node.requests.write_path import WritePath
 from redraft.node.startup.steady_wall_clock import SteadyWallClock
-from redraft.node.transport.node_messages import CancelRead, ForwardRead
+from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
 from redraft.raft.core import LEADER
 from redraft.replica.proposals import Proposals
 from redraft.replica.read_index import ReadBatch, ReadIndexQueue
@@ -117,7 +117,12 @@ class GroupGateway(GroupQueues):
 
     def on_cancel_read(self, peer: int, message: CancelRead) -> None:
         """Mark reads that a peer has forwarded as abandoned."""
-        self.read_queue.awaited.discard((peer, message.request_id))
+        self.read_queue.awaited.pop((peer, message.request_id), None)
+
+    def on_defer_read(self, peer: int, message: DeferRead) -> None:
+        """Mark reads that a peer has forwarded as deferred."""
+        if (peer, message.request_id) in self.read_queue.awaited:
+            self.read_queue.awaited[peer, message.request_id] = True
 
     def pump(self) -> None:
         """Advance the queued requests: propose or forward writes, and obtain a read index for reads."""
@@ -249,11 +254,14 @@ class GroupGateway(GroupQueues):
         self._work.touch(self)
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
-        """Stop the forwarded reads that have just timed out, or whose clients have all gone."""
+        """Stop the forwarded reads that have just timed out or lost their clients, or defer them."""
+        links, may_defer = self._services.links, self._services.context.semantics >= RELEASE_0_6
         for batch in forwarded:
             has_timed_out = batch.batch_id not in self.read_queue.forwarded
             if has_timed_out or all(request.is_abandoned for request in batch.requests):
-                self._services.links.send(batch.sibling or leader, self.group_id, CancelRead(batch.batch_id))
+                links.send(batch.sibling or leader, self.group_id, CancelRead(batch.batch_id))
+            elif may_defer and all(request.is_deferred for request in batch.requests):
+                links.send(batch.sibling or leader, self.group_id, DeferRead(batch.batch_id))
 
     def expire_keys(self, *, is_urgent: bool = False) -> None:
         """Start removing expired keys, if this node leads the group and active expiry is on."""

@@ -40,13 +40,17 @@ class ForwardedRead(Request):
         self._replies: list[Reply] = []
         """The replies collected so far for a peer of release 0.1, which can't handle a partial answer."""
         self._queue.from_peers += 1
-        self._queue.awaited.add((peer, message.request_id))
+        self._queue.awaited[peer, message.request_id] = False
 
     @property
     def is_abandoned(self) -> bool:
         return (self._peer, self._request_id) not in self._queue.awaited or not self._links.link_id(
             self._peer
         )
+
+    @property
+    def is_deferred(self) -> bool:
+        return self._queue.awaited.get((self._peer, self._request_id), False)
 
     @property
     def is_backed_up(self) -> bool:
@@ -57,7 +61,7 @@ class ForwardedRead(Request):
     def complete(self, replies: Sequence[Reply]) -> None:
         """Send the replies to the peer that forwarded the reads."""
         self._queue.from_peers -= 1
-        self._queue.awaited.discard((self._peer, self._request_id))
+        self._queue.awaited.pop((self._peer, self._request_id), None)
         reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable([*self._replies, *replies]))
         self._links.send(self._peer, self.group, reply)
 

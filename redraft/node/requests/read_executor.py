@@ -15,13 +15,15 @@ just wait for their turn, so they are queued without tasks.  A *trial* run with 
 small reads go first.
 
 A queued read, a long read or a query whose client has gone (`Request.is_abandoned`) fails at its next turn.
+If the client only may have gone (`Request.is_deferred`), such reads run one at a time, and get a small share
+of the time while other clients have any.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import accumulate
 from typing import Final
@@ -38,6 +40,7 @@ from redraft.base.limits import (
     REPLIES_BYTES_PER_TURN,
     SLICES_MS,
     SLICES_PER_TURN,
+    TICK_MS,
 )
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
@@ -52,7 +55,7 @@ from redraft.node.requests.peer_replies import ForwardedRead, postpone_backed_up
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
-from redraft.node.runtime.scheduler import Event, Task, current_task, defer, wait
+from redraft.node.runtime.scheduler import Event, Task, current_task, defer, sleep, wait
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.replica import Replica
 from redraft.replica.request import (
@@ -76,6 +79,8 @@ QUEUE_MS_PER_TURN: Final = 20.0
 """The time after which a turn starts no more reads of a queue.  A small reply can take much work."""
 TRIAL_TURNS_MAX: Final = 32
 """While reads of unknown size are queued, reads with large replies run only once in this many turns."""
+DEFERRED_REST: Final = 8
+"""While other costly reads wait, deferred reads rest for this many times as long as they have just run."""
 
 Obstacle = NotCachedError | ExpiredKeyError | LongRead
 
@@ -112,7 +117,13 @@ class ReadExecutor:
         """The queued reads that are known to have large replies.  They also wait for client memory."""
         self._long: deque[Read] = deque()
         """The queued reads whose replies must be built in slices.  Only one such read runs at a time."""
-        self._is_slicing = False
+        self._deferred: deque[Read] = deque()
+        """The queued reads whose clients have stopped sending."""
+        self._rest_until_ms = 0.0
+        self._stall = (0.0, 0.0, 0)
+        """When the last deferred read began and ended its first step, and the clients' input until then."""
+        self._running: dict[Task, Request] = {}
+        """The search queries and sliced reads that are in progress, oldest first."""
         self._turn: Event[None] = Event()
         self._turns = 0
         self._made_bytes = 0
@@ -145,7 +156,7 @@ class ReadExecutor:
             if read.group is group:
                 task.cancel()
                 requests += read.requests
-        for line in (self._without_task, self._untried, self._large, self._long):
+        for line in (self._without_task, self._untried, self._large, self._long, self._deferred):
             for read in [read for read in line if read.group is group]:
                 line.remove(read)
                 requests += read.requests
@@ -167,8 +178,12 @@ class ReadExecutor:
     def _search(self, read: Read) -> None:
         self._remember(read)
         read.replica.applier.reads += 1
-        current_task().client = read.requests[0]
-        read.requests[0].complete([self.search(read)])
+        task, request, began_ms = current_task(), read.requests[0], self._context.now_ms()
+        task.client = self._running[task] = request
+        reply = self.search(read)
+        if request.is_deferred:
+            self._rest(began_ms)
+        request.complete([reply])
 
     # ---- one try ----
 
@@ -332,7 +347,8 @@ class ReadExecutor:
 
     def _forget(self, task: Task) -> None:
         self._tasks.pop(task).group.read_queue.slow -= 1
-        if self._without_task:
+        self._running.pop(task, None)
+        if self._without_task or self._deferred:
             self.is_due = True
 
     def _make_slices(self, read: Read, long_read: LongRead) -> None:
@@ -341,24 +357,20 @@ class ReadExecutor:
         Entries are applied in between, but the reply shows the state at the start of the read.  The
         connection resubmits the commands that follow it.
         """
-        read.is_large = True
-        if self._is_slicing or not self._has_memory_for(read):
+        read.is_large, (request,) = True, read.requests
+        if (self._is_slicing and not request.is_deferred) or not self._has_memory_for(read):
             long_read.slices.close()
             self._line_up(self._long, read, read.requests)
             return
-        prefetch, now_ms = read.group.prefetch, self._context.now_ms
+        prefetch = read.group.prefetch
         slices = long_read.slices if prefetch is None else prefetch.fetching(long_read.slices)
-        self._is_slicing = True
+        self._running[current_task()] = request
         try:
             while True:
                 self.wait_for_turn()
                 if _fail_if_abandoned(read):
                     return
-                end_ms = now_ms() + SLICES_MS
-                for _ in range(SLICES_PER_TURN):
-                    next(slices)
-                    if now_ms() >= end_ms:
-                        break
+                self._take_slices(request, slices)
         except StopIteration as end:
             reply = end.value
         except (ExpiredKeyError, MembersGoneError, MemoryError, CorruptionError, OSError):
@@ -369,10 +381,81 @@ class ReadExecutor:
         finally:
             slices.close()
             long_read.slices.close()
-            self._is_slicing, self.is_due = False, True
+            del self._running[current_task()]
+            self.is_due = True
         deliver_any(
             read.requests, [reply] + [POSTPONED] * (read.requests[0].count - 1), self._context.refused
         )
+
+    def _take_slices(self, request: Request, slices: Iterator[object]) -> None:
+        """Advance a long read for one turn.  Raises StopIteration with the reply once it is complete."""
+        if request.is_deferred and self._is_resting:
+            sleep()
+            return
+        now_ms = self._context.now_ms
+        began_ms = now_ms()
+        for _ in range(SLICES_PER_TURN):
+            next(slices)
+            if now_ms() >= began_ms + SLICES_MS:
+                break
+        if request.is_deferred:
+            self._rest(began_ms)
+
+    @property
+    def _is_slicing(self) -> bool:
+        """Whether a reply is being built in slices.  A deferred one keeps no other from starting."""
+        return not all(each.is_search or each.is_deferred for each in self._running.values())
+
+    # ---- deferred reads ----
+
+    def _stop_deferred(self) -> None:
+        """Queue the deferred reads that are in progress, except the oldest."""
+        for task in [task for task, request in self._running.items() if request.is_deferred][1:]:
+            read = self._tasks[task]
+            task.cancel()
+            if not _fail_if_abandoned(read):
+                self._line_up(self._deferred, read, read.requests)
+
+    def _start_deferred(self) -> None:
+        """Run the oldest deferred read, unless one is in progress or must let other work go first."""
+        now_ms = self._context.now_ms
+        if self._is_resting or self._owes_time or any(each.is_deferred for each in self._running.values()):
+            return
+        if (read := next(filter(self._has_memory_for, self._deferred), None)) is None:
+            return
+        self._deferred.remove(read)
+        read.group.read_queue.slow -= 1
+        self.is_due, began_ms = True, now_ms()
+        if _fail_if_abandoned(read):
+            return
+        self._start_searches(read)
+        if read.requests and (obstacle := self._try(read, is_trial=False)) is not None:
+            self._set_apart(read, obstacle, is_trial=False)
+        self._rest(began_ms)
+        self._stall = began_ms, now_ms(), self._context.clients.received_bytes
+
+    @property
+    def _owes_time(self) -> bool:
+        """Whether other clients must first get the time for which an unsliced deferred read has stalled them.
+
+        If none of them sends anything within a tick, nobody needs that time.
+        """
+        began_ms, ended_ms, received_bytes = self._stall
+        stall_ms, since_ms = ended_ms - began_ms, self._context.now_ms() - ended_ms
+        is_needed = since_ms < TICK_MS or self._context.clients.received_bytes != received_bytes
+        return stall_ms > TICK_MS and since_ms < stall_ms and is_needed
+
+    @property
+    def _is_resting(self) -> bool:
+        """Whether deferred reads must leave the time to the costly reads of other clients."""
+        is_busy = self._untried or self._large or self._long
+        return self._context.now_ms() < self._rest_until_ms and bool(
+            is_busy or not all(each.is_deferred for each in self._running.values())
+        )
+
+    def _rest(self, began_ms: float) -> None:
+        now_ms = self._context.now_ms()
+        self._rest_until_ms = now_ms + max(DEFERRED_REST * (now_ms - began_ms), TICK_MS)
 
     # ---- turns ----
 
@@ -381,14 +464,17 @@ class ReadExecutor:
         self.is_due = False
         self._made_bytes = 0
         self._turns += 1
+        self._stop_deferred()
         self._turn.notify()
         for _ in range(min(len(self._without_task), TASKS_MAX - len(self._tasks))):
             self._untried.append(self._without_task.popleft())
         self._serve(self._untried, BATCH_REPLIES_BYTES_MAX, is_trial=True)
         if not self._untried or self._turns % TRIAL_TURNS_MAX == 0:
             self._serve(self._large, REPLIES_BYTES_PER_TURN, is_trial=False)
-        if not self._is_slicing:
+        if self._long and not self._is_slicing:
             self._serve(self._long, REPLIES_BYTES_PER_TURN, is_trial=False)
+        if self._deferred:
+            self._start_deferred()
 
     def _serve(self, line: deque[Read], bytes_max: int, *, is_trial: bool) -> None:
         self._made_bytes, now_ms = 0, self._context.now_ms
@@ -402,7 +488,9 @@ class ReadExecutor:
             self.is_due = True
             if _fail_if_abandoned(read):
                 continue
-            if (obstacle := self._try(read, is_trial=is_trial)) is not None:
+            if read.requests[0].is_deferred:
+                self._line_up(self._deferred, read, read.requests)
+            elif (obstacle := self._try(read, is_trial=is_trial)) is not None:
                 self._set_apart(read, obstacle, is_trial=is_trial)
             if now_ms() >= end_ms:
                 return

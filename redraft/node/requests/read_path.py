@@ -246,8 +246,8 @@ class ReadPath:
     def _forward(self, leader: int) -> None:
         """Forward the pending reads to a voter on this machine, or else to the leader.
 
-        Each RESP version and each search query gets its own message.  Reads that were already forwarded to
-        this node always go to the leader, which rules out loops.
+        Each RESP version, search query and deferred read gets its own message.  Reads that were already
+        forwarded to this node always go to the leader, which rules out loops.
         """
         queue, now_ms = self.queue, self._node.context.request_clock.now_ms()
         sibling = 0 if queue.from_peers or now_ms < self._bypass_until_ms else self._voting_sibling(leader)
@@ -257,7 +257,7 @@ class ReadPath:
             pieces, count, proto = [], 0, pending[0].proto
             for request in pending:
                 needs_other_message = request.proto != proto or (
-                    requests and (request.is_search or requests[0].is_search)
+                    requests and (_travels_alone(request) or _travels_alone(requests[0]))
                 )
                 if needs_other_message:
                     queue.pending.append(request)
@@ -393,6 +393,10 @@ class ReadPath:
         config = self._node.context.config
         is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.leader_wait_ms) / 2
         return bool(batch.sibling) and (is_late or not self._node.links.link_id(batch.sibling))
+
+
+def _travels_alone(request: Request) -> bool:
+    return request.is_search or request.is_deferred
 
 
 def _restart_wait(requests: Iterable[Request], now_ms: float) -> None:

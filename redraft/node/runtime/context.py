@@ -34,6 +34,11 @@ class Clients(Protocol):
         ...
 
     @property
+    def received_bytes(self) -> int:
+        """A counter of the bytes that clients have sent."""
+        ...
+
+    @property
     def held_bytes(self) -> int:
         """The memory used by client buffers."""
         ...
@@ -56,7 +61,7 @@ class NoClients:
 
     waiting = False
     over_memory = False
-    held_bytes = 0
+    held_bytes = received_bytes = 0
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Reply that the commands weren't executed, since there is no front end to redirect them."""

@@ -14,7 +14,8 @@ client:
 
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
-ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.
+ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
+requires the version of 0.6.
 """
 
 from __future__ import annotations
@@ -110,6 +111,12 @@ class ExpireRequest(msgspec.Struct, frozen=True, gc=False):
 
 class CancelRead(msgspec.Struct, array_like=True):
     """Says that nobody waits for the ForwardRead with this `request_id` any more."""
+
+    request_id: int
+
+
+class DeferRead(msgspec.Struct, array_like=True):
+    """Says that the clients of the ForwardRead with this `request_id` have stopped sending."""
 
     request_id: int
 
@@ -213,6 +220,7 @@ NodeMessage: TypeAlias = (
     | ReadIndexReply
     | ExpireRequest
     | CancelRead
+    | DeferRead
     | ExpireUrgently
     | Wait
     | Wake

@@ -9,20 +9,26 @@ A connection has one pipeline in flight, so only new connections can lengthen th
 3. The newest newcomer goes first, because it has the most time left.  One that gives up is refused.
 4. Each client that gives up takes a place away.  Places are added while newcomers are served and others wait.
 5. Nobody waits while a group has no leader, because its clients would take the places of all others.
+
+TCP shows a client that has gone like one that has only stopped sending, as `nc -N` does.  The costly reads of
+both are therefore *deferred*: they run after those of other clients (`node.requests.read_executor`).  A small
+*backlog* of such clients is kept, and fills no places.  The costly reads of any further ones fail.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import select
+import socket
+import struct
 from collections.abc import Container
 from functools import partial
 from typing import Final, Protocol
 
-from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS
+from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, HALF_CLOSED_CLIENTS_MAX
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.tls_socket import AnySocket
-from redraft.server.clients.half_closed import silence_ms
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 
 REFUSAL: Final = b"TRYAGAIN The node is overloaded, and the client has stopped sending. Not executed"
@@ -33,6 +39,8 @@ PLACE_MS: Final = 1000.0
 CALM_MS: Final = 5000.0
 """How long new connections stay newcomers after the last client has given up."""
 _EXECUTING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT)
+_LAST_RECEIVED: Final = struct.Struct("52xII")
+"""The fields `tcpi_last_data_recv` and `tcpi_last_ack_recv` of Linux's `tcp_info`."""
 
 log = logging.getLogger("redraft.server")
 
@@ -59,6 +67,7 @@ class Admission:
         self._places = PLACES_MIN
         self._until_ms = -math.inf
         self._given_up: set[Client] = set()
+        self._backlog: set[Client] = set()
         self._admitted_ms: dict[Client, float] = {}
         self.waiting: dict[Client, None] = {}
 
@@ -79,7 +88,27 @@ class Admission:
             if len(self._given_up) > GIVEN_UP_CLIENTS_MAX:
                 self._prolong()
 
+    def defers(self, client: Client) -> bool:
+        """Return whether the costly reads of a client that has hung up must let other reads go first."""
+        return (
+            client in self._backlog
+            or client in self._given_up
+            or self._node.now_ms() - client.active_ms >= GIVEN_UP_MS
+        )
+
+    def keeps_reads(self, client: Client) -> bool:
+        """Return whether a client that has hung up may go on with a costly read.  It may join the backlog."""
+        if _is_reset(client.sock):
+            return False
+        if client not in self._backlog and self.defers(client):
+            if len(self._backlog) >= HALF_CLOSED_CLIENTS_MAX:
+                return False
+            self._backlog.add(client)
+            self._given_up.discard(client)
+        return True
+
     def on_close(self, client: Client) -> None:
+        self._backlog.discard(client)
         self._given_up.discard(client)
         if client in self._admitted_ms:
             self._free_place(client)
@@ -105,6 +134,7 @@ class Admission:
     def tick(self) -> None:
         """Forget the clients that cause no more work, and release all newcomers if they need not wait."""
         self._given_up = set(filter(self._is_executing, self._given_up))
+        self._backlog = set(filter(self._is_executing, self._backlog))
         if self.waiting and not (self.is_on and self._node.reaches_all_leaders):
             while self.waiting:
                 next(iter(self.waiting)).on_admitted()
@@ -119,9 +149,26 @@ class Admission:
 
     def _has_given_up(self, client: Client) -> bool:
         # A busy node may find a request and the hang-up together, and then only the kernel knows the wait.
-        return max(self._node.now_ms() - client.active_ms, silence_ms(client.sock)) >= GIVEN_UP_MS
+        return max(self._node.now_ms() - client.active_ms, _silence_ms(client.sock)) >= GIVEN_UP_MS
 
     def _prolong(self) -> None:
         if self._node.now_ms() >= self._until_ms:
             log.warning("clients give up waiting for their replies: new connections must take turns")
         self._until_ms = self._node.now_ms() + CALM_MS
+
+
+def _is_reset(sock: AnySocket) -> bool:
+    """Return whether a socket is known to be closed in both directions."""
+    errors = select.poll()
+    errors.register(sock.fileno(), select.POLLHUP | select.POLLERR)
+    return bool(errors.poll(0))
+
+
+def _silence_ms(sock: AnySocket) -> int:
+    """Return the time between a TCP peer's last data and its last packet, or 0 for other sockets."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_RECEIVED.size)
+    except OSError:
+        return 0
+    data_age_ms, packet_age_ms = _LAST_RECEIVED.unpack(info)
+    return int(data_age_ms - packet_age_ms)

@@ -58,7 +58,6 @@ from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.admission import Admission
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
-from redraft.server.clients.half_closed import HalfClosed
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.diagnostics.audit_log import AuditLog
@@ -169,10 +168,13 @@ class Connection:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client is known to have gone."""
-        return self.closed or (
-            self.hung_up and self.clients.half_closed.has_gone(self.sock, self.clients.now_ms)
-        )
+        """Whether the client's costly reads should fail, because it has gone or may have."""
+        return self.closed or (self.hung_up and not self.clients.admission.keeps_reads(self))
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the client's costly reads should run after those of other clients."""
+        return self.reader.hung_up and self.clients.admission.defers(self)
 
     @property
     def input_bytes(self) -> int:
@@ -215,7 +217,6 @@ class Connection:
         self.memory.forget(self)
         self._pushed, self._withheld = [], []
         self.calls = self.rest_of_scan = self.unfinished = None
-        self.clients.half_closed.unprobed.pop(self.sock, None)
         self.clients.admission.on_close(self)
         self.clients.reactor.unregister(self.fd)
         self.sock.close()
@@ -323,7 +324,6 @@ class Connection:
                 return
         if mask & _HANGUP:
             if not reader.hung_up:
-                self.clients.half_closed.unprobed[self.sock] = self.clients.now_ms
                 self.clients.admission.on_hang_up(self)
                 if self.closed:
                     return
@@ -718,7 +718,6 @@ class ConnectionSet:
         self.node, self.reactor, self.by_number = node, reactor, by_number
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
-        self.half_closed = HalfClosed()
         self.turn_bytes = 0  # The number of bytes read since `paused` was last recomputed.
         self.audit = AuditLog()
         self.counters = ClientCounters(self.now_ms)

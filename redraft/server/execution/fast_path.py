@@ -331,10 +331,9 @@ class FastPath:
                 connection.leave_fast_path()
                 connection.send_replies([unsent])
 
-    def has_gone(self, number: int) -> bool:
-        """Return whether the client with this id has gone."""
-        connection = self._front.connections.get(number)
-        return connection is None or connection.is_abandoned
+    def clients_of(self, bundle: Bundle) -> Iterator[Session | None]:
+        """Yield the connection of each of a bundle's clients, or None if it has been closed."""
+        return (self._front.connections.get(member[0]) for member in MEMBER.iter_unpack(bundle.members))
 
     def request_of(self, number: int, group: int) -> Part:
         """Detach a connection, and return the request that takes the place of its share of a bundle."""
@@ -385,7 +384,11 @@ class Bundle(Request):
 
     @property
     def is_abandoned(self) -> bool:
-        return all(self._fast_path.has_gone(member[0]) for member in MEMBER.iter_unpack(self.members))
+        return all(each is None or each.is_abandoned for each in self._fast_path.clients_of(self))
+
+    @property
+    def is_deferred(self) -> bool:
+        return all(each is None or each.is_deferred for each in self._fast_path.clients_of(self))
 
     def named(self, requests: bytes) -> bytes:
         """Rewrite requests from this bundle so that a scan also finds the keys inside transactions."""

@@ -18,7 +18,6 @@ from http import HTTPStatus
 import trio
 
 from redraft.base.address import Audience
-from redraft.base.limits import TICK_MS
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import User
@@ -80,9 +79,11 @@ async def _confirm_users(front: Services, name: bytes) -> None:
 
 async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
     front = visitor.front
-    due_ms = front.node.now_ms() + front.logins.delay_ms(visitor, name, password)
-    while (wait_ms := due_ms - front.node.now_ms()) > 0:
-        await trio.sleep(max(wait_ms, TICK_MS) / 1000)
+    if delay_ms := front.logins.delay_ms(visitor, name, password):
+        due = trio.Event()
+        front.node.scheduler.call_later(due.set, delay_ms)
+        front.reactor.wake()
+        await due.wait()
     await _confirm_users(front, name)
     try:
         user = front.logins.authenticate(visitor, name, password)

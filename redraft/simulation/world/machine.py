@@ -125,7 +125,7 @@ class _Clients(Redirects):
 
     __slots__ = ()
     over_memory = False
-    held_bytes = 0
+    held_bytes = received_bytes = 0
 
     def published(self, _message: Published) -> int:
         return 0

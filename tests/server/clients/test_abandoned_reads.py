@@ -1,12 +1,15 @@
-"""Costly reads stop when their client has gone, on whichever node they run."""
+"""Costly reads make way or stop when their client may have gone, on whichever node they run."""
 
 from __future__ import annotations
 
+import select
 import socket
+import struct
 
 import pytest
 
-from redraft.base.limits import HALF_CLOSED_MS
+from redraft.base.limits import GIVEN_UP_MS, HALF_CLOSED_CLIENTS_MAX
+from redraft.commands.errors import ABANDONED
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import sleep
 from tests.support.server.harness import request
@@ -17,6 +20,7 @@ READS = {
     "keys": ["KEYS", "*"],
     "query": ["FT.AGGREGATE", "i", "*", "LOAD", 1, "@n"],
 }
+UNION = READS["union"][:16]
 
 
 @pytest.fixture(scope="module")
@@ -49,30 +53,98 @@ def running(site):
     )
 
 
-@pytest.mark.parametrize("read", READS)
-def test_running_and_queued_reads_stop_when_their_clients_close(site, read):
-    clients = [site.client(node) for node in site.fronts for _ in range(3)]
+def begin(site, node, words, count=1):
+    clients = [site.client(node) for _ in range(count)]
     for client in clients:
-        client.post(*READS[read])
+        client.post(*words)
+    return clients
+
+
+def reset(site, clients):
+    for client in clients:
+        client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.sock.close()
+    site.run(200)
+
+
+def stop_sending(site, clients):
+    for client in clients:
+        client.sock.shutdown(socket.SHUT_WR)
+    site.run(2 * GIVEN_UP_MS)
+
+
+def duration_ms(site, node):
+    began_ms = site.cluster.now
+    assert isinstance(site.client(node).call(*UNION), list)
+    return site.cluster.now - began_ms
+
+
+@pytest.mark.parametrize("read", READS)
+def test_running_and_queued_reads_stop_when_their_connections_are_reset(site, read):
+    clients = [client for node in site.fronts for client in begin(site, node, READS[read], 3)]
     site.run(100)
     assert running(site) >= len(site.fronts)
-    for client in clients:
-        client.sock.close()
-    site.run(HALF_CLOSED_MS + 200)
+    reset(site, clients)
     assert not running(site)
     assert all(client.connection.closed for client in clients)
 
 
-@pytest.mark.parametrize(("count", "unprobed"), [(1, 1), (3, 0)])
-def test_half_closed_clients_get_their_replies_however_long_they_take(site, count, unprobed):
-    clients = [site.client(1) for _ in range(count)]
-    for client in clients:
-        client.post(*READS["union"][:30])
-        client.sock.shutdown(socket.SHUT_WR)
-    site.run(HALF_CLOSED_MS + 100)
+def test_half_closed_clients_get_their_replies_and_no_urgent_data(site):
+    """A proxy that uses splice(2) can't pass urgent data."""
+    clients = begin(site, 1, UNION, 3)
+    stop_sending(site, clients)
+    site.run(1000)
     assert running(site)
-    assert len(site.fronts[1].clients.half_closed.unprobed) == unprobed
-    assert [len(client.next()) for client in clients] == [200] * count
+    assert select.select([], [], [client.sock for client in clients], 0)[2] == []
+    assert [len(client.next()) for client in clients] == [200] * 3
+
+
+@pytest.mark.parametrize("node", [1, 2, 3, 4])
+def test_reads_of_half_closed_clients_make_way(site, node):
+    alone_ms = duration_ms(site, node)
+    clients = begin(site, node, UNION, 8)
+    stop_sending(site, clients)
+    beside_ms = duration_ms(site, node)
+    reset(site, clients)
+    assert beside_ms < 2.5 * alone_ms
+
+
+def test_queries_of_half_closed_clients_run_one_at_a_time(site):
+    clients = [client for node in site.fronts for client in begin(site, node, READS["query"], 3)]
+    executors = [front.node.read_executor for front in site.fronts.values()]
+    site.run(GIVEN_UP_MS)
+    assert max(len(each._running) for each in executors) >= 3
+    stop_sending(site, clients)
+    assert max(len(each._running) for each in executors) == 1
+    assert not any(client.read() for client in clients)
+    reset(site, clients)
+
+
+def test_other_clients_get_the_time_that_a_deferred_read_has_stalled_them(site, monkeypatch):
+    """Such a read may take a second, and can't be sliced."""
+    other = site.client(1)
+    executor, now_ms = site.fronts[1].node.read_executor, site.cluster.now
+    monkeypatch.setattr(executor, "_stall", (now_ms - 1000, now_ms, site.fronts[1].received_bytes))
+    site.run(100)
+    assert not executor._owes_time
+    other.call("PING")
+    assert executor._owes_time
+    site.run(900)
+    assert not executor._owes_time
+
+
+def test_half_closed_clients_beyond_the_backlog_get_an_error(site):
+    """The others don't hold up new connections."""
+    clients = begin(site, 1, READS["keys"], HALF_CLOSED_CLIENTS_MAX + 5)
+    site.run(GIVEN_UP_MS)
+    stop_sending(site, clients)
+    assert (
+        sorted(client.read() for client in clients)
+        == [b""] * HALF_CLOSED_CLIENTS_MAX + [b"-%b\r\n" % ABANDONED] * 5
+    )
+    assert site.client(1).call("SCARD", "set") == 200
+    assert sum(not client.closed for client in clients) == HALF_CLOSED_CLIENTS_MAX
+    reset(site, clients)
 
 
 def test_costly_reads_with_small_replies_take_turns(site, monkeypatch):
