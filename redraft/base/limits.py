@@ -66,6 +66,14 @@ CLIENT_RESERVE_SHARE: Final = 8
 """Small requests may exceed `maxmemory_clients` by that limit divided by this number."""
 PIPELINES_PER_TURN: Final = 16
 """The number of pipelines served for one connection before other connections are served."""
+CONNECTION_BYTES: Final = 5 * KIB
+"""The measured memory of an idle connection.  The next two are those with TLS, and during the handshake."""
+TLS_CONNECTION_BYTES: Final = 32 * KIB
+TLS_HANDSHAKE_BYTES: Final = 48 * KIB
+CONNECTIONS_BYTES_MIN: Final = 2 * MIB
+"""The memory that connections may use even on a full node, so that operators and health checks get in."""
+REFUSING_MS: Final = 10_000
+"""How long a node counts as refusing connections after it has refused one."""
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
 NEWCOMERS_PER_TURN: Final = 8
@@ -78,10 +86,12 @@ INDEXES_REVIEW_MS: Final = 200
 """The interval at which search indexes are reconciled with their definitions and the node's replicas."""
 CLIENTS_CRON_MS: Final = 1000
 """The interval between checks for idle clients and for clients that don't read their replies."""
-HTTP_WARNING_MS: Final = 60_000
-"""The minimum interval between warnings about HTTP requests on a Redis port, as in Redis."""
-FILES_WARNING_MS: Final = 60_000
-"""The minimum interval between warnings that clients are being refused for lack of file descriptors."""
+GREETING_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings that one protocol has been sent to one wrong port."""
+REFUSAL_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings that clients are being refused for the same reason."""
+TLS_HANDSHAKES_MIN: Final = 16
+"""The TLS handshakes that may be in progress without memory for them, so that clients get their error."""
 TLS_HANDSHAKES_PER_TURN: Final = 4
 """The number of TLS handshakes advanced in one turn of the event loop."""
 TLS_HANDSHAKE_TIMEOUT_MS: Final = 60_000

@@ -57,6 +57,7 @@ from redraft.server.node_commands.config import take_changes
 from redraft.server.node_commands.info.memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
+from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.sessions import authentication, standby, subscriptions, tracking
 from redraft.server.sessions.session import Services, Session
 from redraft.transactions.coordinator import Coordinator
@@ -190,7 +191,7 @@ class FrontEnd(Services):
         )
 
     def adopt(self, sock: AnySocket, address: str, port: Port) -> Session | None:
-        """Start serving a connected socket.  Return None if `maxclients` is reached or the socket fails."""
+        """Start serving a connected socket.  Return None if there is no room for it or it fails."""
         if not self.listeners.admit(sock, len(self.connections)):
             return None
         try:
@@ -207,6 +208,7 @@ class FrontEnd(Services):
             connection.audience = Audience.DIRECT
         self._last_number = connection.number
         self.connections[connection.number] = connection
+        self.listeners.room.used_bytes += fixed_bytes(sock)
         if connection.tls:
             connection.on_event(select.EPOLLIN)  # Commands may have been read along with the handshake.
         else:
@@ -284,7 +286,7 @@ class FrontEnd(Services):
 
     @property
     def held_bytes(self) -> int:
-        return self.memory.held_bytes
+        return self.memory.held_bytes + self.listeners.room.used_bytes
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Resend the commands at the end of a request that their group has refused."""

@@ -40,7 +40,7 @@ class Clients(Protocol):
 
     @property
     def held_bytes(self) -> int:
-        """The memory used by client buffers."""
+        """The memory used by connections and their buffers."""
         ...
 
     def refused(self, request: Request, replies: list[bytes]) -> None:

@@ -18,6 +18,7 @@ import trio
 from msgspec.structs import replace
 
 from redraft.base.errors import PeerRefusedError
+from redraft.base.greetings import GreetingLog
 from redraft.node.transport.handshake import (
     HandshakeConfig,
     HandshakeResult,
@@ -27,7 +28,7 @@ from redraft.node.transport.handshake import (
     RefusalKind,
     RemoteRefusalError,
 )
-from redraft.node.transport.handshake_io import PeerTls, accept, dial
+from redraft.node.transport.handshake_io import OtherProtocolError, PeerTls, accept, dial
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
@@ -58,6 +59,7 @@ class Contacts:
         self._on_stray = on_stray
         # Incoming handshakes are kept in order, oldest first.
         self._handshakes: dict[trio.CancelScope, None] = {}
+        self._greetings = GreetingLog()
         self._logged: dict[str, str] = {}
 
     def secure(self, security: Security) -> None:
@@ -126,6 +128,8 @@ class Contacts:
             name = str(stream.socket.getpeername()[0])
             with self._reactor.prioritize_tasks():
                 return await accept(stream, self.config, self.tls)
+        except OtherProtocolError as error:
+            self._greetings.warn(name, "peer", error.greeting, trio.current_time() * 1000)
         except PeerRefusedError as error:
             if getattr(error, "kind", "") not in {RefusalKind.NOT_READY, RefusalKind.ADDRESS}:
                 self.log_once(name, "refusing a connection from", str(error))

@@ -23,6 +23,7 @@ from typing import NamedTuple, NoReturn
 import trio
 
 from redraft.base.errors import AddressError, PeerRefusedError
+from redraft.base.greetings import GREETING_BYTES, Greeting, greeting_of
 from redraft.base.limits import ADMISSION_BYTES_MAX, ADMISSION_TIMEOUT_MS, HANDSHAKE_TIMEOUT_MS
 from redraft.node.transport.certificates import explain
 from redraft.node.transport.handshake import (
@@ -57,6 +58,14 @@ _TLS_REQUIRED = Refusal(
     RefusalKind.TLS,
     "One node has tls_cluster yes, and the other connects without TLS: set tls_cluster on every node.",
 )
+
+
+class OtherProtocolError(PeerRefusedError):
+    """A connection to the peer port began with the greeting of another protocol."""
+
+    def __init__(self, greeting: Greeting) -> None:
+        super().__init__(f"it sent {greeting.value}")
+        self.greeting = greeting
 
 
 class PeerTls(NamedTuple):
@@ -185,7 +194,11 @@ def is_loopback(sock: socket.socket) -> bool:
 
 async def _begins_with_tls(sock: socket.socket) -> bool:
     await trio.lowlevel.wait_readable(sock)
-    return sock.recv(1, socket.MSG_PEEK) == TLS_FIRST_BYTE
+    first = sock.recv(GREETING_BYTES, socket.MSG_PEEK)
+    greeting = greeting_of(first)
+    if greeting and greeting not in {Greeting.PEER, Greeting.TLS, Greeting.BINARY}:
+        raise OtherProtocolError(greeting)
+    return first.startswith(TLS_FIRST_BYTE)
 
 
 async def _offer_tls(connection: TlsSocket) -> bytes:

@@ -11,6 +11,8 @@ Invariants:
   is empty.
 - Reading never waits for writing.  OpenSSL's own responses are sent immediately or with the next `send`.
 - Writing never waits for reading.  Only renegotiation would need that, and the contexts disable it.
+- OpenSSL's memory buffers are empty between calls.  They never shrink, so connections share them, and an idle
+  connection holds none.
 """
 
 from __future__ import annotations
@@ -21,14 +23,15 @@ import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
+from redraft.base.greetings import GREETING_BYTES
 from redraft.base.limits import CLIENT_SEND_BYTES, KIB
 
 RECORD_BYTES: Final = 16 * KIB
 """The maximum plaintext size of a TLS record."""
 BATCH_BYTES: Final = 64 * KIB
-"""The most bytes encrypted or received at a time, because OpenSSL's memory buffers never shrink."""
+"""The most bytes encrypted or received at a time, which bounds what a connection holds."""
 RECORDS_PER_TURN: Final = 256
 """`recv` stops reading the socket after this many TLS records, since even tiny records are expensive."""
 EXPANSION_MAX: Final = 32
@@ -40,15 +43,40 @@ _DAMAGED_RECORD: Final = b"\x17\x03\x03\x00\x40" + bytes(0x40)
 Data: TypeAlias = bytes | bytearray | memoryview
 
 
+class TlsBuffers(NamedTuple):
+    """The memory buffers through which OpenSSL reads and writes.  Sockets of one thread may share them."""
+
+    incoming: ssl.MemoryBIO
+    outgoing: ssl.MemoryBIO
+
+    @classmethod
+    def new(cls) -> TlsBuffers:
+        return cls(ssl.MemoryBIO(), ssl.MemoryBIO())
+
+
 class TlsSocket:
     """A TLS wrapper that owns a connected socket.  Raises BlockingIOError, SSLError or another OSError."""
 
-    def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, server_side: bool) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        context: ssl.SSLContext,
+        *,
+        server_side: bool,
+        buffers: TlsBuffers | None = None,
+    ) -> None:
         sock.setblocking(False)
         self._socket = sock
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
+        self._incoming, self._outgoing = buffers or TlsBuffers.new()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
+        self.greeting = b""
+        """The first bytes that arrived, until the handshake is complete."""
+        self.held_bytes = 0
+        """The memory of the records that are on their way in or out."""
+        self.count_held: Callable[[int], None] | None = None
+        """Receives each change of `held_bytes`."""
+        self._unread = b""  # OpenSSL hasn't seen these received bytes yet.
+        self._is_in_record = False  # Whether OpenSSL may keep a part of a received record.
         self._unsent: Data = b""  # The kernel hasn't accepted these encrypted records yet.
         # The number of plaintext bytes that are already encrypted, but that the caller will pass again.
         self._unreported = 0
@@ -63,23 +91,50 @@ class TlsSocket:
         self.setblocking = sock.setblocking
         self.getsockopt, self.setsockopt = sock.getsockopt, sock.setsockopt
 
+    def _load(self) -> None:
+        """Put the unread input into the shared buffer.  `_unload` must follow, whatever happens."""
+        if self._unread:
+            self._incoming.write(self._unread)
+            self._unread = b""
+
+    def _unload(self) -> None:
+        """Take this connection's bytes out of the shared buffers."""
+        if self._incoming.pending:
+            self._unread = self._incoming.read()
+        if self._outgoing.pending:
+            records = self._outgoing.read()
+            self._unsent = b"".join((self._unsent, records)) if self._unsent else records
+
+    def _count(self) -> None:
+        held = len(self._unread) + len(self._unsent) + RECORD_BYTES * self._is_in_record
+        if held != self.held_bytes:
+            if self.count_held is not None:
+                self.count_held(held - self.held_bytes)
+            self.held_bytes = held
+
     # ---- the handshake ----
 
     def handshake(self) -> None:
         """Continue the TLS handshake.  Raises BlockingIOError until it is complete."""
-        while True:
-            try:
-                self._tls.do_handshake()
-            except ssl.SSLWantReadError:
-                self._flush()
-            else:
-                self._check_resumed()
-                self._flush()
-                return
-            records = self._socket.recv(RECORD_BYTES)
-            if not records:
+        while not self._advance_handshake():
+            self._flush()
+            self._unread = self._socket.recv(RECORD_BYTES)
+            if not self._unread:
                 raise ConnectionResetError(errno.ECONNRESET, "the connection was closed in the TLS handshake")
-            self._incoming.write(records)
+            self.greeting = (self.greeting + self._unread)[:GREETING_BYTES]
+        self.greeting = b""
+        self._flush()
+
+    def _advance_handshake(self) -> bool:
+        try:
+            self._load()
+            self._tls.do_handshake()
+            self._check_resumed()
+        except ssl.SSLWantReadError:
+            return False
+        finally:
+            self._unload()
+        return True
 
     def _check_resumed(self) -> None:
         """Reject a resumed session whose peer certificate has since expired.
@@ -116,6 +171,7 @@ class TlsSocket:
         pieces: list[bytes] = []
         if not self._ended:
             try:
+                self._load()
                 self._decrypt(pieces, size)
             except BlockingIOError:
                 pass
@@ -123,9 +179,12 @@ class TlsSocket:
                 self._ended = True
             except OSError as failure:
                 self._ended, self._failure = True, failure
-            if self._outgoing.pending and not self._unreported:
+            finally:
+                self._unload()
+            if self._unsent and not self._unreported:
                 with suppress(OSError):
                     self._flush()
+            self._count()
         if pieces:
             if self._ended:
                 with suppress(OSError):
@@ -153,7 +212,9 @@ class TlsSocket:
                 try:
                     piece = tls.read(min(size, RECORD_BYTES))
                 except ssl.SSLWantReadError:
+                    self._is_in_record = True
                     continue
+                self._is_in_record = len(piece) == size and tls.pending() > 0
                 if piece:
                     pieces.append(piece)
                     size -= len(piece)
@@ -165,7 +226,7 @@ class TlsSocket:
             elif len(pieces) >= RECORDS_PER_TURN and self.request_event is not None:
                 self.request_event()
                 return
-            elif allowed < 0 or self._outgoing.pending > BATCH_BYTES:
+            elif allowed < 0 or self._outgoing.pending + len(self._unsent) > 2 * (BATCH_BYTES + RECORD_BYTES):
                 raise OSError(errno.EPROTO, "too many TLS records without data")
             else:
                 records = self._socket.recv(BATCH_BYTES)
@@ -180,7 +241,7 @@ class TlsSocket:
         """Send as much as the socket accepts, and return the number of plaintext bytes sent."""
         if len(data) > BATCH_BYTES or self._unreported or not data:
             return self.sendmsg((data,))
-        self._unreported = self._tls.write(data)
+        self._encrypt(data)
         return self._report()
 
     def sendmsg(self, buffers: Iterable[Data]) -> int:
@@ -188,7 +249,7 @@ class TlsSocket:
         sent = self._report()
         try:
             for batch in _batches(buffers, sent):
-                self._unreported = self._tls.write(batch)
+                self._encrypt(batch)
                 sent += self._report()
                 if sent >= CLIENT_SEND_BYTES and self.request_event is not None:
                     self.request_event()
@@ -198,6 +259,12 @@ class TlsSocket:
                 raise
         return sent
 
+    def _encrypt(self, data: Data) -> None:
+        try:
+            self._unreported = self._tls.write(data)
+        finally:
+            self._unload()
+
     def _report(self) -> int:
         """Flush the pending TLS records, and return the number of plaintext bytes that they contained."""
         self._flush()
@@ -206,10 +273,12 @@ class TlsSocket:
 
     def _flush(self) -> None:
         """Pass all records to the kernel, or raise BlockingIOError."""
-        while self._unsent or self._outgoing.pending:
-            records = self._unsent = self._unsent or self._outgoing.read()
-            count = self._socket.send(records)
-            self._unsent = memoryview(records)[count:] if count < len(records) else b""
+        try:
+            while records := self._unsent:
+                count = self._socket.send(records)
+                self._unsent = memoryview(records)[count:] if count < len(records) else b""
+        finally:
+            self._count()
 
     # ---- closing ----
 
@@ -224,20 +293,26 @@ class TlsSocket:
     def close(self) -> None:
         """Close the connection, without waiting for the other side."""
         self._notify_close()
+        self._unsent = b""
+        self._count()
+        self.count_held = None
         self._socket.close()
 
     def _notify_close(self) -> None:
         """Send close_notify, or a pending error alert, if the socket has room."""
-        self._incoming.read()  # OpenSSL treats unread data during shutdown as an error.
-        self._ended = True
-        with suppress(OSError):
-            self._tls.unwrap()
+        # OpenSSL treats unread data during shutdown as an error.
+        self._unread, self._is_in_record, self._ended = b"", False, True
+        try:
+            with suppress(OSError):
+                self._tls.unwrap()
+        finally:
+            self._unload()
         with suppress(OSError):
             self._flush()
 
     def leave_tls(self) -> tuple[socket.socket, bytes]:
         """Stop using TLS.  Return the raw socket and the bytes received after the last decrypted record."""
-        return self._socket, self._incoming.read()
+        return self._socket, self._unread
 
 
 AnySocket: TypeAlias = socket.socket | TlsSocket

@@ -69,6 +69,10 @@ class ClientMemory(Generic[_Client]):
         kept = self.buffered_bytes + self._refused.buffered_bytes
         return kept > 0 and 0 < self._node.config.clients_bytes_max < kept
 
+    def count(self, change: int) -> None:
+        """Count a change in the size of a client's TLS records."""
+        self.buffered_bytes += change
+
     def output_buffered(self, connection: _Client, added: int) -> None:
         """Count `added` bytes of output that the socket didn't accept, and enforce the hard limits."""
         self.slow.setdefault(connection, _NOT_JUDGED)

@@ -37,6 +37,7 @@ from typing import Any, Final, Protocol, Self
 
 from redraft.accel.scan import ScanResult
 from redraft.base.address import Audience
+from redraft.base.greetings import GreetingLog
 from redraft.base.limits import (
     CLIENT_BULK_READ_BYTES,
     CLIENT_READ_BYTES,
@@ -44,7 +45,6 @@ from redraft.base.limits import (
     CLIENT_RESERVE_SHARE,
     CLIENTS_READ_BYTES_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
-    HTTP_WARNING_MS,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
     WITHHELD_BYTES_MAX,
@@ -120,7 +120,8 @@ class Connection:
         self.port, self.sock, self.fd, self.number = port, sock, sock.fileno(), number
         self.tls = isinstance(sock, TlsSocket)
         if isinstance(sock, TlsSocket):
-            sock.request_event = self._request_event
+            sock.request_event, sock.count_held = self._request_event, self.memory.count
+            self.memory.count(sock.held_bytes)
         self.address = address
         # The address is saved because queued commands may outlive the socket.
         self.local_address = format_address(sock.getsockname())
@@ -178,8 +179,13 @@ class Connection:
 
     @property
     def input_bytes(self) -> int:
-        """The memory used by the client's unexecuted commands and its session state."""
-        return self.reader.size + self.state_bytes
+        """The memory used by the client's unexecuted commands, its session state and its TLS records."""
+        return self.reader.size + self.state_bytes + self.record_bytes
+
+    @property
+    def record_bytes(self) -> int:
+        """The memory of the TLS records that are on their way in or out."""
+        return self.sock.held_bytes if isinstance(self.sock, TlsSocket) else 0
 
     def join_fast_path(self) -> None:
         """Hand the connection to the fast path, if the connection is idle and eligible."""
@@ -728,7 +734,7 @@ class ConnectionSet:
         self.scheduled: dict[Connection, None] = {}
         self.admission = Admission(node, self.scheduled)
         self.pushed: list[Connection] = []
-        self._http_warning_ms = -math.inf
+        self.greetings = GreetingLog()
 
     def schedule(self, connection: Connection) -> None:
         """Schedule a connection to advance in the next flush cycle."""
@@ -794,15 +800,3 @@ class ConnectionSet:
                 is_idle = connection.output.waiting or connection.blocked_on in {None, BlockedOn.MEMORY}
                 if is_idle and connection.active_ms < since_ms and not connection.listens:
                     connection.close()
-
-    def abort_http(self, connection: Connection) -> None:
-        """Close a connection that sent an HTTP request, because a web page could inject commands that way."""
-        if self.now_ms - self._http_warning_ms >= HTTP_WARNING_MS:
-            self._http_warning_ms = self.now_ms
-            log.warning(
-                "possible cross-protocol attack: %s sent an HTTP request to the %s port, which is how a "
-                "web page could inject commands; closed the connection",
-                connection.address,
-                connection.port.name,
-            )
-        connection.close()

@@ -68,7 +68,11 @@ class RequestReader:
         if end > consumed:
             self.put_back(requests + data[end:], 0)
         else:
-            self._keep_partial(data[end:], len(data) - end + 1, 0, -1)
+            self.await_more(data[end:])
+
+    def await_more(self, data: bytes) -> None:
+        """Buffer input that is not RESP, and parse it again as soon as more arrives."""
+        self._keep_partial(data, len(data) + 1, 0, -1)
 
     def _keep_partial(self, data: bytes, needed: int, cursor: int, left: int) -> None:
         if data:

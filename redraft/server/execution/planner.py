@@ -26,6 +26,7 @@ from redraft.accel.scan import COMMAND_FIELDS, KIND_SLOW, KIND_WRITE, NO_KEY, SE
 from redraft.accel.usage import count_commands, uses_of
 from redraft.accel.words import split_request
 from redraft.base.databases import MARK
+from redraft.base.greetings import Greeting
 from redraft.base.limits import LONG_REQUEST_BYTES, MIB, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
@@ -49,7 +50,13 @@ from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn, Postponed
 from redraft.server.diagnostics import audit_log
 from redraft.server.diagnostics.command_stats import KEY_RANGES
-from redraft.server.execution import command_checks, long_commands, queued_commands, script_calls
+from redraft.server.execution import (
+    command_checks,
+    long_commands,
+    other_protocols,
+    queued_commands,
+    script_calls,
+)
 from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
@@ -62,8 +69,6 @@ from redraft.server.sessions.session import Session
 from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
-HTTP_WORDS: Final = frozenset((b"post", b"host:"))
-"""The command names that reveal an HTTP request, in which a web page could smuggle Redis commands."""
 TOGETHER_BYTES_MAX: Final = MIB
 
 _SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
@@ -93,7 +98,9 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     scanned = scanner.scan(data, offset)
     consumed, _status, _needed, count, group, writes, last_command, _cursor, _left = scanned
     if not count:
-        connection.keep_unscanned(data, scanned)
+        is_first = connection.last_command < 0
+        if not (is_first and other_protocols.intercept(connection, data[offset:])):
+            connection.keep_unscanned(data, scanned)
         return
     if connection.is_newcomer:
         command_ids = scanner.commands()[1::COMMAND_FIELDS]
@@ -406,8 +413,8 @@ class Planner:
     def _refusal(self, command: ScannedCommand) -> Way | Postponed | None:
         """Return the reply or action that replaces a command that may not run now, or None if it may."""
         connection, sent, number = self._connection, command.sent, command.number
-        if number < 0 and split_request(sent)[0].lower() in HTTP_WORDS:
-            return partial(connection.clients.abort_http, connection)
+        if number < 0 and split_request(sent)[0].lower() in other_protocols.HTTP_WORDS:
+            return partial(other_protocols.refuse, connection, Greeting.HTTP)
         is_checked = connection.is_restricted or number in command_checks.LOGINS
         if is_checked and (instead := command_checks.check(connection, sent, number)):
             return instead

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
+from redraft.base.greetings import GREETING_BYTES, Greeting, GreetingLog, greeting_of
 from redraft.server.diagnostics import audit_log
 from redraft.server.ports.client_sockets import format_address
 
@@ -70,6 +71,7 @@ class HttpServer:
     def __init__(self, respond: Callable[[HttpClient, h11.Request], Awaitable[Response]]) -> None:
         self._respond = respond
         self._clients: set[HttpClient] = set()
+        self._greetings = GreetingLog()
 
     async def serve(self, listener: socket.socket, tls: Callable[[], ssl.SSLContext | None]) -> None:
         """Accept connections until cancelled.
@@ -106,7 +108,10 @@ class HttpServer:
     ) -> None:
         with sock, client.scope:
             try:
-                stream: trio.abc.Stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+                plain = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+                client.scope.deadline = trio.current_time() + REQUEST_SECONDS_MAX
+                self._warn_of_greeting(client, await plain.socket.recv(GREETING_BYTES, socket.MSG_PEEK))
+                stream: trio.abc.Stream = plain
                 if context is not None:
                     stream = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
                 await self._converse(client, stream)
@@ -118,11 +123,16 @@ class HttpServer:
             finally:
                 self._clients.discard(client)
 
+    def _warn_of_greeting(self, client: HttpClient, first: bytes) -> None:
+        """Log a connection that begins with another protocol, which h11 or OpenSSL will then reject."""
+        port, expected = ("HTTPS", Greeting.TLS) if client.tls else ("HTTP", Greeting.HTTP)
+        greeting = greeting_of(first)
+        if greeting and greeting is not expected:
+            self._greetings.warn(client.address, port, greeting, trio.current_time() * 1000)
+
     async def _converse(self, client: HttpClient, stream: trio.abc.Stream) -> None:
         protocol = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
         while True:
-            client.used_at = trio.current_time()
-            client.scope.deadline = client.used_at + REQUEST_SECONDS_MAX
             try:
                 request = await _receive(protocol, stream)
             except h11.RemoteProtocolError as error:
@@ -142,6 +152,8 @@ class HttpServer:
             if not protocol.trailing_data[0]:
                 client.scope.deadline = trio.current_time() + IDLE_SECONDS_MAX
                 protocol.receive_data(bytes(await stream.receive_some(REQUEST_BYTES_MAX)))
+            client.used_at = trio.current_time()
+            client.scope.deadline = client.used_at + REQUEST_SECONDS_MAX
         if isinstance(stream, trio.SocketStream):  # Closing with unread input would reset the connection.
             await stream.send_eof()
             while await stream.receive_some():

@@ -1,10 +1,9 @@
-"""Accepts connections on the client ports, within `maxclients` and the limit on open files."""
+"""Accepts connections on the client ports, and refuses those for which the node has no room."""
 
 from __future__ import annotations
 
 import errno
 import logging
-import math
 import select
 import socket
 from collections.abc import Callable
@@ -13,18 +12,20 @@ from functools import partial
 from typing import NamedTuple
 
 from redraft.base.errors import AddressError
-from redraft.base.limits import ACCEPTS_PER_TURN, CLIENTS_CRON_MS, FILES_WARNING_MS, NEWCOMERS_PER_TURN
-from redraft.base.resp import error
-from redraft.commands.errors import MAX_CLIENTS
+from redraft.base.limits import (
+    ACCEPTS_PER_TURN,
+    CLIENTS_CRON_MS,
+    NEWCOMERS_PER_TURN,
+)
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.listening import bind_all, close_listener
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.server.diagnostics.client_counters import ClientCounters
-from redraft.server.ports import open_files
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import format_address
+from redraft.server.ports.connection_room import ConnectionRoom, Shortage, fixed_bytes
 from redraft.server.ports.tls_handshakes import TlsHandshakes
 
 log = logging.getLogger("redraft.server")
@@ -51,10 +52,9 @@ class Listeners:
     ) -> None:
         self._is_overloaded = is_overloaded
         self.node, self.reactor, self.counters, self.serve = node, reactor, counters, serve
-        self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.is_out_of_files)
-        self.descriptor_end = open_files.descriptor_end()  # Clients get only descriptors below this number.
+        self.room = ConnectionRoom(node, counters)
+        self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.room)
         self._listeners: list[_Listener] = []
-        self._warned_ms = -math.inf
 
     def bind(self, port: Port, number: int, *, tls: bool) -> None:
         """Listen on a TCP port of the node's host.  Raises AddressError if the port can't be bound."""
@@ -111,25 +111,19 @@ class Listeners:
         """Return whether there is room for another client.  If not, send it an error and close its socket."""
         self.counters.accepted += 1
         sock.setblocking(False)
-        if not self.is_out_of_files(sock) and connected < self.node.share.maxclients:
+        if not self.room.has_descriptor(sock):
+            shortage = Shortage.FILES
+        elif connected >= self.node.share.maxclients:
+            shortage = Shortage.PLACES
+        elif not self.room.has_memory(fixed_bytes(sock)):
+            shortage = Shortage.MEMORY
+        else:
             return True
-        self.counters.rejected += 1
+        self.room.refused(shortage)
         with suppress(OSError):  # The client may already be gone.
-            sock.send(error(MAX_CLIENTS))
+            sock.send(shortage.reply)
         sock.close()
         return False
-
-    def is_out_of_files(self, sock: AnySocket) -> bool:
-        """Return whether a socket's descriptor is in the range reserved for the node.  Warn occasionally."""
-        if sock.fileno() < self.descriptor_end - open_files.reserved_for_peers(len(self.node.members)):
-            return False
-        if self.node.now_ms() - self._warned_ms >= FILES_WARNING_MS:
-            self._warned_ms = self.node.now_ms()
-            log.warning(
-                "refused a client because too many files are open: the remaining descriptors are reserved "
-                "for the log, the engine and the peers. Raise the limit with ulimit -n"
-            )
-        return True
 
     def close(self) -> None:
         """Stop listening."""

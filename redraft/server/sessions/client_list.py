@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.server.clients.connection import CLOSING
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions.session import Session
 from redraft.server.sessions.subscriptions import names
@@ -49,6 +50,7 @@ def describe(connection: Session) -> str:
     # Count the command that is being executed as input, too.
     if connection.calls is not None and not connection.blocked_on:
         unread += len(connection.calls.answered)
+    socket_bytes = fixed_bytes(connection.sock) + connection.record_bytes
     fields = {
         "id": connection.number,
         "addr": connection.address,
@@ -72,7 +74,7 @@ def describe(connection: Session) -> str:
         "obl": 0,
         "oll": connection.output.count,
         "omem": waiting,
-        "tot-mem": waiting + unread + connection.state_bytes,
+        "tot-mem": socket_bytes + waiting + unread + connection.state_bytes,
         "events": "rw" if waiting else "r",
         "cmd": _last_command(connection).decode(),
         "user": connection.user_name.decode(errors="surrogateescape"),

@@ -43,6 +43,7 @@ from redraft.server.diagnostics.command_stats import CommandStats
 from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.monitor import Monitors
 from redraft.server.ports.client_ports import ClientPort, Port, PrimaryPort, ReplicaPort, RouteQuery
+from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.server.ports.listeners import Listeners
 from redraft.server.protocol.selected_database import Databases
@@ -338,6 +339,7 @@ class Session(Connection):
     def _on_close(self) -> None:
         self._forget()
         del self.front.connections[self.number]
+        self.front.listeners.room.used_bytes -= fixed_bytes(self.sock)
         self.front.rdb_sync.forget(self)
         self.front.peer_clients.forget(self)
 

@@ -183,7 +183,7 @@ class _Writer:
         except BaseException as error:
             self._client.close()  # A later user of the client must not meet half a request or unread replies.
             # A retry reconnects, while a full node may still count the old connection.
-            if isinstance(error, RefusedError) and error.reply == MAX_CLIENTS.decode():
+            if isinstance(error, RefusedError) and error.reply.startswith(MAX_CLIENTS.decode()):
                 raise UnavailableError(str(error)) from None
             raise
 

@@ -320,6 +320,13 @@ async def test_peers_refusals_are_logged_once(refuser: int, caplog: pytest.LogCa
     assert caplog.text.count("You were wiped.") == 2
 
 
+async def test_peers_name_another_protocol_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    async with process(1) as one, await trio.open_tcp_stream("127.0.0.1", one.port) as stream:
+        await stream.send_all(b"PROXY UNKNOWN\r\n")
+        await until(lambda: bool(caplog.text))
+    assert "sent a PROXY protocol header to the peer port" in caplog.text
+
+
 async def test_peers_refuse_a_different_secret() -> None:
     """Different secrets, and a secret on one side only, give the same reason."""
     async with process(1) as one, process(2, secret=b"") as two, process(3, secret=b"x" * 16) as three:

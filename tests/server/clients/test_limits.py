@@ -45,7 +45,7 @@ def test_clients_leave_open_files_to_the_rest_of_the_node() -> None:
     """A client whose descriptor is in the reserve is refused, however few clients there are."""
     with Site() as site:
         first = site.client()
-        site.front.listeners.descriptor_end = first.connection.fd + 1
+        site.front.listeners.room.descriptor_end = first.connection.fd + 1
         late = site.client()
         late.connection = first.connection
         late.expect(b"-ERR max number of clients reached\r\n")
@@ -57,7 +57,7 @@ def test_maxclients_stays_below_the_limit_of_open_files(monkeypatch: pytest.Monk
     """CONFIG SET answers as Redis does when the operating system allows fewer."""
     monkeypatch.setattr(open_files.resource, "getrlimit", lambda _resource: (1024, 1024))
     with Site() as site:
-        site.front.listeners.descriptor_end = (
+        site.front.listeners.room.descriptor_end = (
             open_files.FILES_MAX
         )  # other tests may have left many files open
         client = site.client()

@@ -122,12 +122,13 @@ async def test_https_uses_the_current_certificates_of_the_client_port(site, tmp_
     assert site.overview(2).problems == ["Node 1: its server certificate expires within 2 d."]
 
 
-async def test_http_answers_bad_requests_and_survives_its_bugs(site, monkeypatch):
+async def test_http_answers_bad_requests_and_survives_its_bugs(site, monkeypatch, caplog):
     start = b"GET / HTTP/1.1\r\nHost: localhost\r\n"
     async with serving(site) as web:
         for request, status in (
             (b"\x16\x03\x01", 400),
             (b"*1\r\n$4\r\nPING\r\n", 400),
+            (b"PROXY UNKNOWN\r\nGET /healthz HTTP/1.0\r\n\r\n", 400),
             (b"HEAD / HTTP/1.1\r\n\r\n", 400),
             (start + b"X: " + b"x" * 20_000 + b"\r\n\r\n", 431),
             (start + b"Content-Length: 999999999\r\n\r\n", 400),
@@ -139,10 +140,14 @@ async def test_http_answers_bad_requests_and_survives_its_bugs(site, monkeypatch
             stream = await web.connect()
             await stream.send_all(request)
             assert (await stream.receive_some()).startswith(b"HTTP/1.1 %d" % status), request[:80]
+        for cause in ("a TLS handshake", "a Redis command", "a PROXY protocol header"):
+            assert f"sent {cause} to the HTTP port" in caplog.text
         monkeypatch.setattr(http_port, "all_metrics", None)
         assert await web.get("/metrics") == 500
         monkeypatch.setattr(http_server, "_receive", None)
-        assert await (await web.connect()).receive_some() == b""
+        stream = await web.connect()
+        await stream.send_eof()
+        assert await stream.receive_some() == b""
 
 
 async def test_http_closes_connections_that_stall(site, monkeypatch):

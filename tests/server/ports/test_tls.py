@@ -17,9 +17,16 @@ import pytest
 from redraft.base.address import AnnouncedAddress, TlsPorts
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
-from redraft.base.limits import CLIENT_READ_BYTES, TLS_HANDSHAKE_TIMEOUT_MS
+from redraft.base.limits import (
+    CLIENT_READ_BYTES,
+    REFUSING_MS,
+    TLS_CONNECTION_BYTES,
+    TLS_HANDSHAKE_TIMEOUT_MS,
+    TLS_HANDSHAKES_MIN,
+)
 from redraft.node.transport import tls_socket
 from redraft.node.transport.tls_socket import TlsSocket
+from redraft.server.ports import connection_room
 from tests.support.certificates import Authority
 from tests.support.polling import is_readable
 from tests.support.server.harness import PATIENCE_S, Site, request
@@ -140,6 +147,68 @@ def test_handshakes_may_be_completed_long_after_they_began(site: Site, ca: Autho
     assert len(site.front.connections) == len(socks)
     for sock in socks:
         sock.close()
+
+
+def test_connections_share_their_buffers_but_not_their_bytes(site: Site, ca: Authority) -> None:
+    """Only a connection in the middle of a record holds memory, which counts as client memory."""
+    context, value = ca.context(ca.issue()), b"x" * 100_000
+    slow, other = TlsClient(site, context), TlsClient(site, context)
+    assert slow.ask("SET", "k", value) == b"+OK\r\n"
+    slow.sock._encrypt(request("PING"))
+    record, slow.sock._unsent, slow.sock._unreported = bytes(slow.sock._unsent), b"", 0
+    slow.sock._socket.send(record[:10])
+    assert value in other.ask("GET", "k")
+    assert site.front.memory.buffered_bytes == tls_socket.RECORD_BYTES
+    slow.sock._socket.send(record[10:])
+    slow.expect(b"+PONG\r\n")
+    assert site.front.memory.buffered_bytes == 0
+    assert len({id(each.sock._outgoing) for each in site.front.connections.values()}) == 1
+
+
+def test_unsent_records_count_until_their_connection_closes(site: Site, ca: Authority) -> None:
+    client = TlsClient(site, ca.context(ca.issue()))
+    client.ask("SET", "k", b"x" * 4_000_000)
+    client.send(request("GET", "k") * 4)
+    (connection,) = site.front.connections.values()
+    assert connection.record_bytes > 0
+    assert site.front.memory.buffered_bytes >= connection.output.waiting + connection.record_bytes
+    connection.close()
+    assert site.front.held_bytes == 0
+
+
+def test_connections_without_memory_are_refused(
+    site: Site, ca: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A few always get in.  The others get an error, and their handshakes don't pile up."""
+    monkeypatch.setattr(site.node.memory, "has_room", lambda _size: False)
+    monkeypatch.setattr(connection_room, "CONNECTIONS_BYTES_MIN", TLS_CONNECTION_BYTES)
+    context, room = ca.context(ca.issue()), site.front.listeners.room
+    first = TlsClient(site, context)
+    assert (first.ask("PING"), room.shortage) == (b"+PONG\r\n", None)
+    for client in (TlsClient(site, context), site.client()):
+        assert client.reply().endswith(b"the node has no memory for another connection\r\n")
+    assert room.shortage is connection_room.Shortage.MEMORY
+    stalled = [connect(site) for _ in range(TLS_HANDSHAKES_MIN + 3)]
+    assert len(site.front.listeners.handshakes) == TLS_HANDSHAKES_MIN
+    assert b"rejected_connections:5\r\n" in first.ask("INFO", "stats")
+    for sock in stalled:
+        sock.close()
+    monkeypatch.setattr(site.node.memory, "has_room", lambda _size: True)
+    site.tick(REFUSING_MS)
+    assert (site.client().ask("PING"), room.shortage) == (b"+PONG\r\n", None)
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [(request("PING"), "a Redis command"), (b"PROXY UNKNOWN\r\n", "a PROXY protocol header")],
+)
+def test_other_protocols_are_named_in_the_log(
+    site: Site, caplog: pytest.LogCaptureFixture, data: bytes, cause: str
+) -> None:
+    with connect(site) as sock:
+        sock.send(data)
+        site.cycle()
+    assert f"sent {cause} to the TLS port" in caplog.text
 
 
 def test_reload_keeps_connections(site: Site, ca: Authority, tmp_path: Path) -> None:

@@ -253,7 +253,7 @@ class FakeNode:
     def is_group_over_memory(self, _group: int) -> bool:
         return self.is_over_memory
 
-    memory = SimpleNamespace(purge=lambda: None, is_purging=False)
+    memory = SimpleNamespace(purge=lambda: None, is_purging=False, has_room=lambda _size: True)
     key_usage = SimpleNamespace(flush=lambda: None, idle_seconds=lambda _key: 0, frequency=lambda _key: None)
 
     def keys_used(self, uses: bytes) -> None:
