@@ -84,6 +84,7 @@ nav:
           - operating/running.md
           - operating/processes.md
           - operating/localities.md
+          - operating/load-balancer.md
           - operating/containers.md
           - operating/kubernetes.md
           - operating/security.md

@@ -85,7 +85,7 @@ class Admission:
             self._admitted_ms.pop(client, None)
             self._given_up.add(client)
             self._places = max(PLACES_MIN, self._places - 1)
-            if len(self._given_up) > GIVEN_UP_CLIENTS_MAX:
+            if len(self._given_up) + len(self._backlog) > GIVEN_UP_CLIENTS_MAX:
                 self._prolong()
 
     def defers(self, client: Client) -> bool:

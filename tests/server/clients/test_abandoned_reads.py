@@ -8,10 +8,11 @@ import struct
 
 import pytest
 
-from redraft.base.limits import GIVEN_UP_MS, HALF_CLOSED_CLIENTS_MAX
+from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, HALF_CLOSED_CLIENTS_MAX
 from redraft.commands.errors import ABANDONED
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import sleep
+from redraft.server.clients.admission import CALM_MS
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
@@ -144,6 +145,19 @@ def test_half_closed_clients_beyond_the_backlog_get_an_error(site):
     )
     assert site.client(1).call("SCARD", "set") == 200
     assert sum(not client.closed for client in clients) == HALF_CLOSED_CLIENTS_MAX
+    reset(site, clients)
+
+
+def test_backlog_counts_when_another_client_gives_up(site):
+    """In the order of arrival, each read would start just before its client times out."""
+    site.run(int(CALM_MS))
+    clients = begin(site, 2, READS["keys"], GIVEN_UP_CLIENTS_MAX + 1)
+    site.run(GIVEN_UP_MS)
+    stop_sending(site, clients[1:])
+    admission = site.fronts[2].clients.admission
+    assert not admission.is_on
+    stop_sending(site, clients[:1])
+    assert admission.is_on
     reset(site, clients)
 
 
