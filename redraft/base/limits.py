@@ -77,7 +77,7 @@ REFUSING_MS: Final = 10_000
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
 NEWCOMERS_PER_TURN: Final = 8
-"""The same during an overload, when the work that has begun needs the turns more."""
+"""The same during an overload, when begun work needs the turns more.  A long turn gets this per tick."""
 CLIENT_READS_WITHIN_SECONDS: Final = 60
 """When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
 INDEXES_SAVE_S: Final = 8

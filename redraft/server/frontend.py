@@ -281,6 +281,10 @@ class FrontEnd(Services):
         return self.memory.is_over
 
     @property
+    def are_giving_up(self) -> bool:
+        return self.clients.admission.is_on
+
+    @property
     def received_bytes(self) -> int:
         return self.counters.bytes_in
 

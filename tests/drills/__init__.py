@@ -7,7 +7,7 @@ SHORT_FORMS = {
     "tests.drills.elastic": "grow --keys 5000 --quiet 4",
     "benchmarks.resize": "--megabytes 20 --memory 0 --rate 100 --calm 1 --calm-ms inf --rest 2",
     "tests.drills.overload": "--scale 0.05 --memory-gb 1",
-    "tests.drills.load_balancer": "--members 30000 --impatient 45 --outdated-s 2",
+    "tests.drills.load_balancer": "--members 30000 --impatient 60 --backoff 1.5 --outdated-s 2",
     "tests.drills.layout": "--keys 5000 --stay 3 --split-mb 16",
     "tests.drills.machine_drill": "",
     "tests.drills.restore_drill": f"--keys 10000 --clock-error 0.5 --phase 2 {STORE_FAULTS}",

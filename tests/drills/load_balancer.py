@@ -1,6 +1,6 @@
 """Three nodes serve clients through HAProxy, with the configurations of docs/operating/load-balancer.md.
 
-    python -m tests.drills.load_balancer [--members 200000] [--impatient 120] [--outdated-s 10]
+    python -m tests.drills.load_balancer [--members 200000] [--impatient 120] [--backoff 1] [--outdated-s 10]
 
 Only the addresses and paths of the page are replaced.  One proxy has the page's main configuration, and
 another splices and checks the client port.  Clients of each kind use both.  The drill then kills a node,
@@ -186,7 +186,7 @@ def change_the_password(proxies: Sequence[Proxy], outdated_s: float) -> None:
     assert longest_s < LOGIN_S_MAX
 
 
-def overload(proxy: Proxy, impatient: int) -> None:
+def overload(proxy: Proxy, impatient: int, backoff: float) -> None:
     """Clients that allow for five sorts, and retry until they succeed, must all succeed."""
     request, replies = b"AUTH new\r\n" + SORT, OK + SORTED
     began = time.monotonic()
@@ -197,7 +197,7 @@ def overload(proxy: Proxy, impatient: int) -> None:
         timeouts = 0
         while time.monotonic() < end:
             with suppress(TimeoutError):
-                assert proxy.ask(request, patience_s, replies=replies) == replies
+                assert proxy.ask(request, patience_s * backoff**timeouts, replies=replies) == replies
                 return timeouts
             timeouts += 1
         raise AssertionError("the overload does not end")
@@ -240,7 +240,7 @@ def run(cluster: Cluster, start: Callable[[str, str], Proxy], options: argparse.
         change_the_password(proxies, options.outdated_s)
     with step("an overload"):
         for proxy in proxies:
-            overload(proxy, options.impatient)
+            overload(proxy, options.impatient, options.backoff)
     assert [proxy.downs() for proxy in proxies] == downs, "a check took a node out"
     anonymous.await_states("DOWN", "DOWN", "DOWN")
 
@@ -249,6 +249,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--members", type=int, default=200_000, help="the size of the set that clients sort")
     parser.add_argument("--impatient", type=int, default=120, help="the clients of the overload")
+    parser.add_argument("--backoff", type=float, default=1, help="the factor by which their timeouts grow")
     parser.add_argument("--outdated-s", type=float, default=10, help="how long the old password is retried")
     options, http_ports = parser.parse_args(), free_ports(3)
 

@@ -448,7 +448,7 @@ class ReadExecutor:
     @property
     def _is_resting(self) -> bool:
         """Whether deferred reads must leave the time to the costly reads of other clients."""
-        is_busy = self._untried or self._large or self._long
+        is_busy = self._untried or self._large or self._long or self._context.clients.are_giving_up
         return self._context.now_ms() < self._rest_until_ms and bool(
             is_busy or not all(each.is_deferred for each in self._running.values())
         )

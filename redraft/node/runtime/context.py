@@ -34,6 +34,11 @@ class Clients(Protocol):
         ...
 
     @property
+    def are_giving_up(self) -> bool:
+        """Whether so many clients time out that new connections take turns."""
+        ...
+
+    @property
     def received_bytes(self) -> int:
         """A counter of the bytes that clients have sent."""
         ...
@@ -60,7 +65,7 @@ class NoClients:
     """A placeholder for the front end until it is attached to the node."""
 
     waiting = False
-    over_memory = False
+    over_memory = are_giving_up = False
     held_bytes = received_bytes = 0
 
     def refused(self, request: Request, replies: list[bytes]) -> None:

@@ -16,6 +16,7 @@ from redraft.base.limits import (
     ACCEPTS_PER_TURN,
     CLIENTS_CRON_MS,
     NEWCOMERS_PER_TURN,
+    TICK_MS,
 )
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.listening import bind_all, close_listener
@@ -55,6 +56,7 @@ class Listeners:
         self.room = ConnectionRoom(node, counters)
         self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.room)
         self._listeners: list[_Listener] = []
+        self._accepted_ms: dict[_Listener, float] = {}
 
     def bind(self, port: Port, number: int, *, tls: bool) -> None:
         """Listen on a TCP port of the node's host.  Raises AddressError if the port can't be bound."""
@@ -87,8 +89,7 @@ class Listeners:
 
     def _accept(self, listener: _Listener) -> None:
         take = self.handshakes.begin if listener.tls else self.serve
-        accepts = NEWCOMERS_PER_TURN if self._is_overloaded() else ACCEPTS_PER_TURN
-        for _ in range(1 if listener.inherited else accepts):
+        for _ in range(1 if listener.inherited else self._allowance(listener)):
             try:
                 sock, address = listener.sock.accept()
             except BlockingIOError:
@@ -102,6 +103,19 @@ class Listeners:
                 return
             shown = format_address(address if isinstance(address, tuple) else sock.getsockname())
             take(sock, shown, listener.port)
+
+    def _allowance(self, listener: _Listener) -> int:
+        """Return how many connections to accept in this turn.
+
+        In an overload, a long turn earns more.  Otherwise clients would use up their patience in the kernel's
+        queue, where the oldest goes first.
+        """
+        now_ms = self.node.now_ms()
+        ticks = (now_ms - self._accepted_ms.get(listener, now_ms)) / TICK_MS
+        self._accepted_ms[listener] = now_ms
+        if not self._is_overloaded():
+            return ACCEPTS_PER_TURN
+        return min(int(NEWCOMERS_PER_TURN * max(ticks, 1)), ACCEPTS_PER_TURN)
 
     def _accept_again(self, listener: _Listener) -> None:
         if listener in self._listeners:

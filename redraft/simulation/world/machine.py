@@ -124,7 +124,7 @@ class _Clients(Redirects):
     """A stand-in for the front end, which only follows redirects and has no subscribers."""
 
     __slots__ = ()
-    over_memory = False
+    over_memory = are_giving_up = False
     held_bytes = received_bytes = 0
 
     def published(self, _message: Published) -> int:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import socket
+from contextlib import ExitStack
 
 import pytest
 
-from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS
+from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, NEWCOMERS_PER_TURN, TICK_MS
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.server.clients.admission import CALM_MS, REFUSAL
 from redraft.server.clients.waiting import BlockedOn
@@ -108,3 +109,23 @@ def test_newcomer_gets_the_replies_that_other_clients_get(site, lines):
         client.send(requests[-2][6:] + requests[-1])
         replies.append([client.reply() for _ in requests])
     assert replies[0] == replies[1]
+
+
+def test_long_turn_accepts_more_newcomers(site):
+    """Otherwise the kernel's queue grows, and only clients that are about to give up get out of it."""
+    pile_up(site)
+    front = site.fronts[3]
+    with ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.setblocking(False)
+        front.listeners.add(listener, front.client_port)
+        for _ in range(5 * NEWCOMERS_PER_TURN):
+            stack.enter_context(socket.create_connection(listener.getsockname()))
+        accepted = []
+        for turn_ms in (0, 3 * TICK_MS):
+            site.cluster.now += turn_ms
+            before = front.counters.accepted
+            front.reactor.cycle()
+            accepted.append(front.counters.accepted - before)
+        front.listeners.close()
+    assert accepted == [NEWCOMERS_PER_TURN, 3 * NEWCOMERS_PER_TURN]
