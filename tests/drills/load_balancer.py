@@ -191,7 +191,7 @@ def overload(proxy: Proxy, impatient: int, backoff: float) -> None:
     request, replies = b"AUTH new\r\n" + SORT, OK + SORTED
     began = time.monotonic()
     assert proxy.ask(request) == replies
-    patience_s, end = max(5 * (time.monotonic() - began), 0.2), began + 3 * READY_S
+    patience_s, end = max(5 * (time.monotonic() - began), 0.12), began + 3 * READY_S
 
     def retry(_number: int) -> int:
         timeouts = 0
