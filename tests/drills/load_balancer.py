@@ -167,7 +167,8 @@ def change_the_password(proxies: Sequence[Proxy], outdated_s: float) -> None:
 
     def retry(proxy: Proxy) -> None:
         while not stop.is_set():
-            assert proxy.ask(b"AUTH old\r\n").startswith(b"-WRONGPASS")
+            reply = proxy.ask(b"AUTH old\r\n")
+            assert reply.startswith(b"-WRONGPASS"), (proxy.name, reply)
 
     with ThreadPoolExecutor(OUTDATED_CLIENTS * len(proxies)) as pool, ExitStack() as stack:
         stack.callback(stop.set)
@@ -176,7 +177,8 @@ def change_the_password(proxies: Sequence[Proxy], outdated_s: float) -> None:
         while time.monotonic() < end:
             for proxy in proxies:
                 began = time.monotonic()
-                assert proxy.ask(b"AUTH new\r\n") == OK
+                reply = proxy.ask(b"AUTH new\r\n")
+                assert reply == OK, (proxy.name, reply)
                 longest_s = max(longest_s, time.monotonic() - began)
         for proxy in proxies:
             use_each_kind_of_client(proxy, "new")
