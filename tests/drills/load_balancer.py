@@ -155,6 +155,7 @@ def kill_a_node(cluster: Cluster, proxies: Sequence[Proxy]) -> None:
         proxy.await_states("DOWN", "UP", "UP")
         assert proxy.ask(b"SET k v\r\nGET k\r\n") == OK + b"$1\r\nv\r\n"
     cluster.restart(cluster.nodes[0])
+    cluster.wait_until_leaders_stay()
     for proxy in proxies:
         proxy.await_states("UP", "UP", "UP")
 
