@@ -66,10 +66,18 @@ CLIENT_RESERVE_SHARE: Final = 8
 """Small requests may exceed `maxmemory_clients` by that limit divided by this number."""
 PIPELINES_PER_TURN: Final = 16
 """The number of pipelines served for one connection before other connections are served."""
+CONNECTION_BYTES: Final = 5 * KIB
+"""The measured memory of an idle connection.  The next two are those with TLS, and during the handshake."""
+TLS_CONNECTION_BYTES: Final = 32 * KIB
+TLS_HANDSHAKE_BYTES: Final = 48 * KIB
+CONNECTIONS_BYTES_MIN: Final = 2 * MIB
+"""The memory that connections may use even on a full node, so that operators and health checks get in."""
+REFUSING_MS: Final = 10_000
+"""How long a node counts as refusing connections after it has refused one."""
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
 NEWCOMERS_PER_TURN: Final = 8
-"""The same during an overload, when the work that has begun needs the turns more."""
+"""The same during an overload, when begun work needs the turns more.  A long turn gets this per tick."""
 CLIENT_READS_WITHIN_SECONDS: Final = 60
 """When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
 INDEXES_SAVE_S: Final = 8
@@ -78,10 +86,12 @@ INDEXES_REVIEW_MS: Final = 200
 """The interval at which search indexes are reconciled with their definitions and the node's replicas."""
 CLIENTS_CRON_MS: Final = 1000
 """The interval between checks for idle clients and for clients that don't read their replies."""
-HTTP_WARNING_MS: Final = 60_000
-"""The minimum interval between warnings about HTTP requests on a Redis port, as in Redis."""
-FILES_WARNING_MS: Final = 60_000
-"""The minimum interval between warnings that clients are being refused for lack of file descriptors."""
+GREETING_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings that one protocol has been sent to one wrong port."""
+REFUSAL_WARNING_MS: Final = 60_000
+"""The minimum interval between warnings that clients are being refused for the same reason."""
+TLS_HANDSHAKES_MIN: Final = 16
+"""The TLS handshakes that may be in progress without memory for them, so that clients get their error."""
 TLS_HANDSHAKES_PER_TURN: Final = 4
 """The number of TLS handshakes advanced in one turn of the event loop."""
 TLS_HANDSHAKE_TIMEOUT_MS: Final = 60_000
@@ -221,7 +231,12 @@ LOGIN_RETRY_MS: Final = 500
 LOGIN_FAILURES_FREE: Final = 5
 """The number of failed logins allowed without delay.  Each further failure doubles the next login's delay."""
 LOGIN_DELAY_FIRST_MS: Final = 20
-LOGIN_DELAY_LAST_MS: Final = 1000
+LOGIN_DELAY_LAST_MS: Final = 950
+"""The longest delay of a login, which leaves time to reply within a second."""
+LOGIN_GUESSES_PER_SECOND: Final = 64
+"""The rate of new wrong passwords for one address and user, beyond which logins are refused unchecked."""
+LOGIN_PASSWORDS_MAX: Final = 10_000
+"""The number of wrong passwords that a node recognizes when they are tried again."""
 LOGIN_FAILURES_FORGOTTEN_MS: Final = 60_000
 LOGIN_NAMES_MAX: Final = 8
 """The number of user names per client address whose login failures are counted separately."""
@@ -324,9 +339,8 @@ APPLY_SLICE_BYTES: Final = 256 * KIB
 GIVEN_UP_MS: Final = 100
 GIVEN_UP_CLIENTS_MAX: Final = 16
 """New connections take turns while a node works for more clients that hung up after waiting GIVEN_UP_MS."""
-HALF_CLOSED_MS: Final = 1000
-HALF_CLOSED_CLIENTS_MAX: Final = 2
-"""If more clients have stopped sending, one of them HALF_CLOSED_MS ago, the node checks which have gone."""
+HALF_CLOSED_CLIENTS_MAX: Final = 32
+"""The number of clients that have stopped sending whose costly reads a node keeps.  Further ones fail."""
 SCAN_DELETED_MAX: Final = 2000
 """The deleted keys or members that one step of a scan passes over, which takes about 2 ms."""
 EXPIRE_FIELDS_PER_COMMAND: Final = 16

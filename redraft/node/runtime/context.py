@@ -34,8 +34,18 @@ class Clients(Protocol):
         ...
 
     @property
+    def are_giving_up(self) -> bool:
+        """Whether so many clients time out that new connections take turns."""
+        ...
+
+    @property
+    def received_bytes(self) -> int:
+        """A counter of the bytes that clients have sent."""
+        ...
+
+    @property
     def held_bytes(self) -> int:
-        """The memory used by client buffers."""
+        """The memory used by connections and their buffers."""
         ...
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
@@ -55,8 +65,8 @@ class NoClients:
     """A placeholder for the front end until it is attached to the node."""
 
     waiting = False
-    over_memory = False
-    held_bytes = 0
+    over_memory = are_giving_up = False
+    held_bytes = received_bytes = 0
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Reply that the commands weren't executed, since there is no front end to redirect them."""

@@ -37,6 +37,7 @@ from typing import Any, Final, Protocol, Self
 
 from redraft.accel.scan import ScanResult
 from redraft.base.address import Audience
+from redraft.base.greetings import GreetingLog
 from redraft.base.limits import (
     CLIENT_BULK_READ_BYTES,
     CLIENT_READ_BYTES,
@@ -44,20 +45,19 @@ from redraft.base.limits import (
     CLIENT_RESERVE_SHARE,
     CLIENTS_READ_BYTES_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
-    HTTP_WARNING_MS,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
     WITHHELD_BYTES_MAX,
 )
 from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, error
+from redraft.commands.acl.throttle import Attempt
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.admission import Admission
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
-from redraft.server.clients.half_closed import HalfClosed
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.diagnostics.audit_log import AuditLog
@@ -102,8 +102,8 @@ class Connection:
     __slots__ = (
         "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
         "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls", "clients",
-        "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port", "proto",
-        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "delayed_login", "fd", "local_address", "may_wait", "memory", "number", "output", "port",
+        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -120,7 +120,8 @@ class Connection:
         self.port, self.sock, self.fd, self.number = port, sock, sock.fileno(), number
         self.tls = isinstance(sock, TlsSocket)
         if isinstance(sock, TlsSocket):
-            sock.request_event = self._request_event
+            sock.request_event, sock.count_held = self._request_event, self.memory.count
+            self.memory.count(sock.held_bytes)
         self.address = address
         # The address is saved because queued commands may outlive the socket.
         self.local_address = format_address(sock.getsockname())
@@ -132,7 +133,7 @@ class Connection:
         self._wait: Wait | None = None
         self._timer = 0  # The scheduler's timer for `_wait`.
         self.may_wait = True  # This is False while a transaction or a script runs a node-local command.
-        self.login_rank = 0  # The position in the queue of throttled logins, or 0.
+        self.delayed_login: Attempt | None = None  # The login that need not wait again.
         self.active_ms = clients.now_ms
         self._execute: Callable[[Any, bytes | bytearray, int], None] = execute
         self.reader = RequestReader(sock, self.memory)
@@ -168,15 +169,23 @@ class Connection:
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client is known to have gone."""
-        return self.closed or (
-            self.hung_up and self.clients.half_closed.has_gone(self.sock, self.clients.now_ms)
-        )
+        """Whether the client's costly reads should fail, because it has gone or may have."""
+        return self.closed or (self.hung_up and not self.clients.admission.keeps_reads(self))
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the client's costly reads should run after those of other clients."""
+        return self.reader.hung_up and self.clients.admission.defers(self)
 
     @property
     def input_bytes(self) -> int:
-        """The memory used by the client's unexecuted commands and its session state."""
-        return self.reader.size + self.state_bytes
+        """The memory used by the client's unexecuted commands, its session state and its TLS records."""
+        return self.reader.size + self.state_bytes + self.record_bytes
+
+    @property
+    def record_bytes(self) -> int:
+        """The memory of the TLS records that are on their way in or out."""
+        return self.sock.held_bytes if isinstance(self.sock, TlsSocket) else 0
 
     def join_fast_path(self) -> None:
         """Hand the connection to the fast path, if the connection is idle and eligible."""
@@ -214,7 +223,6 @@ class Connection:
         self.memory.forget(self)
         self._pushed, self._withheld = [], []
         self.calls = self.rest_of_scan = self.unfinished = None
-        self.clients.half_closed.unprobed.pop(self.sock, None)
         self.clients.admission.on_close(self)
         self.clients.reactor.unregister(self.fd)
         self.sock.close()
@@ -322,7 +330,6 @@ class Connection:
                 return
         if mask & _HANGUP:
             if not reader.hung_up:
-                self.clients.half_closed.unprobed[self.sock] = self.clients.now_ms
                 self.clients.admission.on_hang_up(self)
                 if self.closed:
                     return
@@ -717,7 +724,6 @@ class ConnectionSet:
         self.node, self.reactor, self.by_number = node, reactor, by_number
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
-        self.half_closed = HalfClosed()
         self.turn_bytes = 0  # The number of bytes read since `paused` was last recomputed.
         self.audit = AuditLog()
         self.counters = ClientCounters(self.now_ms)
@@ -728,7 +734,7 @@ class ConnectionSet:
         self.scheduled: dict[Connection, None] = {}
         self.admission = Admission(node, self.scheduled)
         self.pushed: list[Connection] = []
-        self._http_warning_ms = -math.inf
+        self.greetings = GreetingLog()
 
     def schedule(self, connection: Connection) -> None:
         """Schedule a connection to advance in the next flush cycle."""
@@ -794,15 +800,3 @@ class ConnectionSet:
                 is_idle = connection.output.waiting or connection.blocked_on in {None, BlockedOn.MEMORY}
                 if is_idle and connection.active_ms < since_ms and not connection.listens:
                     connection.close()
-
-    def abort_http(self, connection: Connection) -> None:
-        """Close a connection that sent an HTTP request, because a web page could inject commands that way."""
-        if self.now_ms - self._http_warning_ms >= HTTP_WARNING_MS:
-            self._http_warning_ms = self.now_ms
-            log.warning(
-                "possible cross-protocol attack: %s sent an HTTP request to the %s port, which is how a "
-                "web page could inject commands; closed the connection",
-                connection.address,
-                connection.port.name,
-            )
-        connection.close()

@@ -18,7 +18,6 @@ from http import HTTPStatus
 import trio
 
 from redraft.base.address import Audience
-from redraft.base.limits import TICK_MS
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import User
@@ -80,15 +79,16 @@ async def _confirm_users(front: Services, name: bytes) -> None:
 
 async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
     front = visitor.front
-    while True:
-        await _confirm_users(front, name)
-        if (wait_ms := front.logins.next_try_ms(visitor, name) - front.now_ms) <= 0:
-            break
-        await trio.sleep(max(wait_ms, TICK_MS) / 1000)
+    if delay_ms := front.logins.delay_ms(visitor, name, password):
+        due = trio.Event()
+        front.node.scheduler.call_later(due.set, delay_ms)
+        front.reactor.wake()
+        await due.wait()
+    await _confirm_users(front, name)
     try:
         user = front.logins.authenticate(visitor, name, password)
-    except CommandError:  # The confirmation that the users are current has just expired.
-        raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT) from None
+    except CommandError as refusal:
+        raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, refusal.reply[1:].decode().strip()) from None
     if user is None:
         _record(visitor, "auth", b"AUTH", name)
         audit_log.record(front.logins.known_name(name), visitor.address, "http", error(LOGIN_FAILED))

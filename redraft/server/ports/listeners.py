@@ -1,10 +1,9 @@
-"""Accepts connections on the client ports, within `maxclients` and the limit on open files."""
+"""Accepts connections on the client ports, and refuses those for which the node has no room."""
 
 from __future__ import annotations
 
 import errno
 import logging
-import math
 import select
 import socket
 from collections.abc import Callable
@@ -13,18 +12,21 @@ from functools import partial
 from typing import NamedTuple
 
 from redraft.base.errors import AddressError
-from redraft.base.limits import ACCEPTS_PER_TURN, CLIENTS_CRON_MS, FILES_WARNING_MS, NEWCOMERS_PER_TURN
-from redraft.base.resp import error
-from redraft.commands.errors import MAX_CLIENTS
+from redraft.base.limits import (
+    ACCEPTS_PER_TURN,
+    CLIENTS_CRON_MS,
+    NEWCOMERS_PER_TURN,
+    TICK_MS,
+)
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.listening import bind_all, close_listener
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.server.diagnostics.client_counters import ClientCounters
-from redraft.server.ports import open_files
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import format_address
+from redraft.server.ports.connection_room import ConnectionRoom, Shortage, fixed_bytes
 from redraft.server.ports.tls_handshakes import TlsHandshakes
 
 log = logging.getLogger("redraft.server")
@@ -51,10 +53,10 @@ class Listeners:
     ) -> None:
         self._is_overloaded = is_overloaded
         self.node, self.reactor, self.counters, self.serve = node, reactor, counters, serve
-        self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.is_out_of_files)
-        self.descriptor_end = open_files.descriptor_end()  # Clients get only descriptors below this number.
+        self.room = ConnectionRoom(node, counters)
+        self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.room)
         self._listeners: list[_Listener] = []
-        self._warned_ms = -math.inf
+        self._accepted_ms: dict[_Listener, float] = {}
 
     def bind(self, port: Port, number: int, *, tls: bool) -> None:
         """Listen on a TCP port of the node's host.  Raises AddressError if the port can't be bound."""
@@ -87,8 +89,7 @@ class Listeners:
 
     def _accept(self, listener: _Listener) -> None:
         take = self.handshakes.begin if listener.tls else self.serve
-        accepts = NEWCOMERS_PER_TURN if self._is_overloaded() else ACCEPTS_PER_TURN
-        for _ in range(1 if listener.inherited else accepts):
+        for _ in range(1 if listener.inherited else self._allowance(listener)):
             try:
                 sock, address = listener.sock.accept()
             except BlockingIOError:
@@ -103,6 +104,19 @@ class Listeners:
             shown = format_address(address if isinstance(address, tuple) else sock.getsockname())
             take(sock, shown, listener.port)
 
+    def _allowance(self, listener: _Listener) -> int:
+        """Return how many connections to accept in this turn.
+
+        In an overload, a long turn earns more.  Otherwise clients would use up their patience in the kernel's
+        queue, where the oldest goes first.
+        """
+        now_ms = self.node.now_ms()
+        ticks = (now_ms - self._accepted_ms.get(listener, now_ms)) / TICK_MS
+        self._accepted_ms[listener] = now_ms
+        if not self._is_overloaded():
+            return ACCEPTS_PER_TURN
+        return min(int(NEWCOMERS_PER_TURN * max(ticks, 1)), ACCEPTS_PER_TURN)
+
     def _accept_again(self, listener: _Listener) -> None:
         if listener in self._listeners:
             self.reactor.modify(listener.sock.fileno(), select.EPOLLIN)
@@ -111,25 +125,19 @@ class Listeners:
         """Return whether there is room for another client.  If not, send it an error and close its socket."""
         self.counters.accepted += 1
         sock.setblocking(False)
-        if not self.is_out_of_files(sock) and connected < self.node.share.maxclients:
+        if not self.room.has_descriptor(sock):
+            shortage = Shortage.FILES
+        elif connected >= self.node.share.maxclients:
+            shortage = Shortage.PLACES
+        elif not self.room.has_memory(fixed_bytes(sock)):
+            shortage = Shortage.MEMORY
+        else:
             return True
-        self.counters.rejected += 1
+        self.room.refused(shortage)
         with suppress(OSError):  # The client may already be gone.
-            sock.send(error(MAX_CLIENTS))
+            sock.send(shortage.reply)
         sock.close()
         return False
-
-    def is_out_of_files(self, sock: AnySocket) -> bool:
-        """Return whether a socket's descriptor is in the range reserved for the node.  Warn occasionally."""
-        if sock.fileno() < self.descriptor_end - open_files.reserved_for_peers(len(self.node.members)):
-            return False
-        if self.node.now_ms() - self._warned_ms >= FILES_WARNING_MS:
-            self._warned_ms = self.node.now_ms()
-            log.warning(
-                "refused a client because too many files are open: the remaining descriptors are reserved "
-                "for the log, the engine and the peers. Raise the limit with ulimit -n"
-            )
-        return True
 
     def close(self) -> None:
         """Stop listening."""
