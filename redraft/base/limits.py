@@ -72,8 +72,8 @@ TLS_CONNECTION_BYTES: Final = 32 * KIB
 TLS_HANDSHAKE_BYTES: Final = 48 * KIB
 CONNECTIONS_BYTES_MIN: Final = 2 * MIB
 """The memory that connections may use even on a full node, so that operators and health checks get in."""
-REFUSING_MS: Final = 10_000
-"""How long a node counts as refusing connections after it has refused one."""
+REFUSING_MS: Final = 60_000
+"""How long a node reports that it has refused a connection or a login, so that no scrape misses it."""
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
 NEWCOMERS_PER_TURN: Final = 8
@@ -224,6 +224,8 @@ AUDIT_CLOSE_S: Final = 2.0
 AUDIT_BACKUPS_MAX: Final = 256
 """The audit log remembers this many backups, so that it logs only the start of each."""
 ACL_LOG_WORD_BYTES_MAX: Final = KIB
+ACL_LEASE_MARGIN_MS: Final = 500
+"""A login renews a lease that ends within this time, or it could end before the password is checked."""
 LOGIN_WAIT_MS: Final = 2000
 """How long a login waits for the topology group to confirm that the ACL users are current."""
 LOGIN_RETRY_MS: Final = 500
@@ -357,7 +359,7 @@ assert PRIMARY_PORT_OFFSET < REPLICA_PORT_OFFSET < PEER_PORT_OFFSET < PORT_MAX
 assert BUNDLE_BYTES + 8 * CLIENT_READ_BYTES < LONG_REQUEST_BYTES, "a bundle is never sent in parts"
 assert PIPELINE_COMMANDS_MAX * len(b"+QUEUED\r\n") < FAST_PATH_REPLY_BYTES_MAX
 assert 3 * LONG_READ_BYTES < REQUEST_MEMORY_BYTES_MIN, "no reply that C makes is refused by a handler"
-assert ACL_LEASE_MS < ACL_CHANGE_WAIT_MS
+assert ACL_LEASE_MARGIN_MS < ACL_LEASE_MS < ACL_CHANGE_WAIT_MS
 assert ACL_BYTES_MAX < ADMISSION_BYTES_MAX // 2
 assert GROUPS_MAX < GROUP_ID_MAX
 assert CHUNK_BYTES <= FRAME_BYTES_MAX

@@ -6,6 +6,7 @@ import json
 import sys
 from functools import partial
 from itertools import count
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +15,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.prefetcher import Prefetch
 from redraft.node.runtime.questions import ask, send
-from redraft.node.runtime.scheduler import Event, sleep, wait_until
+from redraft.node.runtime.scheduler import Event, current_task, sleep, wait_until
 from redraft.replica import key_watch
 from redraft.search.cluster import group_query, groups, live_index, pause, replica_indexes
 from redraft.search.index.evaluation import Evaluation
@@ -401,6 +402,22 @@ def test_indexing_that_delays_writes_does_not_wait_for_queries(site):
         )
     site.run(40)
     assert order == [True, False, False]
+
+
+def test_queries_of_clients_that_have_stopped_sending_go_last(site):
+    api, order = site.fronts[1].node, []
+    slices = pause.TimeSlices(api)
+
+    def query(is_deferred):
+        current_task().client = SimpleNamespace(is_deferred=is_deferred, is_abandoned=False)
+        slices.wait_in_line()
+        order.append(is_deferred)
+
+    slices.pause()
+    for is_deferred in (True, True, False):
+        api.scheduler.spawn(query, is_deferred)
+    site.run(60)
+    assert order == [False, True, True]
 
 
 def test_scores_do_not_depend_on_the_groups(site):

@@ -130,13 +130,13 @@ class ClusterUsers:
 
     # ---- logins ----
 
-    def is_current(self, name: bytes) -> bool:
-        """Return whether the local copy of the users is known to be fresh enough to authenticate `name`."""
+    def is_current(self, name: bytes, for_ms: float = 0.0) -> bool:
+        """Return whether the local copy of the users may authenticate `name`, now and for `for_ms`."""
         if self._awaits_settings(name):
             return False
         if name == DEFAULT_USER and self.acl.is_open and not self._has_lost_topology:
             return True
-        return self._context.now_ms() < self._lease_end_ms
+        return self._context.now_ms() + for_ms < self._lease_end_ms
 
     def confirm(self, name: bytes, then: Callable[[], None]) -> None:
         """Call `then` once the local users are known to be fresh, or after `LOGIN_WAIT_MS` at the latest."""

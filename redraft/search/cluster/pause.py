@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
+from itertools import count
 from typing import Final
 
 from redraft.base.resp import CommandError
 from redraft.commands.errors import ABANDONED
 from redraft.node.node_api import NodeApi
+from redraft.node.requests.read_executor import DEFERRED_REST
 from redraft.node.runtime.scheduler import Event, Task, current_task, wait
 
 SLICE_MS: Final = 3.0
@@ -28,6 +30,8 @@ class TimeSlices:
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._line: deque[Event[None]] = deque()
+        self._deferred: deque[Event[None]] = deque()
+        """The queries whose clients have stopped sending.  They join the line one at a time."""
         self._end_ms: float | None = None
         self._pauses = 0
         self._grace_ends_ms: dict[Task, float] = {}
@@ -55,14 +59,22 @@ class TimeSlices:
         Raises CommandError if the task runs a query whose client has gone.
         """
         turn: Event[None] = Event()
-        self._line.insert(0 if goes_first else len(self._line), turn)
+        client = current_task().client
+        if client is not None and client.is_deferred and not goes_first:
+            self._deferred.append(turn)
+        else:
+            self._line.insert(0 if goes_first else len(self._line), turn)
         wait(turn)
         self._grace_ends_ms[current_task()] = 0
-        if (client := current_task().client) is not None and client.is_abandoned:
+        if client is not None and client.is_abandoned:
             raise CommandError(ABANDONED)
 
     def _hand_out(self) -> None:
-        while self._end_ms is None or self._line:
+        for number in count():
+            if self._deferred and (not self._line or number % DEFERRED_REST == 0):
+                self._line.append(self._deferred.popleft())
+            if number and not self._line:
+                break
             self._end_ms, self._pauses = self._node.now_ms() + SLICE_MS, 0
             while self._line and not self.is_over():
                 self._line.popleft().set(None)

@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Final, Protocol
 
 from redraft.base.limits import (
+    ACL_LEASE_MARGIN_MS,
     ACL_LOG_WORD_BYTES_MAX,
     LOGIN_RETRY_MS,
     UNAUTHENTICATED_BULK_BYTES_MAX,
@@ -71,6 +72,8 @@ class Logins:
         self.denials = DenialLog()
         self._throttle = LoginThrottle(os.urandom(32))
         self._unconfirmed_ms = -math.inf
+        self.shut_out_ms = self.limited_ms = -math.inf
+        """When protected mode, and the limit on guesses, have last refused a client."""
         password = self._cluster.local_password
         hashes = (hash_password(password),) if password else ()
         self.local = User(
@@ -145,7 +148,7 @@ class Logins:
 
         Raises CommandError if a recent attempt to confirm the copy has failed.
         """
-        if name == LOCAL_USER or self._cluster.is_current(name):
+        if name == LOCAL_USER or self._cluster.is_current(name, ACL_LEASE_MARGIN_MS):
             return None
         if self._node.now_ms() - self._unconfirmed_ms < LOGIN_RETRY_MS:
             raise CommandError(NOT_CURRENT)
@@ -203,6 +206,7 @@ class Logins:
         elif not self._cluster.is_current(name):
             raise CommandError(NOT_CURRENT)
         elif not self._throttle.may_check(attempt, self._node.now_ms()):
+            self.limited_ms = self._node.now_ms()
             raise CommandError(TOO_MANY_FAILURES)
         else:
             user = self.users.get(name, _NOBODY)

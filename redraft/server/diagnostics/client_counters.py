@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from math import inf
-
 
 class ClientCounters:
     """Connection and network totals since the node started, or since the last CONFIG RESETSTAT."""
@@ -16,8 +14,6 @@ class ClientCounters:
         self.accepted = self.rejected = self.failed_handshakes = 0
         self.disconnected_for_output = self.disconnected_for_input = self.evicted_clients = 0
         self._sampled = (now_ms, 0, 0, 0)
-        self._sampled_rejections, self.rejected_ms = 0, -inf
-        """The time of the last sample that found more rejected connections."""
         self.rates = (0, 0.0, 0.0)  # Commands, KiB received and KiB sent, each per second.
 
     def sample(self, now_ms: float, commands: int, used_bytes: int) -> None:
@@ -30,6 +26,4 @@ class ClientCounters:
             (self.bytes_in - bytes_in) / 1024 / seconds,
             (self.bytes_out - bytes_out) / 1024 / seconds,
         )
-        if self.rejected > self._sampled_rejections:
-            self._sampled_rejections, self.rejected_ms = self.rejected, now_ms
         self.peak_bytes = max(self.peak_bytes, used_bytes)

@@ -121,6 +121,7 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
             return postponed
     if connection.user is None:
         if logins.shuts_out(connection):
+            logins.shut_out_ms = connection.front.now_ms
             return partial(connection.reply_and_close, logins.denial)
         connection.set_user(logins.without_login(connection))
     if connection.user is None and "no_auth" not in command.flags:

@@ -10,11 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from redraft.base.limits import REFUSING_MS
 from redraft.server.sessions.session import Services
 from redraft.topology.role import FENCED, RETIRED
-
-RECENT_MS: Final = 60_000.0
-"""How long a refused connection is reported, so that a scrape doesn't miss it."""
 
 _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
     "disk_full": ("its disk is full", lambda front: front.node.health.is_full),
@@ -34,7 +32,15 @@ _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
     "client_pause": ("CLIENT PAUSE holds its clients", lambda front: front.pause.is_on),
     "connections": (
         "it has refused connections in the last minute",
-        lambda front: front.node.now_ms() - front.counters.rejected_ms < RECENT_MS,
+        lambda front: front.listeners.room.shortage,
+    ),
+    "protected_mode": (
+        "its protected mode has refused clients of other machines in the last minute",
+        lambda front: front.node.now_ms() - front.logins.shut_out_ms < REFUSING_MS,
+    ),
+    "logins": (
+        "it has refused logins in the last minute, after too many wrong passwords",
+        lambda front: front.node.now_ms() - front.logins.limited_ms < REFUSING_MS,
     ),
     "overload": ("it is overloaded, so new connections wait", lambda front: front.clients.admission.is_on),
     "standby_loading": (

@@ -7,7 +7,9 @@ import socket
 import pytest
 
 from redraft.base.limits import LOGIN_DELAY_LAST_MS, LOGIN_FAILURES_FREE, LOGIN_GUESSES_PER_SECOND
+from redraft.server.access.logins import Logins
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.served_cluster import ServedCluster
 
 OK = b"+OK\r\n"
 LOGINS = pytest.mark.parametrize("login", ["AUTH u", "HELLO 2 AUTH u"])
@@ -96,3 +98,18 @@ def test_client_that_has_stopped_sending_waits_and_gets_its_reply(site: Site) ->
     assert not any(client.closed for client in clients)
     site.tick(LOGIN_DELAY_LAST_MS)
     assert outcomes(clients) == [b"OK", b"WRONGPASS"]
+
+
+def test_login_does_not_fail_because_the_lease_ends_while_it_runs(monkeypatch):
+    with ServedCluster(size=1, groups=1) as served:
+        assert served.client().call("CONFIG", "SET", "requirepass", "secret") == "OK"
+        assert served.client().call("AUTH", "secret") == "OK"
+        users, authenticate = served.fronts[1].node.users, Logins.authenticate
+        users._lease_end_ms = served.cluster.now + 100
+
+        def slowly(*arguments):
+            served.cluster.now += 200
+            return authenticate(*arguments)
+
+        monkeypatch.setattr(Logins, "authenticate", slowly)
+        assert served.client().call("AUTH", "secret") == "OK"

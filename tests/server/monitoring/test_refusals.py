@@ -7,14 +7,19 @@ import pytest
 from rich.console import Console
 
 from redraft.base.address import Address
+from redraft.base.limits import REFUSING_MS
 from redraft.cli.client.status_report import merge_reports, read_report
 from redraft.cli.client.status_view import print_report
+from redraft.commands.acl.throttle import LoginThrottle
 from redraft.node.memory.memory_budget import MemoryBudget
+from redraft.server.access.logins import Logins
 from redraft.server.clients.admission import Admission
 from redraft.server.monitoring.screen import screen_of
+from redraft.server.ports.connection_room import Shortage
 from redraft.server.scripts.host import LongScripts
-from redraft.server.sessions.refusals import REASONS, RECENT_MS, refusals
+from redraft.server.sessions.refusals import REASONS, refusals
 from redraft.topology.role import FENCED
+from tests.support.server.served_cluster import WaitingClient
 
 ADDRESS = Address("127.0.0.1", 6379)
 RUNBOOKS = Path(__file__).parents[3] / "docs/operating/runbooks.md"
@@ -48,7 +53,20 @@ def client_pause(site, _patch):
 
 
 def connections(site, _patch):
-    site.fronts[2].counters.rejected += 1
+    site.fronts[2].listeners.room.refused(Shortage.PLACES)
+
+
+def protected_mode(site, patch):
+    with patch.context() as briefly:
+        site.front = site.fronts[2]
+        briefly.setattr(Logins, "shuts_out", lambda *_: True)
+        site.clients.append(client := WaitingClient(site, site.front.client_port))
+        assert "DENIED" in str(client.call("GET", "a"))
+
+
+def logins(site, patch):
+    patch.setattr(LoginThrottle, "may_check", lambda *_: False)
+    assert "TRYAGAIN" in str(site.client(2).call("AUTH", "ann", "guess"))
 
 
 def overload(_site, patch):
@@ -87,12 +105,11 @@ def test_refusal_shows_everywhere(site, monkeypatch, reason):
     assert f"`{reason}`" in RUNBOOKS.read_text(encoding="utf-8")
 
 
-def test_refused_connection_is_forgotten(site, monkeypatch):
-    connections(site, monkeypatch)
-    site.run(1500)
-    assert "connections" in refusals(site.fronts[2])
-    site.fronts[2].counters.rejected_ms -= RECENT_MS
-    site.run(1500)
+def test_single_refusals_are_forgotten(site, monkeypatch):
+    for cause in connections, protected_mode, logins:
+        cause(site, monkeypatch)
+    assert len(refusals(site.fronts[2])) == 3
+    site.cluster.now += REFUSING_MS
     assert not refusals(site.fronts[2])
 
 

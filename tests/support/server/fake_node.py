@@ -170,7 +170,7 @@ class FakeUsers:
         self.current = True
         self.confirming: list[Callable[[], None]] = []
 
-    def is_current(self, _name: bytes) -> bool:
+    def is_current(self, _name: bytes, _for_ms: float = 0.0) -> bool:
         return self.current
 
     def confirm(self, _name: bytes, then: Callable[[], None]) -> None:
