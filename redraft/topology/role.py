@@ -34,6 +34,8 @@ class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):
     """The Unix time through which the standby has all writes of its source, or 0 if unknown."""
     held_ms: int = 0
     """The Unix time beyond which the clocks of a standby's groups do not advance."""
+    last_indexes: tuple[tuple[int, int], ...] = ()
+    """Each group of a RETIRED primary, and a log index after which it has no writes.  New in release 0.6."""
 
     @property
     def name(self) -> str:

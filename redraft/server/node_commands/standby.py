@@ -13,14 +13,14 @@ from redraft.base.limits import STANDBY_NAME_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, reply
 from redraft.commands.errors import ROLE_CHANGED, SYNTAX
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_6
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import wait_until
 from redraft.server.node_commands.backup import cut, read_groups
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import begin_wait, in_task, require_semantics
 from redraft.server.sessions.session import Session
-from redraft.topology.role import ROLE_KEY, ClusterRole
+from redraft.topology.role import FENCED, RETIRED, ROLE_KEY, ClusterRole
 from redraft.topology.scripts import StoreNewer
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.versioned_hash import write
@@ -44,6 +44,7 @@ def standby(connection: Session, args: list[bytes]) -> Value:
                     "instant_ms": role.instant_ms,
                     "loading": role.is_loading,
                     "cluster_id": node.cluster.cluster_id,
+                    "last_indexes": dict(role.last_indexes) if node.semantics >= RELEASE_0_6 else None,
                 }
             )
         case b"limits", []:
@@ -55,6 +56,11 @@ def standby(connection: Session, args: list[bytes]) -> Value:
             _change(node, partial(_at, owner, arguments.non_negative(args[4])))
         case b"begin", [owner, source, *previous] if owner and len(previous) <= 1:
             return _fence(connection, partial(_begun, owner, source, previous, int(node.wall_ms())))
+        case b"retire", [source, *numbers] if len(numbers) % 2 == 0:
+            require_semantics(connection, RELEASE_0_6, b"redraft standby retire")
+            values = list(map(arguments.non_negative, args[4:]))
+            indexes = tuple(zip(values[::2], values[1::2], strict=True))
+            return _fence(connection, partial(_retired, source, indexes))
         case b"loading", [owner]:
             return _fence(connection, partial(_loading, owner))
         case b"promote", ([] | [_]) as expected:
@@ -97,7 +103,12 @@ def _begun(owner: str, source: str, previous: list[str], wall_ms: int, role: Clu
         source=source,
         instant_ms=role.instant_ms if role.is_standby and role.source == source else 0,
         held_ms=min(role.held_ms, wall_ms) if role.is_standby else wall_ms,
+        last_indexes=(),
     )
+
+
+def _retired(source: str, indexes: tuple[tuple[int, int], ...], role: ClusterRole) -> ClusterRole:
+    return replace(_begun(RETIRED, source, [FENCED], role.held_ms, role), last_indexes=indexes)
 
 
 def _loading(owner: str, role: ClusterRole) -> ClusterRole:
@@ -115,7 +126,9 @@ def _promoted(expected: list[str], role: ClusterRole) -> ClusterRole:
         raise CommandError(_NOT_OWNER)
     if role.is_loading:
         raise CommandError("ERR The standby is being loaded, so it has only a part of the data")
-    return replace(role, epoch=role.epoch + 1, is_standby=False, owner="") if role.is_standby else role
+    if not role.is_standby:
+        return role
+    return replace(role, epoch=role.epoch + 1, is_standby=False, owner="", last_indexes=())
 
 
 # ---- changes ----

@@ -4,6 +4,9 @@ In a planned switch, at most one cluster accepts writes, and no acknowledged wri
 is FENCED, which stops its writes.  The standby then catches up to log indexes read after the fence, the
 source is RETIRED, and the standby is promoted.  Each step is safe to repeat.  Retiring and cancelling both
 require that the source is still FENCED, so only one of them can succeed.
+
+Either cluster may have lost its disks since an earlier run, so the roles prove nothing about the data.  A run
+says that no write was lost only if it has compared the promoted standby's position with the source's logs.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -28,26 +32,68 @@ from redraft.topology.role import FENCED, RETIRED
 
 NEAR_S: Final = 5.0
 """A planned switch stops the source's writes only if the standby lags by less than this many seconds."""
+_FOLLOW_AGAIN: Final = "Check that `redraft standby follow` is running, and repeat this command."
 
 
 def switch(source: Client, standby: Client, say: Callable[[str], None]) -> str:
     """Perform or resume a planned switch to the standby, and return a message for the operator."""
     old, new = _roles(source, standby)
+    cut = old.last_indexes or {}
     if old.owner != RETIRED:
-        if not old.follows and (new.loading or not _catches_up(source, standby, NEAR_S)):
+        cut = _retire(source, standby, old, new, say)
+    elif new.follows:
+        cut = _await_last_writes(source, standby, new, cut)
+    tell(standby, "PROMOTE")
+    # The position can't change any more, whereas the standby may have been rolled back since the last look.
+    position = StandbyKey(standby).read()
+    if cut and position.indexes.keys() == cut.keys():
+        _checked_indexes(source, position)
+        if not _has_reached(position, cut):
             raise TransferError(
-                f"The standby is more than {NEAR_S:g} s behind, so nothing was changed. Check that "
-                "`redraft standby follow` is running."
+                "The standby is the primary, but may lack the last writes of the old one, which still has "
+                "them. Keep clients away, and run `redraft standby follow` with --flush to copy them again."
             )
-        say("Stopping writes at the source. If this command fails, repeat it, or undo it with --cancel.")
-        tell(source, "BEGIN", FENCED, new.cluster_id, old.owner)
-        if not _catches_up(source, standby, standby.endpoint.timeout_s):
-            raise TransferError("The standby has not received the last writes.")
+        verdict = "The standby is now the primary, and no write was lost."
+    elif new.follows:
+        verdict = "The standby is now the primary, but this run could not check that it has the last writes."
+    else:
+        verdict = "The standby was already promoted, so this run could not check that it has the last writes."
+    _forget_position(standby)
+    return f"{verdict} The old primary refuses writes."
+
+
+def _retire(
+    source: Client, standby: Client, old: Role, new: Role, say: Callable[[str], None]
+) -> dict[int, int]:
+    """Stop the source's writes for good, and return a cut that includes them and that the standby has."""
+    if not old.follows and (new.loading or not _catches_up(source, standby, NEAR_S)):
+        raise TransferError(
+            f"The standby is more than {NEAR_S:g} s behind, so nothing was changed. Check that "
+            "`redraft standby follow` is running."
+        )
+    say("Stopping writes at the source. If this command fails, repeat it, or undo it with --cancel.")
+    tell(source, "BEGIN", FENCED, new.cluster_id, old.owner)
+    if not (cut := _catches_up(source, standby, standby.endpoint.timeout_s)):
+        raise TransferError(f"The standby has not received the last writes. {_FOLLOW_AGAIN}")
+    if old.last_indexes is None:
         tell(source, "BEGIN", RETIRED, new.cluster_id, FENCED)
-    elif new.follows and not new.instant_ms:
+    else:
+        tell(source, "RETIRE", new.cluster_id, *chain.from_iterable(cut.items()))
+    return cut
+
+
+def _await_last_writes(source: Client, standby: Client, new: Role, cut: dict[int, int]) -> dict[int, int]:
+    """Return a cut of a retired source that the standby has.  Only the stored `cut` needs no follower."""
+    if not new.instant_ms:
         raise TransferError("The standby has no complete copy. Let `redraft standby follow` finish loading.")
-    _promote(standby)
-    return "The standby is now the primary, and no write was lost. The old primary refuses writes."
+    if _has_reached(position := StandbyKey(standby).read(), cut):
+        _checked_indexes(source, position)
+    elif not (cut := _catches_up(source, standby, standby.endpoint.timeout_s)):
+        raise TransferError(
+            "The standby may lack writes that the old primary still has, so it was not promoted. "
+            f"{_FOLLOW_AGAIN} To promote it without them, use --without-source."
+        )
+    return cut
 
 
 def cancel_switch(source: Client, standby: Client) -> str:
@@ -67,21 +113,18 @@ def promote_alone(standby: Client, *, force: bool) -> str:
     if role.loading and not force:
         _finish_load(standby, role)
         role = role_of(standby)
-    is_partial = role.follows and (role.loading or not role.instant_ms)
-    if is_partial and not force:
+    if role.follows and (role.loading or not role.instant_ms) and not force:
         raise TransferError(
             "The cluster does not have a complete copy of its source. Let `redraft standby follow` finish "
             "loading, run this command as the follower's user on its machine, or add --force to promote the "
             "cluster with the keys that it has."
         )
-    if role.loading:
-        tell(standby, "AT", role.owner, role.instant_ms)
-    _promote(standby)
-    lost = (
-        "Any of the source's writes"
-        if is_partial
-        else f"Writes after {show_time(role_of(standby).instant_ms)}"
-    )
+    if role.loading:  # Half-loaded data has no instant, which a repeated command must know too.
+        tell(standby, "AT", role.owner, 0)
+    tell(standby, "PROMOTE")
+    _forget_position(standby)
+    instant_ms = role_of(standby).instant_ms
+    lost = f"Writes after {show_time(instant_ms)}" if instant_ms else "Any of the source's writes"
     return f"The standby is now the primary. {lost} may be lost. Keep clients away from the old primary."
 
 
@@ -109,6 +152,11 @@ def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
     old, new = role_of(source), role_of(standby)
     if old.follows and (old.follows != new.cluster_id or old.owner not in {FENCED, RETIRED}):
         raise TransferError(f"The {source.endpoint} is not a primary.")
+    if new.source == old.cluster_id and not (new.follows or old.follows):
+        raise TransferError(
+            f"The {standby.endpoint} does not follow the {source.endpoint} any more, and both accept writes. "
+            "Keep clients away from one of them."
+        )
     if old.cluster_id != (new.source if old.owner == RETIRED else new.follows) or new.owner in {
         FENCED,
         RETIRED,
@@ -117,21 +165,25 @@ def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
     return old, new
 
 
-def _catches_up(source: Client, standby: Client, timeout_s: float) -> bool:
-    """Wait until the standby has applied everything that the source has logged.  Return False on timeout."""
+def _catches_up(source: Client, standby: Client, timeout_s: float) -> dict[int, int]:
+    """Wait until a follower has applied all that the source has logged.  Return that cut, or {} if not."""
     deadline, cut = time.monotonic() + timeout_s, dict[int, int]()
     before = cut
     while time.monotonic() < deadline:
         position = StandbyKey(standby).read()
-        applied = position.indexes
         # If a split or merge has changed the groups, newer indexes serve just as well.
-        if not cut or cut.keys() != applied.keys():
-            cut, before = _checked_indexes(source, position), applied
-        elif applied != before and all(applied[group] >= index for group, index in cut.items()):
+        if not cut or cut.keys() != position.indexes.keys():
+            cut, before = _checked_indexes(source, position), position.indexes
+        elif position.indexes != before and _has_reached(position, cut):
             _checked_indexes(source, position)
-            return True
+            return cut
         time.sleep(ROUND_S)
-    return False
+    return {}
+
+
+def _has_reached(position: StandbyPosition, cut: dict[int, int]) -> bool:
+    applied = position.indexes
+    return bool(cut) and cut.keys() == applied.keys() and all(applied[each] >= cut[each] for each in cut)
 
 
 def _checked_indexes(source: Client, position: StandbyPosition) -> dict[int, int]:
@@ -149,6 +201,5 @@ def _checked_indexes(source: Client, position: StandbyPosition) -> dict[int, int
     return indexes
 
 
-def _promote(standby: Client) -> None:
-    tell(standby, "PROMOTE")
+def _forget_position(standby: Client) -> None:
     standby.call_in(0, [("DEL", STANDBY_KEY)])

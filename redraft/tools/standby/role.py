@@ -4,6 +4,8 @@
     LIMITS                          Return the settings that are raised on a standby, as JSON.  New in 0.5.
     BEGIN owner source [previous]   Make the cluster a standby with this owner, replacing `previous`.  Other
                                     clients' writes and blocked pops get -READONLY.
+    RETIRE source [group index ...] BEGIN for the owner RETIRED after FENCED, which also stores where the last
+                                    writes are.  New in 0.6.
     ATTACH owner                    Let this connection read and write, until a takeover or a promotion.
     LOADING owner                   Fail other clients' reads and backups with -LOADING, and close connections
                                     that have a read in flight.
@@ -51,6 +53,8 @@ class Role(msgspec.Struct, frozen=True):
     """The ID of the cluster that this cluster follows, or followed until it was promoted."""
     instant_ms: int
     loading: bool
+    last_indexes: dict[int, int] | None = None
+    """What RETIRE has stored, or None if the cluster lacks that subcommand."""
 
     @property
     def follows(self) -> str:

@@ -196,6 +196,7 @@ def test_a_load_is_finished_without_the_source(sites, pair, monkeypatch, force):
     moved.rename(sites.path / "work/load")
     if force:
         assert "Any of" in promote_alone(standby.tool, force=True)
+        assert "Any of" in promote_alone(standby.tool, force=False)
     else:
         sites.until(lambda: not standby.role.loading)
         assert "Writes after" in promote_alone(standby.tool, force=False)
@@ -241,7 +242,7 @@ def test_a_promotion_wins_against_a_starting_follower(sites, pair):
     assert pair[1].do("INCR a") == 1
 
 
-@pytest.mark.parametrize("last_step", ["fenced", "retired", "PROMOTE"])
+@pytest.mark.parametrize("last_step", ["fenced", "RETIRE", "PROMOTE"])
 def test_an_interrupted_switch_is_repeated_or_cancelled(sites, pair, monkeypatch, last_step):
     """The way back then needs no --flush."""
     (source, standby), tell = pair, promotion.tell
@@ -264,7 +265,8 @@ def test_an_interrupted_switch_is_repeated_or_cancelled(sites, pair, monkeypatch
     else:
         with pytest.raises(TransferError, match="too late"):
             cancel_switch(source.tool, standby.tool)
-    switch(source.tool, standby.tool, SILENT.say)
+    assert "no write was lost" in switch(source.tool, standby.tool, SILENT.say)
+    assert "could not check" in switch(source.tool, standby.tool, SILENT.say)
     assert standby.records() == source.records()
     with pytest.raises(RefusedError, match="READONLY"):
         source.do("SET a 1")
