@@ -27,11 +27,13 @@ from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
-from redraft.tools.backup.archive_check import check_archives, check_key
+from redraft.tools.backup.archive_check import ArchiveCheck, check_key
+from redraft.tools.backup.archive_record import read_record
 from redraft.tools.backup.chain import Chain, Link
-from redraft.tools.backup.destinations import Catalog, is_backup
+from redraft.tools.backup.coverage import coverage_of
+from redraft.tools.backup.destinations import CLOCK_SKEW_MAX_MS, Catalog, is_backup
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
-from redraft.tools.backup.manifest import BackupError, files_of, show_time
+from redraft.tools.backup.manifest import BackupError, Manifest, files_of, show_time
 from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
 from redraft.tools.backup.rotation import Rotation
@@ -175,6 +177,13 @@ def _duration_ms(text: str) -> int:
     help="Take incremental backups until the last full one is this old, such as 12h or 7d.",
 )
 @_archive_option
+@click.option(
+    "--accept-holes-until",
+    "accepted",
+    metavar="TIME",
+    help="Give up the times that the archive can't restore before the backup of this time. Later runs "
+    "remember it.",
+)
 @recipient_option
 @identity_option
 @at_option
@@ -185,6 +194,7 @@ def rotate(
     keep: int,
     full_every_ms: int | None,
     archives: Sequence[Location],
+    accepted: str | None,
     recipients: Sequence[str],
     identities: Sequence[Path],
     address: Address,
@@ -201,9 +211,10 @@ def rotate(
         raise click.UsageError(
             "An incremental backup has to decrypt its parent: add --identity, or leave out --full-every."
         )
-    check = partial(
-        check_archives, archives, keys=copy.copy(keys), say=click.echo
-    )  # It gets no temporary key.
+    accepted_ms = parse_time(accepted, "--accept-holes-until") if accepted else 0
+    if accepted_ms is None or accepted_ms > time.time() * 1000 + CLOCK_SKEW_MAX_MS:
+        raise click.UsageError("--accept-holes-until needs a time in the past, so that it hides no new hole.")
+    check = ArchiveCheck(archives, copy.copy(keys), click.echo, accepted_ms)  # It gets no temporary key.
     keys.prepare_to_verify()
     endpoint = node_endpoint(address, timeout_s)
 
@@ -236,7 +247,7 @@ def rotate(
             archives,
             keys,
             _REPORTER,
-            check if archives else None,
+            check.run if archives else None,
         ).run()
 
 
@@ -337,20 +348,35 @@ def _show_periods(
     work_dir: Path | None,
 ) -> None:
     """Replay from each backup to the next one of its cluster, as a restore would."""
-    next_ms, failures = dict[str, int](), 0
+    newer, failures = dict[str, Manifest](), 0
     for path in catalog.newest_first():
         manifest = catalog.complete[path]
+        following, newer[manifest.cluster_id] = newer.get(manifest.cluster_id), manifest
+        to_ms, is_accepted = following.unix_ms if following else None, False
         try:
             with file_errors(path), open_backup(_chain(path, parents, keys), work_dir) as state:
-                _replay(state, archives, next_ms.get(manifest.cluster_id), keys, may_end_early=True)
+                own = (
+                    each
+                    for each in catalog.newest_first()
+                    if catalog.complete[each].cluster_id == manifest.cluster_id
+                )
+                record = read_record(own, archives)
+                is_accepted = to_ms is not None and to_ms <= record.accepted_ms
+                archive = _open_archive(state, archives, to_ms, keys)
+                coverage = coverage_of(archive, manifest, following)
+                if coverage.begins_later and not record.promises(manifest.unix_ms):
+                    click.echo(f"{path.name} restores only its own time, because the archive began later.")
+                    continue
+                _replay(state, archive, to_ms if coverage.end_ms == to_ms else None)
+                if coverage.hole:
+                    raise BackupError(coverage.hole)
                 click.echo(
                     f"{path.name} restores any time from {show_time(manifest.unix_ms)} "
                     f"to {show_time(state.unix_ms)}."
                 )
         except RedraftError as error:
-            click.echo(f"{path.name}: {error}")
-            failures += 1
-        next_ms[manifest.cluster_id] = manifest.unix_ms
+            click.echo(f"{path.name}: {error}{' This was accepted.' if is_accepted else ''}")
+            failures += not is_accepted
     if failures:
         raise BackupError(f"The archive can't be fully replayed from {counted(failures, 'backup')}.")
 
@@ -383,7 +409,11 @@ def verify(
         if chain.links[1:]:
             _say_needed(chain.links[1:])
         if archives:
-            archive = _replay(state, archives, None, keys)
+            archive = _open_archive(state, archives, None, keys)
+            coverage = coverage_of(archive, chain.manifest, None)
+            _replay(state, archive, None)
+            if coverage.hole:
+                raise BackupError(coverage.hole)
             check_restorable(state, _REPORTER)
             if state.unix_ms == chain.manifest.unix_ms:
                 click.echo("The archive doesn't reach beyond the backup yet.")
@@ -393,7 +423,7 @@ def verify(
                 raise BackupError("The archive has damaged files: take a new backup.")
 
 
-def parse_time(text: str) -> int | None:
+def parse_time(text: str, option: str = "--to") -> int | None:
     """Parse a restore target into Unix milliseconds.  Return None for `latest`."""
     if text.lower() == LATEST:
         return None
@@ -403,7 +433,7 @@ def parse_time(text: str) -> int | None:
         return round(datetime.fromisoformat(text.upper().replace(" UTC", "Z")).timestamp() * 1000)
     except (ValueError, OverflowError):
         message = f"{text!r} is not a time such as 2026-03-01T14:30:00Z, a Unix time in seconds, or {LATEST}"
-        raise click.BadParameter(message, param_hint="--to") from None
+        raise click.BadParameter(message, param_hint=option) from None
 
 
 @click.command("restore")
@@ -456,33 +486,29 @@ def restore_command(
             directory = _choose(Catalog(directory), to_ms)
     with file_errors(directory), open_backup(_chain(directory, parents, keys), work_dir) as state:
         if archives:
-            _replay(state, archives, to_ms, keys)
+            _replay(state, _open_archive(state, archives, to_ms, keys), to_ms)
         count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
         click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:
             click.echo("The backup's users were restored too; ACL LIST shows all users.")
 
 
-def _replay(
-    state: BackupState,
-    directories: Sequence[Location],
-    to_ms: int | None,
-    keys: Keys,
-    *,
-    may_end_early: bool = False,
+def _open_archive(
+    state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys
 ) -> Archive:
     archive = read_archive(state, directories, to_ms, keys)
     if keys.identities and archive.has_plain_entries:
         click.echo("Warning: the archive has entries that are not encrypted.", err=True)
     for sentence in (*archive.notes, *archive.damage.values()):
         click.echo(sentence, err=True)
-    if may_end_early and to_ms and any(archive.logs[group].complete_ms < to_ms for group in state.groups):
-        to_ms = None
+    return archive
+
+
+def _replay(state: BackupState, archive: Archive, to_ms: int | None) -> None:
     replay, from_ms = Replay(state, archive), state.unix_ms
     with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
         replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))
     replay.settle()
-    return archive
 
 
 @contextmanager

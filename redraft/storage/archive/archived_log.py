@@ -6,13 +6,18 @@ from array import array
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from itertools import islice
+from math import inf
 from operator import attrgetter
+from typing import Final
 
 from redraft.base.errors import RedraftError
 from redraft.raft.entry import Entry, EntryKind
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.frames import StoredFrame, decode_entries, frames_of
 from redraft.storage.archive.locations import Location, read_ahead
+
+OUTLINE_WATERMARKS_MAX: Final = 1024
+"""The number of watermarks that the outline of one process's copy of a log keeps."""
 
 
 class ForkError(RedraftError):
@@ -43,8 +48,9 @@ class _Run:
 class ArchivedLog:
     """The archived log of one group, starting after the entry at which a replay begins."""
 
-    def __init__(self, keys: Keys, after: int = 0) -> None:
-        self._keys = keys
+    def __init__(self, keys: Keys, after: int = 0, *, is_outline: bool = False) -> None:
+        """An *outline* can't be replayed, and its memory doesn't grow with the length of the log."""
+        self._keys, self._is_outline = keys, is_outline
         self._runs: list[_Run] = []
         self._watermark_indexes, self._watermark_times = array("Q", [0]), array("q", [0])
         self.after = after
@@ -56,6 +62,17 @@ class ArchivedLog:
         """The Unix time until which the group is known to have committed nothing after `last_index`."""
         self.damaged_index = 0
         """The highest index of which a damaged copy was found, or 0."""
+        self.lost_index = 0
+        """The highest index that a node had archived when it wrote a file that is missing, or 0."""
+        self.first_ms, self.last_ms = inf, 0
+        """The times of the earliest and the latest watermark."""
+        self.left_ms = 0
+        """The time of the last watermark of a node that went on to archive only other groups, or 0."""
+
+    @property
+    def first_index(self) -> int:
+        """The index of the first archived entry, or 0 if there is none."""
+        return min((run.first for run in self._runs), default=0)
 
     def add(self, frame: StoredFrame) -> None:
         """Record the location of an intact frame, unless its entries are already known."""
@@ -63,8 +80,9 @@ class ArchivedLog:
             self._runs.append(run := _Run(frame.first, frame.first - 1))
         if frame.last > run.last:
             run.last = frame.last
-            run.paths.append(frame.path)
-            run.offsets.append(frame.offset)
+            if not self._is_outline:
+                run.paths.append(frame.path)
+                run.offsets.append(frame.offset)
 
     def _run_through(self, index: int) -> _Run | None:
         """Return the run of consecutive entries that extends furthest beyond `index`, or None."""
@@ -79,6 +97,11 @@ class ArchivedLog:
             unix_ms = max(unix_ms, self._watermark_times.pop())
         self._watermark_indexes.append(index)
         self._watermark_times.append(unix_ms)
+        self.first_ms, self.last_ms = min(self.first_ms, unix_ms), max(self.last_ms, unix_ms)
+        if self._is_outline and len(self._watermark_times) > OUTLINE_WATERMARKS_MAX:
+            # Without every other old watermark, a hole only seems to begin a little earlier.
+            older = slice(1, OUTLINE_WATERMARKS_MAX // 2, 2)
+            del self._watermark_indexes[older], self._watermark_times[older]
 
     def through(self, index: int) -> ArchivedLog:
         """Return the entries up to an index, without any watermarks."""
@@ -92,6 +115,11 @@ class ArchivedLog:
         self._watermark_indexes += other._watermark_indexes
         self._watermark_times += other._watermark_times
         self.damaged_index = max(self.damaged_index, other.damaged_index)
+        self.lost_index, self.left_ms = (
+            max(self.lost_index, other.lost_index),
+            max(self.left_ms, other.left_ms),
+        )
+        self.first_ms, self.last_ms = min(self.first_ms, other.first_ms), max(self.last_ms, other.last_ms)
 
     def find_end(self) -> None:
         """Compute the end of the gapless log, after all frames have been added."""

@@ -102,6 +102,11 @@ class Branch:
         """Whether other histories continue the backup too."""
         return bool(self._rejected)
 
+    @property
+    def histories(self) -> dict[int, History]:
+        """The furthest history of each group that a chosen writer has seen."""
+        return _furthest(self.chosen)
+
     def _chosen_rivals(self, writer: Writer) -> list[Writer]:
         return [each for each in self.chosen if each in self._rivals[writer]]
 
@@ -109,7 +114,7 @@ class Branch:
         """Yield the parts of the groups' logs that belong to the chosen history."""
         for writer in self.chosen:
             yield from writer.logs.items()
-        furthest = _furthest(self.chosen)
+        furthest = self.histories
         for writer in self._rejected:
             living = {
                 group for each in self._chosen_rivals(writer) for group in (*each.histories, *each.logs)

@@ -12,6 +12,7 @@ WRITER is a random ID of the process.  Before release 0.5, it was shorter and di
 
 from __future__ import annotations
 
+import hashlib
 import re
 import secrets
 import time
@@ -51,6 +52,14 @@ def number_of(path: Location) -> int:
 def writer_of(path: Location) -> str:
     """Return the ID of the process that wrote a file, or "" if its release had none."""
     return found[1] if (found := _WRITER.search(path.name)) else ""
+
+
+def add_to_fingerprint(fingerprint: str, path: Location) -> str:
+    """Extend a hash of the names, sizes and times of some files, all of which a listing shows."""
+    stat = path.stat()
+    return hashlib.sha256(f"{fingerprint} {path.name} {stat.st_size} {stat.st_mtime}".encode()).hexdigest()[
+        :32
+    ]
 
 
 def _show_number(number: int) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
 from operator import attrgetter
@@ -31,7 +31,15 @@ from redraft.storage.archive.frames import (
     Watermark,
     frames_of,
 )
-from redraft.storage.archive.layout import files_from, first_needed, node_directories, number_of, writer_of
+from redraft.storage.archive.layout import (
+    CLOCK_ERROR_MS_MAX,
+    add_to_fingerprint,
+    files_from,
+    first_needed,
+    node_directories,
+    number_of,
+    writer_of,
+)
 from redraft.storage.archive.locations import Location, read_ahead
 
 FILE_TIME_ERROR_S: Final = 1
@@ -40,6 +48,8 @@ READ_BEYOND_MS: Final = 60_000
 """The archive is read this far beyond the requested time, to complete transactions and migrations."""
 STOPPED_MS: Final = 5000
 """How long a group whose nodes have stopped, and have archived nothing since, is taken to stay stopped."""
+FIRST_WATERMARK_MS_MAX: Final = 2000
+"""How long a started node may serve before the time of its first watermark."""
 
 
 @dataclass
@@ -50,13 +60,24 @@ class _Scan:
     ends: dict[int, int] = field(default_factory=dict)
     is_complete: dict[int, bool] = field(default_factory=dict)
     watermarks: dict[int, Watermark] = field(default_factory=dict)
+    latest: Sequence[Watermark] = ()
+    """The watermarks of the last frame, unless a file is missing after it."""
+    number: int = 0
+    writer: Writer | None = None
+    """The number and the writer of the current file."""
+    before_gap: Writer | None = None
+    """The writer of the previous file, if the files between that and the current one are missing."""
+    positions: dict[int, int] = field(default_factory=dict)
 
     def begin_file(self, path: Location) -> Writer:
         """Return the writer of the next file."""
         if (writer_id := writer_of(path)) not in self.writers:
             self.writers[writer_id] = Writer(path.parent.name, writer_id, number_of(path))
-        self.writers[writer_id].last_number = number_of(path)
-        return self.writers[writer_id]
+        self.before_gap = self.writer if number_of(path) > self.number + 1 else None
+        self.latest = () if self.before_gap else self.latest
+        self.writer, self.number = self.writers[writer_id], number_of(path)
+        self.writer.last_number = self.number
+        return self.writer
 
 
 class Archive:
@@ -73,32 +94,66 @@ class Archive:
         keys: Keys = NO_KEYS,
         decrypts: bool = True,
         histories: Mapping[int, History] | None = None,
+        is_outline: bool = False,
     ) -> None:
         """Read the files between two Unix times; raises OSError, DecryptionError and ForkError.
 
         `after` maps each group to the last index that is not needed, and `histories` are those of the backup.
         Without `decrypts`, only the checksums of entries are checked, which needs no key.
+
+        An *outline* is read without opening the backup, and can't be replayed.  It takes the backup's history
+        to be the one that was live at `from_ms`, and needs every group to have had a quorum at `to_ms`.
         """
         self.damage: dict[Location, str] = {}
         """Maps each damaged file to its error message."""
         self.has_plain_entries = False
-        self.logs = defaultdict(
-            lambda: ArchivedLog(keys), {group: ArchivedLog(keys, index) for group, index in after.items()}
-        )
+        self._begins_here = True
+        """Whether no node had archived anything before the files that were read."""
+        self.numbers: dict[Location, range] = {}
+        """Maps each node's directory to the numbers of the files that were read."""
+        self.fingerprints = defaultdict[Location, str](str)
+        """The fingerprint of those files, each as it was just before it was read."""
         self.rollback_ms = inf
         """The time after which files without timelines show another history, and so can't be used."""
         self._keys, self._decrypts, self._after = keys, decrypts, after
-        self._from_ms, self._until_ms = from_ms, to_ms + READ_BEYOND_MS
+        self._from_ms, self._to_ms, self._until_ms = from_ms, to_ms, to_ms + READ_BEYOND_MS
+        self._is_outline = is_outline
         self._backup = Writer()
         self._backup.learn(histories or {})
         self._unreadable_until_ms: dict[Location, float] = {}
         """Maps each node's directory to the latest time that its unreadable frames may cover."""
         self._last_damaged: Location | None = None
-        writers: list[Writer] = []
+        self._writers: list[Writer] = []
+        margin_ms = CLOCK_ERROR_MS_MAX if is_outline else 0
         for directory in _node_directories(directories, cluster_id):
-            first = first_needed(directory, after, from_ms, histories=histories)
-            writers += self._scan(files_from(directory, first))
-        self.branch = Branch(self._backup, writers, to_ms)
+            first = first_needed(directory, after, from_ms, margin_ms=margin_ms, histories=histories)
+            self._writers += self._scan(files_from(directory, first))
+        if is_outline:
+            self._backup.learn(self._live_histories())
+        self.follow(to_ms)
+
+    def _live_histories(self) -> dict[int, History]:
+        """Return the histories that were live at the backup's time, as far as the backup has them."""
+        at_ms = self._from_ms
+        nearest = min(
+            self._writers, key=lambda each: max(each.first_ms - at_ms, at_ms - each.last_ms), default=None
+        )
+        if nearest and at_ms < nearest.first_ms <= at_ms + FIRST_WATERMARK_MS_MAX:
+            at_ms = int(nearest.first_ms)
+        live = Branch(Writer(), self._writers, at_ms).histories
+        return {
+            group: history.through(min(history.last_index, self._after[group]))
+            for group, history in live.items()
+            if history.timelines[0].first <= self._after.get(group, -1)
+        }
+
+    def follow(self, to_ms: float) -> None:
+        """Assemble `logs` from the history that was live at a time."""
+        keys = self._keys
+        self.logs = defaultdict(
+            lambda: ArchivedLog(keys), {group: ArchivedLog(keys, at) for group, at in self._after.items()}
+        )
+        self.branch = Branch(self._backup, self._writers, to_ms)
         self.interval_ms = max((each.interval_ms for each in self.branch.chosen), default=0)
         """The longest `archive_interval_ms`, by which the ends of the nodes' files may differ."""
         newest = {each.node: each for each in sorted(self.branch.chosen, key=attrgetter("last_number"))}
@@ -144,6 +199,10 @@ class Archive:
         last_write_ms = max(each.entry_ms for each in self._stops)
         return min(last_write_ms, max(each.stopped_ms for each in stops) + STOPPED_MS)
 
+    def begins_after(self, unix_ms: int) -> bool:
+        """Return whether every node's files show that it had archived nothing by this time."""
+        return self._begins_here and all(each.first_ms > unix_ms for each in self._writers)
+
     def is_damaged_after(self, unix_ms: int) -> bool:
         """Return whether damage may be the reason why a replay has ended at this time."""
         return any(log.damaged_index > log.last_index for log in self.logs.values()) or any(
@@ -155,25 +214,35 @@ class Archive:
         scan, self._last_damaged = _Scan(), None
         for path in read_ahead(paths):
             writer = scan.begin_file(path)
+            first = self.numbers[path.parent].start if path.parent in self.numbers else scan.number
+            self.numbers[path.parent] = range(first, scan.number + 1)
+            self.fingerprints[path.parent] = add_to_fingerprint(self.fingerprints[path.parent], path)
             with self._noting_damage(path):
                 for frame in frames_of(path, keys=self._keys):
                     self._add_frame(scan, writer, frame)
-            if (
-                scan.is_complete
-                and all(scan.is_complete.values())
-                and not writer.contradicts(self._backup, self._backup.histories)
-            ):
+            is_complete = bool(scan.is_complete) and all(scan.is_complete.values())
+            # A group that had a quorum, and that a node has not mentioned for so long, has left that node.
+            is_complete |= (
+                self._is_outline and writer.last_ms - max(writer.first_ms, self._to_ms) > READ_BEYOND_MS
+            )
+            if is_complete and not writer.contradicts(self._backup, self._backup.histories):
                 writer.stops = ()  # The unread files may be those of a restart.
                 break
         return scan.writers.values()
 
     def _add_frame(self, scan: _Scan, writer: Writer, frame: StoredFrame) -> None:
-        if frame.kind == Kind.PROVENANCE:  # If it is damaged, the rest of the file has no known history.
+        if frame.kind == Kind.POSITIONS:
+            if (is_first := len(self.numbers[frame.path.parent]) == 1) or scan.before_gap:
+                with suppress(CorruptionError):  # A replay doesn't need this frame.
+                    scan.positions = msgspec.msgpack.decode(frame.read(), type=dict[int, int])
+                self._begins_here &= not (is_first and scan.positions)
+        elif frame.kind == Kind.PROVENANCE:  # If it is damaged, the rest of the file has no known history.
             provenance = msgspec.msgpack.decode(frame.read(), type=Provenance)
             writer.learn(provenance.applied)
             writer.learn(provenance.answered)
             writer.has_timelines |= bool(provenance.answered)
             writer.interval_ms = max(writer.interval_ms, provenance.interval_ms)
+            self._note_lost_files(scan, provenance.archived)
         elif frame.kind == Kind.ENTRIES:
             scan.ends[frame.group] = frame.last
             scan.is_complete.setdefault(frame.group, False)
@@ -184,9 +253,17 @@ class Archive:
         elif frame.kind == Kind.STOP:
             writer.stops = msgspec.msgpack.decode(frame.read(), type=list[Stop])
 
+    def _note_lost_files(self, scan: _Scan, timelines: Mapping[int, int]) -> None:
+        """Record where missing files ended, if that is in the history of the files before them."""
+        writer, scan.before_gap = scan.before_gap, None
+        if writer is not None:
+            for group, history in writer.histories.items():
+                if history.end.timeline == timelines.get(group):
+                    self._log_of(writer, group).lost_index = scan.positions.get(group, 0)
+
     def _log_of(self, writer: Writer, group: int) -> ArchivedLog:
         if group not in writer.logs:
-            writer.logs[group] = ArchivedLog(self._keys)
+            writer.logs[group] = ArchivedLog(self._keys, is_outline=self._is_outline)
         return writer.logs[group]
 
     def _add_entries(self, writer: Writer, frame: StoredFrame) -> None:
@@ -207,6 +284,10 @@ class Archive:
         if not writer.has_timelines:
             self._notice_rollback(scan, watermarks)
         scan.watermarks |= {each.group: each for each in watermarks}
+        for each in () if self._last_damaged else scan.latest:
+            if scan.watermarks[each.group] is each:
+                self._log_of(writer, each.group).left_ms = each.unix_ms
+        scan.latest = watermarks
         for group, index, unix_ms in watermarks:
             self._log_of(writer, group).add_watermark(index, unix_ms)
             scan.is_complete[group] = unix_ms > self._until_ms and index <= scan.ends.get(group, index)

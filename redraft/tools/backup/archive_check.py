@@ -1,62 +1,162 @@
-"""Checks the archive for a scheduled backup, without replaying it.
+"""Checks for a scheduled backup that the archive restores every time that the kept backups promise.
 
-Each run reads what was archived since the previous backup, so a schedule reads each file about once.  The
-archive lags behind the cluster, so it need not have reached the new backup yet.
+A *span* is the time from one backup to the next.  Its files are read once they are complete, and later runs
+only list them (`archive_record`), unless they have changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import islice
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
-from redraft.base.limits import MIB
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.frames import Kind, intact_frames
-from redraft.storage.archive.layout import files_from, first_needed, last_number, node_directories
+from redraft.storage.archive.layout import files_from, last_number, node_directories
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
+from redraft.tools.backup.archive_record import ArchiveRecord, Receipt, read_record
+from redraft.tools.backup.coverage import Coverage, coverage_of
 from redraft.tools.backup.manifest import BackupError, Manifest, show_time
 
-CHECKED_FILES_MAX: Final = 4000
-CHECKED_BYTES_MAX: Final = 1024 * MIB
-"""If a node has archived more files or bytes since the previous backup, the check starts at the new one."""
 KEY_FILES_MAX: Final = 100
 """The number of a node's last files that are searched for an entry on which to try the private key."""
 SILENCE_MS_MAX: Final = 600_000
 """An archive counts as stopped if the next write to it is overdue by this much."""
+CATCH_UP_MS_MAX: Final = 5000
+"""How long a run waits for the archive to reach its backup."""
+POLL_MS: Final = 250
 
 
-def check_archives(
-    archives: Sequence[Location],
-    previous: Manifest | None,
-    new: Manifest,
-    keys: Keys,
-    say: Callable[[str], None],
-) -> bool:
-    """Say what was checked, and return whether the cluster still writes to the archives.
+@dataclass
+class ArchiveCheck:
+    """The check of one run."""
 
-    Raises RedraftError for a hole or a wrong private key, and OSError.
-    """
-    if (written_ms := check_key(archives, new.cluster_id, keys, say)) is None:
-        return False
-    found = {place: node_directories(place, new.cluster_id) for place in archives}
-    nodes = [node for each in found.values() for node in each]
-    start = previous if previous and all(_is_short(node, previous) for node in nodes) else new
-    archive = Archive(
-        [place for place in archives if found[place]],
-        new.cluster_id,
-        start.indexes,
-        from_ms=start.unix_ms,
-        keys=keys,
-        decrypts=bool(keys.identities),
-    )
-    for sentence in archive.damage.values():
-        say(f"Warning: {sentence}")
-    say(_check_logs(archive, start, new))
-    if is_stopped := written_ms + archive.interval_ms + SILENCE_MS_MAX < new.unix_ms:
-        say(f"Warning: nothing has been archived since {show_time(written_ms)}.")
-    return not is_stopped
+    archives: Sequence[Location]
+    keys: Keys
+    say: Callable[[str], None]
+    accepted_ms: int = 0
+    """The holes before a backup of this time or earlier are accepted."""
+    sleep: Callable[[float], None] = time.sleep
+
+    def run(self, backups: Mapping[Location, Manifest]) -> int | None:
+        """Return the time through which all promises hold, or None if the archive is not in use.
+
+        `backups` are ordered by time, and end with the new one.  Raises RedraftError for a hole or a wrong
+        private key, and OSError.
+        """
+        *_, (added, new) = backups.items()
+        if (written_ms := check_key(self.archives, new.cluster_id, self.keys, self.say)) is None:
+            return None
+        record = read_record(reversed(list(backups)), self.archives)
+        record.accepted_ms = max(record.accepted_ms, min(self.accepted_ms, new.unix_ms))
+        tail, interval_ms = self._await(new)
+        if tail.end_ms >= new.unix_ms:
+            record.note_use(new.unix_ms)
+        ends_ms, holes = self._check_spans(backups, new, record)
+        record.write(added)
+        if holes := holes or ({new.unix_ms: tail.hole} if tail.hole else {}):
+            raise BackupError(
+                f"{' '.join(holes.values())} Put the missing files back, or give up those times with "
+                f"--accept-holes-until {show_time(max(holes))}."
+            )
+        if written_ms + interval_ms + SILENCE_MS_MAX < new.unix_ms:
+            self.say(f"Warning: nothing has been archived since {show_time(written_ms)}.")
+            return None
+        return min([tail.end_ms, *ends_ms]) or None
+
+    def _check_spans(
+        self, backups: Mapping[Location, Manifest], new: Manifest, record: ArchiveRecord
+    ) -> tuple[list[int], dict[int, str]]:
+        """Return where the archive is behind, and a sentence for each span with a hole, by the span's end."""
+        earlier, record.receipts = ArchiveRecord(receipts=record.receipts), {}
+        ends_ms, holes = list[int](), dict[int, str]()
+        for (place, backup), (_, following) in pairwise(backups.items()):
+            period = f"from {show_time(backup.unix_ms)} to {show_time(following.unix_ms)}"
+            if backup.unix_ms == following.unix_ms:
+                continue
+            if following.unix_ms <= record.accepted_ms:
+                self.say(f"The archive was not checked {period}, where holes are accepted.")
+                continue
+            coverage = self._coverage(backup, following, earlier, record, decrypts=following is new)
+            if lost := backup.files.keys() - {each.name for each in place.iterdir()}:
+                holes[following.unix_ms] = (
+                    f"{place / min(lost)} is missing, so no time {period} can be restored."
+                )
+            elif coverage.begins_later and not record.promises(backup.unix_ms):
+                self.say(f"The archive began later than {place.name}, so it restores no time {period}.")
+            elif coverage.hole:
+                holes[following.unix_ms] = coverage.hole
+            elif coverage.has_forked:
+                end = show_time(max(coverage.end_ms, backup.unix_ms))
+                self.say(f"The history of {place.name} ends at {end}, as after a rollback of disks.")
+            elif coverage.end_ms < following.unix_ms:
+                ends_ms.append(coverage.end_ms)
+            elif following is new:
+                self.say(f"The archive has no holes {period}.")
+        return ends_ms, holes
+
+    def _await(self, new: Manifest) -> tuple[Coverage, int]:
+        """Give the archive a moment to reach the new backup.  Return its coverage and its interval."""
+        waited_ms = 0
+        while True:
+            archive = self._read(new, new, decrypts=False)
+            coverage = coverage_of(archive, new, new)
+            if coverage.end_ms >= new.unix_ms or max(waited_ms, archive.interval_ms) >= CATCH_UP_MS_MAX:
+                return coverage, archive.interval_ms
+            self.sleep(POLL_MS / 1000)
+            waited_ms += POLL_MS
+
+    def _coverage(
+        self,
+        backup: Manifest,
+        following: Manifest,
+        earlier: ArchiveRecord,
+        record: ArchiveRecord,
+        *,
+        decrypts: bool,
+    ) -> Coverage:
+        """Judge a span by its `earlier` receipts or else by its files, and add the receipts to `record`."""
+        nodes = {
+            str(node.resolve()): node
+            for each in self.archives
+            for node in node_directories(each, backup.cluster_id)
+        }
+        receipts = earlier.receipts_between(backup.checksum, following.checksum)
+        if receipts and all(each.holds(nodes) for each in receipts.values()):
+            record.receipts |= receipts
+            forks_ms = [each.fork_ms for each in receipts.values() if each.fork_ms is not None]
+            return Coverage(min(forks_ms, default=following.unix_ms), has_forked=bool(forks_ms))
+        archive = self._read(backup, following, decrypts=decrypts)
+        for sentence in archive.damage.values():
+            self.say(f"Warning: {sentence}")
+        coverage = coverage_of(archive, backup, following)
+        if not coverage.hole and (coverage.has_forked or coverage.end_ms >= following.unix_ms):
+            files = {
+                str(node.resolve()): (numbers.start, numbers.stop, archive.fingerprints[node])
+                for node, numbers in archive.numbers.items()
+            }
+            record.note_use(backup.unix_ms)
+            fork_ms = coverage.end_ms if coverage.has_forked else None
+            record.receipts[backup.checksum] = Receipt(following.checksum, files, fork_ms)
+        return coverage
+
+    def _read(self, backup: Manifest, following: Manifest, *, decrypts: bool) -> Archive:
+        known = {*backup.indexes, *following.indexes}
+        dropped = dict.fromkeys(set(range(max(backup.indexes))) - known, sys.maxsize)
+        return Archive(
+            [each for each in self.archives if node_directories(each, backup.cluster_id)],
+            backup.cluster_id,
+            dropped | backup.indexes,
+            from_ms=backup.unix_ms,
+            to_ms=following.unix_ms,
+            keys=self.keys,
+            decrypts=decrypts and bool(self.keys.identities),
+            is_outline=True,
+        )
 
 
 def _last_files(node: Location) -> list[Location]:
@@ -82,28 +182,3 @@ def check_key(
     else:
         say("The archive is encrypted, and its key was not checked: that needs --identity.")
     return int(1000 * files[-1].stat().st_mtime)
-
-
-def _is_short(node: Location, since: Manifest) -> bool:
-    files = files_from(node, first_needed(node, since.indexes, since.unix_ms))
-    sizes = [each.stat().st_size for each in islice(files, CHECKED_FILES_MAX + 1)]
-    return len(sizes) <= CHECKED_FILES_MAX and sum(sizes) <= CHECKED_BYTES_MAX
-
-
-def _check_logs(archive: Archive, start: Manifest, new: Manifest) -> str:
-    """Return a sentence on how far the logs reach.  Only a replay can follow changes of groups or history."""
-    advice = "`redraft backup list --archive` shows the times that can be restored."
-    if archive.notes or archive.rollback_ms < new.unix_ms or start.indexes.keys() != new.indexes.keys():
-        return f"The archive was not checked for holes, because the groups or their history changed. {advice}"
-    logs = [archive.logs[group] for group in start.indexes]
-    end_ms = min(log.complete_ms for log in logs)
-    # An archive without a watermark before its first gap was only enabled after the backup.
-    if any(log.resumes_at and log.complete_ms for log in logs) or archive.is_damaged_after(end_ms):
-        raise BackupError(
-            f"The archive has a hole or damage after {show_time(max(end_ms, start.unix_ms))}. {advice}"
-        )
-    if end_ms <= start.unix_ms:
-        return (
-            f"The archive was not checked for holes, because it doesn't cover {show_time(start.unix_ms)} yet."
-        )
-    return f"The archive has no holes from {show_time(start.unix_ms)} to {show_time(end_ms)}."

@@ -6,7 +6,7 @@ failed read never makes a backup seem absent.
 In a directory, a lock keeps other runs out.  A backup has the name `SCRATCH` while it is written or deleted.
 
 A bucket has neither locks nor renames, so a backup is named after the start time of its run, and two marker
-objects record its state.  Each marker is written only once, so the state only moves down this table:
+objects record its state.  Each marker is created only once, so the state only moves down this table:
 
     KEEP                the run is in progress or was killed
     KEEP and VERIFIED   the backup is valid
@@ -81,6 +81,8 @@ class Catalog:
         self.place, self._cluster_id = place, cluster_id
         self.complete: dict[Location, Manifest] = {}
         self.unfinished: list[Location] = []
+        self.foreign: list[Location] = []
+        """The backups that are omitted because they are of other clusters."""
         self.unreadable: dict[Location, str] = {}
         """Maps whatever may be a backup, but can't be read, to a sentence that says why."""
         paths: list[Location] = sorted(place.iterdir(), key=str)
@@ -96,6 +98,7 @@ class Catalog:
     def _add(self, path: Location) -> None:
         run = re.fullmatch(_IN_BUCKET, path.name) if isinstance(path, ObjectPath) else None
         if run and self._cluster_id and run[1] != _tag_of(self._cluster_id):
+            self.foreign.append(path)
             return
         names = _names_in(path)
         has_data = any(re.match(r"group-\d+\.(snapshot|log)", name) for name in names)
@@ -110,6 +113,8 @@ class Catalog:
         if not is_unfinished:
             if self._cluster_id in ("", (manifest := read_manifest(path)).cluster_id):
                 self.complete[path] = manifest
+            else:
+                self.foreign.append(path)
         elif names:  # Some stores go on listing a directory whose objects are deleted.
             self.unfinished.append(path)
 

@@ -5,7 +5,7 @@
     group-N.headers     only in a bucket: the snapshot's frame headers, to find a frame without a download
     manifest.json       written last, so a backup without it is incomplete
     unfinished.json     until the manifest exists: what an interrupted backup needs in order to resume
-    rotation.*          only in a bucket: the state of a scheduled backup (`tools.backup.destinations`)
+    rotation.*          a scheduled backup's state (`tools.backup.destinations`) and its `archive_record`
 
 In a bucket, each group file's name ends with `_` and random digits, so that two runs never write the same
 object.  A log consists of any number of such objects, in the order of the manifest.

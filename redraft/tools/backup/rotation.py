@@ -9,7 +9,7 @@ Nothing is deleted after an error, because a backup that can't be read may need 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -37,6 +37,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 _GROUP_OBJECT: Final = r"group-\d+\.[a-z]+_[0-9a-f]{16}"
 """Matches group objects in a bucket.  A backup that couldn't clean up has some that its manifest omits."""
+_Owns = Callable[[Location, Manifest], bool]
 
 
 @dataclass
@@ -51,13 +52,13 @@ class Rotation:
     take: Callable[[Location, Chain | None], None]
     """A callback that writes and verifies a backup, given its location and its parent."""
     record: Callable[[int], None]
-    """A callback that receives the new backup's time once the backup is verified and in place."""
+    """A callback that receives the time through which the new backup and the archive are verified."""
     full_every_ms: int = 0
     archives: Sequence[Location] = ()
     keys: Keys = NO_KEYS
     reporter: Reporter = SILENT
-    check_archives: Callable[[Manifest | None, Manifest], bool] | None = None
-    """A callback that is given the previous and the new backup, and returns whether the archive is in use."""
+    check_archives: Callable[[Mapping[Location, Manifest]], int | None] | None = None
+    """`ArchiveCheck.run`, which is given the backups that stay, the previous one and the new one."""
     _has_read_error: bool = field(default=False, init=False)
 
     def run(self) -> Location:
@@ -75,7 +76,7 @@ class Rotation:
             # Earlier runs must end before the listing, or they could add a child that it misses.
             later = destination.end_other_runs()
             try:
-                backups = self._check_and_record(added, manifest)
+                backups = self._check_and_record(added, manifest, destination.owns)
             except RedraftError as error:
                 raise BackupError(f"{error} The new backup was kept, and nothing was pruned.") from None
             if self._has_read_error:
@@ -84,28 +85,41 @@ class Rotation:
             if later:
                 self.reporter.say(f"Nothing was pruned, because a later run has started {later}.")
                 return added
-            for backup in self._expired(backups, added, destination.owns):
-                parents = {each.parent.checksum for each in backups.values() if each.parent}
-                if backups[backup].checksum not in parents:
-                    destination.delete(backup)
-                    del backups[backup]
-                    self.reporter.say(f"Deleted {backup}.")
+            for backup in self._to_delete(backups, added, destination.owns):
+                destination.delete(backup)
+                del backups[backup]
+                self.reporter.say(f"Deleted {backup}.")
             self._prune_archives(list(backups.values()))
         return added
 
-    def _check_and_record(self, added: Location, manifest: Manifest) -> dict[Location, Manifest]:
+    def _check_and_record(self, added: Location, manifest: Manifest, owns: _Owns) -> dict[Location, Manifest]:
         """Check what surrounds the new backup, and return all backups of the cluster."""
         catalog = Catalog(self.directory, self.cluster_id)
-        manifests = (catalog.complete[each] for each in catalog.newest_first())
-        previous = next((each for each in manifests if each.unix_ms < manifest.unix_ms), None)
-        if previous and previous.recipients and not manifest.recipients:
+        backups = catalog.complete | {added: manifest}
+        earlier = [each for each in catalog.newest_first() if backups[each].unix_ms < manifest.unix_ms]
+        if earlier and backups[earlier[0]].recipients and not manifest.recipients:
             self.reporter.say("Warning: the previous backup is encrypted, but this one is not.")
-        if self.check_archives is None or self.check_archives(previous, manifest):
-            self.record(manifest.unix_ms)
-        else:
+        if catalog.foreign:
+            self.reporter.say(
+                f"Warning: {catalog.foreign[-1]} is a backup of another cluster than {self.cluster_id[:12]}, "
+                "which has answered now. Check --at, unless the cluster was replaced on purpose."
+            )
+        verified_ms: int | None = manifest.unix_ms
+        if self.check_archives is not None:
+            # A hole between backups that are about to be deleted breaks no promise.
+            going = set(self._to_delete(backups, added, owns)).difference(earlier[:1])
+            checked = [each for each in (*reversed(earlier), added) if each not in going]
+            verified_ms = self.check_archives({each: backups[each] for each in checked})
+        if verified_ms is None:
             self.reporter.say("The backup was not recorded as verified, because the archive is not in use.")
+        else:
+            if verified_ms < manifest.unix_ms:
+                self.reporter.say(
+                    f"The archive ends at {show_time(verified_ms)} so far. Only that time is verified."
+                )
+            self.record(verified_ms)
         catalog.check_readable()
-        return catalog.complete | {added: manifest}
+        return backups
 
     def _write(self, place: Location, earlier: list[Location]) -> Manifest:
         self.take(place, self._parent(earlier) if self.full_every_ms else None)
@@ -127,9 +141,18 @@ class Rotation:
             return None
         return chain if abs(self.now_ms - chain.links[-1].manifest.unix_ms) < self.full_every_ms else None
 
-    def _expired(
-        self, backups: dict[Location, Manifest], added: Location, owns: Callable[[Location, Manifest], bool]
-    ) -> Iterator[Location]:
+    def _to_delete(self, backups: dict[Location, Manifest], added: Location, owns: _Owns) -> list[Location]:
+        """Return the expired backups that no remaining one builds on, children first."""
+        left, deleted = backups.copy(), []
+        for backup in self._expired(backups, added, owns):
+            if all(
+                not each.parent or each.parent.checksum != left[backup].checksum for each in left.values()
+            ):
+                deleted.append(backup)
+                del left[backup]
+        return deleted
+
+    def _expired(self, backups: dict[Location, Manifest], added: Location, owns: _Owns) -> Iterator[Location]:
         """Yield the backups older than the retained chains, newest first.  `added` is always kept."""
         earlier = [
             path

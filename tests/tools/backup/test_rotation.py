@@ -18,6 +18,7 @@ from redraft.tools.backup.manifest import (
     read_manifest,
 )
 from redraft.tools.backup.rotation import Rotation
+from redraft.tools.transfer.reporter import SILENT
 from tests.support.backup.rotation import DAY_MS, write_backup
 
 
@@ -53,6 +54,25 @@ def test_only_own_backups_that_nothing_needs_are_deleted(tmp_path):
     rotate(tmp_path, 7, keep=1)
     newest = rotate(tmp_path, 8, keep=1)
     assert set(tmp_path.iterdir()) == {other, renamed, foreign, parent, child, notes, added_to, newest}
+
+
+def test_backups_of_another_cluster_are_named(tmp_path):
+    said, other = [], rotate(tmp_path, 1, cluster="lost")
+    rotate(tmp_path, 2, reporter=SILENT._replace(say=said.append))
+    assert f"Warning: {other} is a backup of another cluster than ours" in said[1]
+
+
+def test_a_hole_stops_the_pruning_only_while_its_backup_would_stay(tmp_path):
+    def check(backups):
+        if first in backups:
+            raise BackupError("The archive has a hole.")
+        return 1
+
+    first = rotate(tmp_path, 1)
+    with pytest.raises(BackupError, match="new backup was kept"):
+        rotate(tmp_path, 2, check_archives=check)
+    last = rotate(tmp_path, 3, check_archives=check)
+    assert sorted(tmp_path.iterdir())[1:] == [last]
 
 
 def test_failed_run_deletes_nothing_and_the_next_one_cleans_up(tmp_path):
