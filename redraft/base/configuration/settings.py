@@ -292,7 +292,8 @@ class Settings(SecuritySettings):
         OPTIONAL_ADDRESS,
         CLUSTER,
         """Join an existing cluster through the node at this client or peer address. The data directory must
-        be empty. The setting is ignored once the node has joined, and can't be combined with `cluster`.""",
+        be empty. A member only [checks](../operating/cluster.md#a-node-in-the-wrong-cluster) that the address
+        is not in another cluster. The setting can't be combined with `cluster`.""",
     )
     cluster_secret_file: Path | None = setting(
         None,

@@ -77,6 +77,8 @@ class Supervision:
     def __init__(self, number: int) -> None:
         """Read the startup parameters from standard input.  Raises ConfigError."""
         self.number = number
+        self.machine_config: Config | None = None
+        """The configuration of the whole machine, as of the last `load`."""
         self._input = b""
         self._leave = trio.Event()
         while b"\n" not in self._input and not os.isatty(0) and (data := os.read(0, 4096)):
@@ -94,6 +96,7 @@ class Supervision:
         """Load this process's configuration, rereading the config files.  Raises ConfigError."""
         given = self.assignment
         machine = load_config(given.flags, file=Path(given.file) if given.file else None, environ=environ)
+        self.machine_config = machine
         return replace(process_config(machine, self.number, sponsor=given.sponsor), machine=given.machine)
 
     def unix_socket(self) -> socket.socket | None:

@@ -46,6 +46,7 @@ from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.discovery import find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
+from redraft.node.startup.other_cluster import ClusterCheck
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.node.startup.witness_file import WitnessFile
 from redraft.node.transport.handshake import BootstrapStage
@@ -142,6 +143,9 @@ async def _serve_as_one_node(
             http = await _open_http_port(nursery, config, security, reactor, directory)
             cluster = await _form_or_join(bootstrap, peers, config, stop)
             if cluster is not None:
+                await _check_cluster(
+                    nursery, bootstrap, peers, (supervision.machine_config if supervision else None) or config
+                )
                 if http is not None:
                     http.has_cluster = True
                 directory.delete_former_nodes(bootstrap.known_members.topology)
@@ -321,6 +325,15 @@ async def _form_or_join(
             return await join_cluster(bootstrap, peers, config.join)
         return await form_cluster(bootstrap, peers)
     return None
+
+
+async def _check_cluster(nursery: trio.Nursery, bootstrap: Bootstrap, peers: Peers, machine: Config) -> None:
+    """Check the addresses in the machine's settings.  Each of its processes does, so that none serves."""
+    if not bootstrap.first_start:
+        configured = [machine.join] if machine.join else machine.cluster
+        check = ClusterCheck(bootstrap, peers, configured, machine.dir)
+        await check.before_serving()
+        nursery.start_soon(check.keep_asking)
 
 
 def _node(

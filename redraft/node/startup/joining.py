@@ -9,8 +9,9 @@ removed first (`replacement`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 
 import msgspec
 import trio
@@ -33,6 +34,8 @@ from redraft.node.transport.handshake import (
 from redraft.node.transport.peers import Peers
 from redraft.replica.topology_applier import reason_of, topology_of
 from redraft.topology.state import Command, Join, Refused, Remove
+
+T = TypeVar("T")
 
 log = logging.getLogger("redraft.node")
 
@@ -131,7 +134,7 @@ async def join_cluster(bootstrap: Bootstrap, peers: Peers, member: Address) -> I
 
 async def ask_to_join(bootstrap: Bootstrap, peers: Peers, member: Address) -> None:
     """Make one attempt to join through a member.  Raises OSError or PeerRefusedError if not admitted."""
-    admitted = await _ask(peers, member)
+    _, admitted = await at_either_port(peers.join, member)
     try:
         join_info = msgspec.msgpack.decode(admitted.join_info, type=JoinInfo)
     except msgspec.MsgspecError as error:
@@ -146,15 +149,15 @@ def describe(error: OSError | PeerRefusedError) -> str:
     return str(error) if isinstance(error, PeerRefusedError) else error.strerror or str(error)
 
 
-async def _ask(peers: Peers, member: Address) -> Admitted:
-    """Send a join request, treating the address first as a client address and then as a peer address."""
+async def at_either_port(contact: Callable[[str, int], Awaitable[T]], member: Address) -> T:
+    """Contact a host and port, treating the address first as a client address and then as a peer address."""
     ports = (member.peer_port,) if member.given_peer_port else (member.peer_port, member.port)
     failure: OSError | LocalRefusalError | None = None
     for port in ports:
         if port > PORT_MAX:
             continue
         try:
-            return (await peers.join(member.host, port))[1]
+            return await contact(member.host, port)
         except (OSError, LocalRefusalError) as error:
             if isinstance(error, LocalRefusalError) and error.kind:
                 raise
