@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
 import hiredis
+import msgspec
 
 from redraft.base.address import Address
 from redraft.base.errors import RedraftError
@@ -31,6 +33,8 @@ ERROR_CHARACTERS_MAX: Final = 400
 
 _TEMPORARY: Final = ("CLUSTERDOWN", "TRYAGAIN", "TIMEOUT", "LOADING", "BUSY ", "NOMASTERLINK", "MASTERDOWN")
 _NO_ACCESS: Final = ("NOAUTH", "NOPERM", "WRONGPASS", "DENIED")
+_FAREWELLS: Final = ("DENIED", "ERR max number of clients")
+"""The errors with which a server turns a connection away, whatever its first command is."""
 
 Word = bytes | str | int
 Command = Sequence[Word]
@@ -51,6 +55,43 @@ class RefusedError(TransferError):
     def __init__(self, message: str, reply: str) -> None:
         super().__init__(message)
         self.reply = reply
+
+
+class OtherClusterError(TransferError):
+    """An address leads to another cluster than the one that the command has talked to so far."""
+
+
+class _ClusterName(msgspec.Struct):
+    cluster_id: str
+
+
+class OneCluster:
+    """Keeps all connections of a command with the cluster that has answered first."""
+
+    QUESTION: Final = ("REDRAFT", "STATUS", "OWN")
+
+    def __init__(self) -> None:
+        self.first: tuple[Address, str] | None = None
+        """The address and the cluster ID of the first answer."""
+        self._lock = threading.Lock()
+
+    def check(self, address: Address, reply: object) -> None:
+        """Raise OtherClusterError if a status report names another cluster.  Other replies show nothing."""
+        try:
+            found = (
+                msgspec.json.decode(reply, type=_ClusterName).cluster_id if isinstance(reply, bytes) else ""
+            )
+        except msgspec.MsgspecError:
+            return
+        if not found:
+            return
+        with self._lock:
+            first, meant = self.first = self.first or (address, found)
+        if found != meant:
+            raise OtherClusterError(
+                f"The node at {address.client} is in cluster {found[:12]}, but this command began with "
+                f"cluster {meant[:12]} at {first.client}."
+            )
 
 
 @dataclass(frozen=True)
@@ -79,6 +120,8 @@ class Endpoint:
     """A function with which a long-running tool rereads the certificates.  It raises ConfigError."""
     greeting: Command = ()
     """Each new connection sends this command after its login."""
+    cluster: OneCluster | None = field(default=None, compare=False)
+    """If set, each new connection first asks for the cluster's ID.  Copies of the endpoint share this."""
 
     @property
     def login_elsewhere(self) -> tuple[str, ...] | None:
@@ -255,6 +298,11 @@ class Client:
         try:
             if endpoint.login:
                 self.call("AUTH", *map(os.fsencode, endpoint.login))
+            if endpoint.cluster is not None:
+                [report] = self.pipeline([OneCluster.QUESTION])
+                if isinstance(report, Exception) and str(report).startswith(_FAREWELLS):
+                    self.checked(report)
+                endpoint.cluster.check(endpoint.address, report)
             if endpoint.greeting:
                 self.call(*endpoint.greeting)
         except TransferError:

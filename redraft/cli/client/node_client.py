@@ -17,11 +17,12 @@ from redraft.base.address import Address
 from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.limits import MIB
 from redraft.cli.client.credentials import HOW_TO_LOG_IN, Credentials, cluster_credentials, given_credentials
+from redraft.cli.client.kept_options import command_state
 from redraft.cli.client.own_node import own_node
 from redraft.cli.client.tls_options import given_context, given_server_name
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.transport.certificates import explain
-from redraft.tools.client import Client, Endpoint, no_answer
+from redraft.tools.client import Client, Endpoint, OneCluster, OtherClusterError, no_answer
 
 REPLY_BYTES_MAX: Final = 16 * MIB
 TIMEOUT_SECONDS_MAX: Final = 1_000_000
@@ -54,7 +55,13 @@ def node_endpoint(address: Address, timeout_s: float) -> Endpoint:
         timeout_s,
         login_hint=HOW_TO_LOG_IN,
         cluster_login=None if own_node() is None else _words(cluster_credentials()),
+        cluster=_one_cluster(),
     )
+
+
+def _one_cluster() -> OneCluster:
+    cluster: OneCluster = command_state().setdefault("redraft.cluster", OneCluster())
+    return cluster
 
 
 def _words(credentials: Credentials | None) -> tuple[str, ...]:
@@ -69,21 +76,37 @@ async def send_command(
     An error reply is returned as an exception object.  `login` overrides the credentials on the command line.
     `via` is the path of a Unix socket to use instead of TCP.
     """
+    # A node's own socket can't lead to another node, and a status report names its cluster anyway.
+    cluster, is_report = None if via else _one_cluster(), words[:2] == ("REDRAFT", "STATUS")
     endpoint = Endpoint(
         address,
         _words(login or given_credentials(address)),
         None if via else given_context(),
         given_server_name(),
         min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # The extra second lets Trio's timeout fire first.
+        cluster=None if is_report else cluster,
     )
     try:
         with trio.fail_after(timeout_s), await _connect(endpoint, via) as connection:
             reply = await _OneCommand(endpoint, connection).execute(words)
+        if cluster is not None and is_report:
+            cluster.check(address, reply)
+    except OtherClusterError as error:
+        _warn_once(address, error)
+        raise NoAnswerError(str(error)) from None
     except trio.TooSlowError:
         raise NoAnswerError(f"The {endpoint} did not answer within {timeout_s:g} s.") from None
     if isinstance(reply, Exception) and str(reply).startswith(("NOAUTH", "NOPERM", "DENIED", NOT_CURRENT)):
         raise AccessDeniedError(address, reply)
     return reply
+
+
+def _warn_once(address: Address, error: OtherClusterError) -> None:
+    """Name a stranger at a member's address, because most commands go on without nodes that don't answer."""
+    warned, first = command_state().setdefault("redraft.strangers", set()), _one_cluster().first
+    if address not in warned and first is not None and address != first[0]:
+        warned.add(address)
+        click.echo(f"Warning: {error}", err=True)
 
 
 async def fetch(address: Address, timeout_s: float, *words: str, login: Credentials | None = None) -> bytes:

@@ -41,7 +41,8 @@ def _node(address: Address, timeout_s: float) -> Endpoint:
         with context.scope(cleanup=False):  # The caller may be another thread.
             return given_context()
 
-    return _renewable(node_endpoint(address, timeout_s), path, load_tls)
+    # A follower checks the cluster's role instead of its ID, because it may fill an empty replacement.
+    return _renewable(replace(node_endpoint(address, timeout_s), cluster=None), path, load_tls)
 
 
 def _renewable(

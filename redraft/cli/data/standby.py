@@ -9,6 +9,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -24,7 +25,7 @@ from redraft.cli.client.progress import Progress
 from redraft.cli.data.renewable import renewable_endpoints
 from redraft.cli.data.source_options import source_endpoint, source_options
 from redraft.tools.backup.manifest import show_time
-from redraft.tools.client import Client
+from redraft.tools.client import Client, Endpoint, OneCluster
 from redraft.tools.standby.comparison import compare
 from redraft.tools.standby.following import follow
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
@@ -93,6 +94,10 @@ def _explaining_directory() -> Iterator[None]:
         raise DirectoryError(f"The work directory can't be used: {error}. See --work-dir.") from None
 
 
+def _source(source: str, timeout_s: float) -> Endpoint:
+    return replace(source_endpoint(source, timeout_s, source_options.given), cluster=OneCluster())
+
+
 @standby.command("compare")
 @click.argument("source")
 @click.option(
@@ -106,7 +111,7 @@ def _explaining_directory() -> Iterator[None]:
 @timeout_option(20.0)
 def compare_command(*, source: str, work_dir: Path | None, address: Address, timeout_s: float) -> None:
     """Check that the standby and SOURCE have the same data at one instant, while both keep running."""
-    endpoints = source_endpoint(source, timeout_s, source_options.given), node_endpoint(address, timeout_s)
+    endpoints = _source(source, timeout_s), node_endpoint(address, timeout_s)
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
     with (
         _explaining_directory(),
@@ -157,5 +162,5 @@ def promote(
         if not source:
             click.echo(promote_alone(node, force=force))
         else:
-            with Client(source_endpoint(source, timeout_s, source_options.given)) as old:
+            with Client(_source(source, timeout_s)) as old:
                 click.echo(cancel_switch(old, node) if cancel else switch(old, node, click.echo))

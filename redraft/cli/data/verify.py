@@ -181,7 +181,7 @@ def _remove(endpoints: Sequence[Endpoint], run_id: str) -> int:
     for endpoint in endpoints:
         counts: list[int] = []
         try:
-            remove_keys(endpoint, run_id, counts.append)
+            remove_keys(dataclasses.replace(endpoint, cluster=None), run_id, counts.append)
             _say(f"Removed {counted(sum(counts), 'key')} at {endpoint.address.client}.")
         except RedraftError as error:
             _say(f"redraft: {error}", err=True)

@@ -55,6 +55,7 @@ class Sources:
         self._connect = connect
         client = connect(self._endpoint)
         self._status = _status_of(client)
+        self._endpoint = replace(self._endpoint, cluster=None)  # `_reaches` checks the later connections.
         self._first_login = client.endpoint.login
         self.cluster_id, self.semantics = cluster_id or self._status.cluster_id, self._status.semantics
         self._first = self._status.node
@@ -98,7 +99,10 @@ class Sources:
         """Fetch the current placement of replicas, and return all group IDs."""
         self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=Report)
         if self._status.cluster_id != self.cluster_id:
-            raise BackupError("A node of another cluster has answered: the backup can't go on.")
+            raise BackupError(
+                f"A node of another cluster has answered ({self._status.cluster_id[:12]} instead of "
+                f"{self.cluster_id[:12]}): the backup can't go on."
+            )
         self.semantics = self._status.semantics
         self._learn(self._status)
         return self.groups
@@ -229,7 +233,10 @@ class Sources:
             raise UnavailableError(f"Node {node} is needed too, for which a local user can't log in.")
         with self._connect(replace(self._endpoint, address=address, login=login)) as client:
             if not self._reaches(client, node):
-                raise UnavailableError(f"From here, {address.client} is not the address of node {node}.")
+                raise UnavailableError(
+                    f"From here, {address.client} is not the address of node {node} of cluster "
+                    f"{self.cluster_id[:12]}, but of another node or cluster."
+                )
         return client
 
     def _reaches(self, client: Client, node: int) -> bool:
