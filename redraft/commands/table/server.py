@@ -148,10 +148,10 @@ _REDRAFT = (
             summary="Releases the snapshots and logs that were kept for a backup", audit=None),
     _manage("redraft|standby", -3, _ADMIN, summary="Shows or changes whether the cluster is a standby",
             usage="STATE | BEGIN owner source [previous-owner] | ATTACH owner | LOADING owner | "
-            "AT owner unix-time-ms | PROMOTE [owner]", no_multi=True,
+            "AT owner unix-time-ms | RETIRE source [group index ...] | PROMOTE [owner]", no_multi=True,
             audit=Audit(shown=lambda _words: (2,),
                         applies=lambda words: b"".join(words[2:3]).upper()
-                        in {b"BEGIN", b"LOADING", b"PROMOTE"})),
+                        in {b"BEGIN", b"LOADING", b"RETIRE", b"PROMOTE"})),
     _manage("redraft|backup-verified", 3, _ADMIN, usage="unix-time-milliseconds", audit=WITH_ARGUMENTS,
             summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
