@@ -39,6 +39,9 @@ class Node:
     async def serve(self, stream: trio.SocketStream) -> None:
         async with stream:
             words = bytes(await stream.receive_some()).split(b"\r\n")[2::2]
+            if words[1:] == [b"STATUS", b"OWN"]:  # A connection first asks for the cluster's ID.
+                await stream.send_all(b"$2\r\n{}\r\n")
+                words = bytes(await stream.receive_some()).split(b"\r\n")[2::2]
             if words[1:] != [b"STATUS"]:
                 self.asked.append(b" ".join(words))
                 await stream.send_all(self.reply)

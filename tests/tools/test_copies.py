@@ -1,8 +1,9 @@
 """The law of copies: whatever exits with 0 yields a state that the source once had, no older than it claims.
 
-A rotation claims that the backups which it keeps restore what they did before.  Refusing everything would
-obey the law, so a command must succeed unless something was done to it.  The nodes, the follower and the
-store are real processes, so a seed fixes the steps but not their timing.
+A rotation claims that the backups which it keeps restore what they did before, whatever files were lost.  A
+switch claims the source's last state, however often it is repeated.  Refusing everything would obey the law,
+so a command must succeed unless something was done to it.  The nodes, the follower and the store are real
+processes, so a seed fixes the steps but not their timing.
 """
 
 from __future__ import annotations
@@ -14,14 +15,19 @@ import re
 import shutil
 import sys
 from contextlib import ExitStack, contextmanager
+from unittest import mock
 
 import pytest
 from pyrage import x25519
 
 from redraft.cli.main import run
-from redraft.storage.archive.locations import location_of
+from redraft.storage.archive.locations import delete_files, location_of
+from redraft.tools.backup import archive_check
+from redraft.tools.backup.coverage import Coverage, coverage_of
 from redraft.tools.backup.destinations import Catalog
-from redraft.tools.backup.manifest import MANIFEST, show_time
+from redraft.tools.backup.manifest import MANIFEST, read_manifest, show_time
+from redraft.tools.standby import promotion
+from redraft.tools.standby.role import role_of, tell
 from tests.support import campaign
 from tests.support.backup.http_mock import http_mock
 from tests.support.backup.past_states import PastStates, WrongCopyError, now_ms, time_after
@@ -63,12 +69,14 @@ class World(ExitStack):
         """Maps each scheduled backup to a later time that it has been restored to."""
 
     def live(self, seed, rounds=1, follower=("-m", "redraft")):
-        """Take each step `rounds` times in a random order, and then promote the standby."""
+        """Take the steps in a random order, most of them `rounds` times, and then promote the standby."""
         self.chance = random.Random(seed)
         self.states = PastStates(self.chance)
         self.start(3 if seed % 3 == 0 else 1, follower)
         steps = [self.rotate_while_denied, self.roll_back, self.save, self.kill_something, self.meet_errors]
-        for step in (self.rotate, *self.chance.sample(steps * rounds, len(steps) * rounds), self.promote):
+        steps = [*steps * rounds, self.lose_files]
+        last = self.promote_alone if seed % 4 == 0 else self.switch
+        for step in (self.rotate, *self.chance.sample(steps, len(steps)), last):
             self.transcript.append(f"---- {step.__name__} at {show_time(now_ms())}")
             self.states.write(self.source)
             step()
@@ -152,9 +160,9 @@ class World(ExitStack):
             self.states.check(self.target, claimed_ms, claimed_ms)
         return bool(text)
 
-    def rotation(self, *options):
+    def rotation(self, *options, keep=2):
         places = (str(self.backups), f"--archive={self.archive}")
-        return ("backup", "rotate", *places, "--keep=2", self.recipient, *options)
+        return ("backup", "rotate", *places, f"--keep={keep}", self.recipient, *options)
 
     def kept(self):
         return sorted(Catalog(self.backups).complete.keys() & self.restorable.keys())
@@ -163,6 +171,21 @@ class World(ExitStack):
         for backup in self.kept()[: None if campaign.times() else 1]:
             if not self.restore(backup, self.restorable[backup]):
                 raise WrongCopyError(f"A rotation has deleted what {backup} needs.")
+
+    def copy_disks(self, cluster):
+        for node in cluster.nodes:
+            cluster.pause(node)
+        for node in cluster.nodes:
+            shutil.copytree(node.directory, self.path / f"disk-{node.number}")
+        for node in cluster.nodes:
+            cluster.resume(node)
+        cluster.wait_ready()
+
+    def return_to_disks(self, cluster):
+        for node in cluster.nodes:
+            shutil.rmtree(node.directory)
+            (self.path / f"disk-{node.number}").rename(node.directory)
+        cluster.start()
 
     # ---- steps ----
 
@@ -202,6 +225,36 @@ class World(ExitStack):
         with fail_once(among=60):
             self.restore(self.backups, to, newest_ms)
 
+    def lose_files(self):
+        """The archive loses its first files.  Later, files that a rotation has already checked are lost."""
+        self.rotate()
+        backup, files = self.kept()[-1], sorted(self.archive.objects())
+        self.await_archive()
+        self.rotate_without(files, backup)
+        node, taken_s = self.chance.choice(files).parent, read_manifest(backup).unix_ms // 1000
+        after = [each for each in files if each.stat().st_mtime >= taken_s]
+        losses = [
+            after,
+            self.chance.sample(after, len(after) // 2),
+            [each for each in self.archive.objects() if each.stat().st_mtime >= taken_s],
+            list(node.objects()),
+            [self.chance.choice([each for each in backup.objects() if "snapshot" in each.name])],
+        ]
+        for lost in self.chance.sample(losses, 3 if campaign.times() else 1):
+            self.rotate_without(lost, backup)
+
+    def rotate_without(self, files, backup):
+        """Rotate while some files are missing, and again after they are put back."""
+        self.transcript.append(f"lost: {' '.join(map(str, files))}")
+        contents = {each: each.read_bytes() for each in files}
+        delete_files(files)
+        text = self.redraft(*self.rotation(keep=99), at=self.source)
+        if text and "not recorded" not in text and not self.restore(backup, self.restorable[backup]):
+            raise WrongCopyError(f"A rotation has verified an archive that doesn't continue {backup}.")
+        for path, data in contents.items():
+            path.write_bytes(data)
+        assert self.redraft(*self.rotation(keep=99), at=self.source)
+
     def save(self):
         """Back up the source, or a standby that has fallen behind."""
         cluster = self.chance.choice([self.source, self.standby])
@@ -234,24 +287,15 @@ class World(ExitStack):
 
     def roll_back(self):
         """The source returns to a snapshot of its disks, and outgrows the position of the paused follower."""
-        nodes, keys = self.source.nodes, self.states.current
-        for node in nodes:
-            self.source.pause(node)
-        for node in nodes:
-            shutil.copytree(node.directory, self.path / f"disk-{node.number}")
-        for node in nodes:
-            self.source.resume(node)
-        self.source.wait_ready()
+        keys = self.states.current
+        self.copy_disks(self.source)
         self.states.write(self.source)
         self.await_standby()
         self.follower.pause()
         self.await_archive()
         self.source.kill_all()
         began_ms = now_ms()
-        for node in nodes:
-            shutil.rmtree(node.directory)
-            (self.path / f"disk-{node.number}").rename(node.directory)
-        self.source.start()
+        self.return_to_disks(self.source)
         self.states.changed(keys, began_ms)
         self.states.write(self.source, 60)
         self.follower.resume()
@@ -272,14 +316,40 @@ class World(ExitStack):
             self.follower.command = command
             self.await_standby()
 
-    def promote(self):
+    def try_switch(self, *options):
+        """Return whether the command succeeds.  If it does, the standby must have every write."""
+        if text := self.redraft("standby", "promote", self.source_url, *options, at=self.standby):
+            self.states.check(self.standby, math.inf)
+        return bool(text)
+
+    def switch(self):
+        """A switch is interrupted and repeated, and again after the standby has returned to older disks."""
+        self.await_standby()
+        self.copy_disks(self.standby)
+        self.states.write(self.source)
+        changes = iter(range(self.chance.randrange(3)))
+
+        def interrupt(*words):
+            tell(*words)
+            if next(changes, None) is None:
+                raise KeyboardInterrupt
+
+        with mock.patch.object(promotion, "tell", interrupt):
+            assert not self.try_switch()
+        for _ in range(2):
+            assert self.try_switch()
+        self.follower.discard()
+        self.standby.kill_all()
+        self.return_to_disks(self.standby)
+        self.try_switch("--timeout=2")
+        self.follower.start()
+        assert self.try_switch()
+
+    def promote_alone(self):
         self.await_standby()
         self.states.write(self.source)
-        if self.chance.random() < 0.5:
-            assert self.redraft("standby", "promote", self.source_url, at=self.standby)
-            self.states.check(self.standby, math.inf)
-        else:
-            self.source.kill_all()
+        self.source.kill_all()
+        for _ in range(2):
             text = self.redraft("standby", "promote", "--without-source", at=self.standby)
             assert text
             self.states.check(self.standby, time_after("Writes after", text))
@@ -309,3 +379,27 @@ def test_the_law_fails_if_an_unreadable_backup_counts_as_absent(world, monkeypat
 def test_the_law_fails_if_the_follower_ignores_histories(world):
     with pytest.raises(WrongCopyError, match=r"never had|copy claims"):
         world.live(1, follower=("-c", WITHOUT_HISTORIES))
+
+
+@pytest.mark.campaign
+def test_the_law_fails_if_a_repeated_switch_trusts_the_retired_source(world, monkeypatch):
+    def switch(source, standby, say):
+        if role_of(source).owner != "retired":
+            return promotion.switch(source, standby, say)
+        tell(standby, "PROMOTE")
+        return "No write was lost."
+
+    monkeypatch.setattr("redraft.cli.data.standby.switch", switch)
+    with pytest.raises(WrongCopyError, match="copy claims inf"):
+        world.live(1)
+
+
+@pytest.mark.campaign
+def test_the_law_fails_if_an_archive_without_its_first_files_counts_as_new(world, monkeypatch):
+    def judge(archive, backup, following):
+        coverage = coverage_of(archive, backup, following)
+        return coverage if coverage.end_ms else Coverage(following.unix_ms)
+
+    monkeypatch.setattr(archive_check, "coverage_of", judge)
+    with pytest.raises(WrongCopyError, match="has verified an archive"):
+        world.live(1)
