@@ -13,6 +13,7 @@ WRITER is a random ID of the process.  Before release 0.5, it was shorter and di
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import secrets
 import time
@@ -88,7 +89,11 @@ def node_directories(archive: Location, cluster_id: str) -> list[Location]:
 def files_from(directory: Location, number: int) -> Iterator[Location]:
     """Yield a node's archive files in order, starting at file `number`."""
     start = _show_number(max(number, 0))
-    found = sorted(directory.iterdir(), key=str) if isinstance(directory, Path) else directory.objects(start)
+    found: Iterator[Location]
+    if isinstance(directory, Path):  # Most callers take few files, so the paths are made as needed.
+        found = (directory / name for name in sorted(os.listdir(directory)) if name > start)
+    else:
+        found = directory.objects(start)
     return (each for each in found if each.name > start and _NAME.fullmatch(each.name))
 
 

@@ -199,6 +199,14 @@ class Archive:
         last_write_ms = max(each.entry_ms for each in self._stops)
         return min(last_write_ms, max(each.stopped_ms for each in stops) + STOPPED_MS)
 
+    def is_inherited(self, group: int, index: int) -> bool:
+        """Return whether a group's entry is in the timeline of an older group, as after a split."""
+        if (history := self.branch.histories.get(group)) is None:
+            return True  # The group was dropped before a fork, so only the earlier history knows it.
+        timeline = history.timeline_at(index)
+        older = (each for writer in self._writers for at, each in writer.histories.items() if at < group)
+        return timeline is not None and any(each.timeline_at(index) == timeline for each in older)
+
     def begins_after(self, unix_ms: int) -> bool:
         """Return whether every node's files show that it had archived nothing by this time."""
         return self._begins_here and all(each.first_ms > unix_ms for each in self._writers)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
@@ -19,6 +19,7 @@ from redraft.storage.archive.layout import files_from, last_number, node_directo
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.archive_record import ArchiveRecord, Receipt, read_record
+from redraft.tools.backup.chain import find_parent
 from redraft.tools.backup.coverage import Coverage, coverage_of
 from redraft.tools.backup.manifest import BackupError, Manifest, show_time
 
@@ -74,6 +75,7 @@ class ArchiveCheck:
         """Return where the archive is behind, and a sentence for each span with a hole, by the span's end."""
         earlier, record.receipts = ArchiveRecord(receipts=record.receipts), {}
         ends_ms, holes = list[int](), dict[int, str]()
+        checksums = {each.checksum for each in backups.values()}
         for (place, backup), (_, following) in pairwise(backups.items()):
             period = f"from {show_time(backup.unix_ms)} to {show_time(following.unix_ms)}"
             if backup.unix_ms == following.unix_ms:
@@ -82,10 +84,8 @@ class ArchiveCheck:
                 self.say(f"The archive was not checked {period}, where holes are accepted.")
                 continue
             coverage = self._coverage(backup, following, earlier, record, decrypts=following is new)
-            if lost := backup.files.keys() - {each.name for each in place.iterdir()}:
-                holes[following.unix_ms] = (
-                    f"{place / min(lost)} is missing, so no time {period} can be restored."
-                )
+            if lost := _missing_part(place, backup, checksums):
+                holes[following.unix_ms] = f"No time {period} can be restored. {lost}"
             elif coverage.begins_later and not record.promises(backup.unix_ms):
                 self.say(f"The archive began later than {place.name}, so it restores no time {period}.")
             elif coverage.hole:
@@ -157,6 +157,18 @@ class ArchiveCheck:
             decrypts=decrypts and bool(self.keys.identities),
             is_outline=True,
         )
+
+
+def _missing_part(place: Location, backup: Manifest, checksums: Container[str]) -> str:
+    """Name a file or a parent that a backup lacks, or return "".  `checksums` are those of known backups."""
+    if lost := backup.files.keys() - {each.name for each in place.iterdir()}:
+        return f"{place / min(lost)} is missing."
+    if backup.parent and backup.parent.checksum not in checksums:
+        try:
+            find_parent(place, backup.parent, ())
+        except BackupError:
+            return f"{place} needs the backup of {show_time(backup.parent.unix_ms)}, which was not found."
+    return ""
 
 
 def _last_files(node: Location) -> list[Location]:

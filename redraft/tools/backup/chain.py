@@ -80,7 +80,7 @@ class Chain:
         self.links = [Link(directory, self.manifest)]
         """The backups in the chain, newest first."""
         while parent := self.links[-1].manifest.parent:
-            self.links.append(_find_parent(self.links[-1].directory, parent, places))
+            self.links.append(find_parent(self.links[-1].directory, parent, places))
         self._checksums = [files_of(*link) for link in self.links]
         with reporter.phase("checksums", None, BYTES) as meter:
             check_files(ChainMap(*reversed(self._checksums)), meter.update)
@@ -193,7 +193,7 @@ def parent_of(directory: Location, earlier: Chain) -> Parent:
     return Parent(earlier.manifest.checksum, earlier.manifest.unix_ms, path)
 
 
-def _find_parent(directory: Location, parent: Parent, places: Sequence[Location]) -> Link:
+def find_parent(directory: Location, parent: Parent, places: Sequence[Location]) -> Link:
     """Find a parent backup at its recorded path, or else under any name in `places` or beside its child."""
     is_relative = "://" not in parent.path and not parent.path.startswith("/")
     expected = (directory.resolve() / parent.path).resolve() if is_relative else location_of(parent.path)

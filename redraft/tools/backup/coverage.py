@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
-from redraft.raft.history import History
 from redraft.storage.archive.archived_log import ArchivedLog
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.manifest import Manifest, show_time
@@ -58,13 +57,17 @@ def coverage_of(archive: Archive, backup: Manifest, following: Manifest | None) 
 def _judge(archive: Archive, backup: Manifest, to_ms: float, living: Mapping[int, int]) -> Coverage:
     """Judge the history that the archive follows.  The groups in `living` are known to exist at `to_ms`."""
     groups = {*backup.indexes, *living}
-    groups |= {
-        each for each, log in archive.logs.items() if log.first_ms < to_ms and log.last_ms > backup.unix_ms
-    }
-    histories, ends = archive.branch.histories, list[tuple[int, int, str]]()
+    for group, log in archive.logs.items():  # A group may have come and gone between the backups.
+        if backup.unix_ms - SKEW_MAX_MS < log.first_ms < to_ms and log.last_ms > backup.unix_ms:
+            groups.add(group)
+    ends: list[tuple[int, int, str]] = []
     for group in groups:
         log = archive.logs[group]
-        if group not in backup.indexes and _begins_at_split(group, log, histories):
+        if (
+            group not in backup.indexes
+            and log.first_index > 1
+            and archive.is_inherited(group, log.first_index - 1)
+        ):
             archive.log_after(group, log.first_index - 1)
         missing = _missing(group, log)
         is_dropped = group not in living and 0 < log.last_ms <= log.complete_ms <= log.left_ms + SKEW_MAX_MS
@@ -83,19 +86,6 @@ def _judge(archive: Archive, backup: Manifest, to_ms: float, living: Mapping[int
         what = f"a hole in group {group}, whose files end before those of the others"
     return Coverage(
         end_ms, what and f"After {show_time(max(end_ms, backup.unix_ms))}, the archive has {what}."
-    )
-
-
-def _begins_at_split(group: int, log: ArchivedLog, histories: Mapping[int, History]) -> bool:
-    """Return whether the entry before a group's first archived one was written by an older group."""
-    if log.first_index <= 1:
-        return False
-    index = log.first_index - 1
-    if group not in histories:  # Releases before 0.5 archive no timelines.
-        return True
-    timeline = histories[group].timeline_at(index)
-    return timeline is not None and any(
-        each.timeline_at(index) == timeline for other, each in histories.items() if other < group
     )
 
 

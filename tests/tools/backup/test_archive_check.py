@@ -139,6 +139,16 @@ def test_a_missing_file_of_an_old_backup_is_a_hole(schedule, tmp_path):
         schedule.check()
 
 
+def test_a_missing_parent_of_an_old_backup_is_a_hole(schedule, tmp_path):
+    del schedule.backups[parent := schedule.site.backup_dir]
+    schedule.backups[tmp_path / "changes"] = schedule.site.back_up_changes("changes")
+    schedule.write()
+    assert schedule.back_up() == schedule.check()
+    shutil.rmtree(parent)
+    with pytest.raises(BackupError, match="changes needs the backup"):
+        schedule.check()
+
+
 def test_a_span_is_read_again_only_if_its_files_change(schedule, tmp_path, monkeypatch):
     """That also holds after the backup in its middle is deleted."""
     schedule.check()
