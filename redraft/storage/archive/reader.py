@@ -124,9 +124,11 @@ class Archive:
         """Maps each node's directory to the latest time that its unreadable frames may cover."""
         self._last_damaged: Location | None = None
         self._writers: list[Writer] = []
+        self._has_earlier_file = False
         margin_ms = CLOCK_ERROR_MS_MAX if is_outline else 0
         for directory in _node_directories(directories, cluster_id):
             first = first_needed(directory, after, from_ms, margin_ms=margin_ms, histories=histories)
+            self._has_earlier_file |= bool(first)
             self._writers += self._scan(files_from(directory, first))
         if is_outline:
             self._backup.learn(self._live_histories())
@@ -210,6 +212,13 @@ class Archive:
     def begins_after(self, unix_ms: int) -> bool:
         """Return whether every node's files show that it had archived nothing by this time."""
         return self._begins_here and all(each.first_ms > unix_ms for each in self._writers)
+
+    @property
+    def has_lost_start(self) -> bool:
+        """Whether no node still has its files from the backup's time, which may be of another history."""
+        latest_ms = self._from_ms + FIRST_WATERMARK_MS_MAX
+        is_late = all(each.first_ms > latest_ms for each in self._writers)
+        return is_late and not (self._begins_here or self._has_earlier_file)
 
     def is_damaged_after(self, unix_ms: int) -> bool:
         """Return whether damage may be the reason why a replay has ended at this time."""

@@ -46,6 +46,8 @@ def coverage_of(archive: Archive, backup: Manifest, following: Manifest | None) 
         if (earlier := _judge(archive, backup, began_ms, {})).hole:
             coverage = earlier
     archive.follow(to_ms)
+    if archive.has_lost_start and not coverage.hole:
+        return Coverage(0, f"After {show_time(backup.unix_ms)}, the archive has a hole in every group.")
     if coverage.end_ms >= to_ms:
         return coverage
     is_later = archive.begins_after(backup.unix_ms)

@@ -133,6 +133,26 @@ def test_an_old_hole_fails_every_run_until_it_is_accepted(schedule, capsys, numb
         schedule.check()
 
 
+def test_the_loss_of_a_whole_history_is_a_hole(schedule):
+    """The files of the next history continue the backup without a gap."""
+    site = schedule.site
+    disks = site.copy_disks()
+    schedule.write()
+    lost = list_files(site.archive_dir)
+    site.roll_back(disks)
+    site.run(3000)
+    schedule.write()
+    schedule.backups = dict([schedule.backups.popitem()])
+    site.backup_dir = schedule.path / "last"
+    schedule.backups[site.backup_dir] = new = site.back_up()
+    schedule.write()
+    assert schedule.check() == new.unix_ms
+    for path in lost:
+        path.unlink()
+    with pytest.raises(BackupError, match="a hole in every group"):
+        schedule.check()
+
+
 def test_a_missing_file_of_an_old_backup_is_a_hole(schedule, tmp_path):
     (tmp_path / "backup-0/group-1.snapshot").unlink()
     with pytest.raises(BackupError, match=r"group-1\.snapshot is missing"):
