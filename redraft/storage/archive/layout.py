@@ -12,6 +12,8 @@ WRITER is a random ID of the process.  Before release 0.5, it was shorter and di
 
 from __future__ import annotations
 
+import hashlib
+import os
 import re
 import secrets
 import time
@@ -53,6 +55,14 @@ def writer_of(path: Location) -> str:
     return found[1] if (found := _WRITER.search(path.name)) else ""
 
 
+def add_to_fingerprint(fingerprint: str, path: Location) -> str:
+    """Extend a hash of the names, sizes and times of some files, all of which a listing shows."""
+    stat = path.stat()
+    return hashlib.sha256(f"{fingerprint} {path.name} {stat.st_size} {stat.st_mtime}".encode()).hexdigest()[
+        :32
+    ]
+
+
 def _show_number(number: int) -> str:
     """Format a file number with eight digits, as release 0.3 does.
 
@@ -79,7 +89,11 @@ def node_directories(archive: Location, cluster_id: str) -> list[Location]:
 def files_from(directory: Location, number: int) -> Iterator[Location]:
     """Yield a node's archive files in order, starting at file `number`."""
     start = _show_number(max(number, 0))
-    found = sorted(directory.iterdir(), key=str) if isinstance(directory, Path) else directory.objects(start)
+    found: Iterator[Location]
+    if isinstance(directory, Path):  # Most callers take few files, so the paths are made as needed.
+        found = (directory / name for name in sorted(os.listdir(directory)) if name > start)
+    else:
+        found = directory.objects(start)
     return (each for each in found if each.name > start and _NAME.fullmatch(each.name))
 
 
