@@ -7,14 +7,17 @@
 #ifndef REDRAFT_LUA_API_H
 #define REDRAFT_LUA_API_H
 
+#include <signal.h>
+#include <stddef.h>
+
 #include "../engine/bytes.h"
 
 typedef struct lua_State lua_State;
 typedef int lua_function(lua_State *L);
 typedef void lua_hook(lua_State *L, void *record);
 
-enum { REGISTRY = -10000, COUNT_HOOK = 8, GC_KILOBYTES = 3 };
-enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
+enum { REGISTRY = -10000, UPVALUES = -10002, ALL_RESULTS = -1, COUNT_HOOK = 8, GC_KILOBYTES = 3 };
+enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE, T_FUNCTION };
 
 #define LUA_API(EACH)                                        \
     EACH(void, call, int, int)                               \
@@ -24,16 +27,24 @@ enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
     EACH(int, error)                                         \
     EACH(int, gc, int, int)                                  \
     EACH(void, getfield, int, const char *)                  \
+    EACH(int, gethookmask)                                   \
+    EACH(int, getmetatable, int)                             \
+    EACH(void, gettable, int)                                \
     EACH(int, gettop)                                        \
+    EACH(void, insert, int)                                  \
+    EACH(int, iscfunction, int)                              \
     EACH(int, isnumber, int)                                 \
+    EACH(int, lessthan, int, int)                            \
     EACH(void *, newuserdata, size_t)                        \
     EACH(int, next, int)                                     \
+    EACH(size_t, objlen, int)                                \
     EACH(void, pushboolean, int)                             \
     EACH(void, pushcclosure, lua_function *, int)            \
     EACH(void, pushlightuserdata, void *)                    \
     EACH(void, pushlstring, const char *, size_t)            \
     EACH(void, pushnil)                                      \
     EACH(void, pushnumber, double)                           \
+    EACH(int, pushthread)                                    \
     EACH(void, pushvalue, int)                               \
     EACH(void, rawget, int)                                  \
     EACH(void, rawgeti, int, int)                            \
@@ -43,6 +54,7 @@ enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
     EACH(void, setfield, int, const char *)                  \
     EACH(int, sethook, lua_hook *, int, int)                 \
     EACH(void, settop, int)                                  \
+    EACH(int, status)                                        \
     EACH(int, toboolean, int)                                \
     EACH(const char *, tolstring, int, size_t *)             \
     EACH(double, tonumber, int)                              \
@@ -51,9 +63,17 @@ enum { T_NONE = -1, T_NIL, T_BOOLEAN, T_POINTER, T_NUMBER, T_STRING, T_TABLE };
     EACH(int, type, int)                                     \
     EACH(const char *, typename, int)
 
+/* These come from Lua's auxiliary library, and word their errors as the standard functions do. */
+#define LUA_AUXILIARY(EACH)                                  \
+    EACH(int, argerror, int, const char *)                   \
+    EACH(ptrdiff_t, checkinteger, int)                       \
+    EACH(const char *, checklstring, int, size_t *)          \
+    EACH(ptrdiff_t, optinteger, int, ptrdiff_t)
+
 #define API_FIELD(result, name, ...) result (*name)(lua_State *, ##__VA_ARGS__);
 extern struct lua_api {
     LUA_API(API_FIELD)
+    LUA_AUXILIARY(API_FIELD)
     /* luaL_error, which prefixes the caller's position.  The format supports %s, %d, %c and %f. */
     __attribute__((noreturn)) int (*fail)(lua_State *, const char *, ...);
 } lua;
@@ -80,18 +100,24 @@ static inline void need_stack(lua_State *L) {
     if (!lua.checkstack(L, 8)) lua.fail(L, "stack overflow");
 }
 
-/* module.c: call the host's checkpoint callback if it is due.  The callback may raise, or yield to the node's
- * other work.  Two free stack slots are required.
+/* checkpoints.c: call the host's checkpoint if it is due.  The host may raise, or yield to the node's other
+ * work.  Two free stack slots are required.
  */
 void checkpoint(lua_State *L);
-/* Push a field of the table shared by the files in redraft/transactions/scripting/lua/. */
+/* Install the hook on the coroutine that is about to run, or on the running one if there is no argument. */
+lua_function set_hook;
+/* Tell the timer which coroutine runs, or that none does, and return the previous one. */
+lua_State *watch_coroutine(lua_State *coroutine);
+extern volatile sig_atomic_t is_overdue;
+
+/* module.c: push a field of the table shared by the files in redraft/transactions/scripting/lua/. */
 void push_shared(lua_State *L, const char *name);
 
 enum { STEPS_PER_CHECKPOINT = 1024 };
 
 /* Count one step of a traversal, so that long-running C code yields and can be killed just like Lua code. */
 static inline void step(lua_State *L, unsigned *steps) {
-    if (++*steps % STEPS_PER_CHECKPOINT == 0) checkpoint(L);
+    if (++*steps % STEPS_PER_CHECKPOINT == 0 || is_overdue) checkpoint(L);
 }
 
 /* A string builder.  When the inline buffer `first` is full, the data moves to a userdata at stack `index`. */
@@ -133,6 +159,8 @@ static inline int push_output(const output *out) {
 /* The library functions.  Each has the signature of its Lua version in redraft/transactions/scripting/lua/. */
 lua_function json_encode, json_decode, msgpack_pack, msgpack_unpack, resp_encode;
 lua_function struct_pack, struct_unpack, struct_size;
+lua_function string_find, string_match, string_gmatch, string_gsub, string_rep;
+lua_function table_insert, table_remove, table_sort, table_concat;
 void push_bit_library(lua_State *L);
 
 /* resp.c: decode the RESP reply at the start of `rest`, push it as a Lua value, and advance `rest`. */

@@ -6,14 +6,9 @@
  * exceptions enter Lua: an exception aborts the script, and `run` re-raises it.
  */
 #include <dlfcn.h>
-#include <time.h>
 
 #include "../engine/bytes.c"
 #include "api.h"
-
-/* The Lua instructions between hook calls.  It is low because any instruction may call a slow C function. */
-enum { HOOK_INSTRUCTIONS = 200 };
-enum { CHECKPOINT_NS = 1000 * 1000 };
 
 struct lua_api lua;
 
@@ -56,40 +51,6 @@ void push_shared(lua_State *L, const char *name) {
 }
 
 /* ---- limits ---- */
-
-/* Push a host callback, using two stack slots.  A hook always has these, but must not call checkstack: the
- * script may already have reached the stack limit.
- */
-static void push_callback(lua_State *L, const char *name) {
-    push_shared(L, "host");
-    lua.getfield(L, -1, name);
-    lua.replace(L, -2);
-}
-
-static int64_t now_ns(void) {
-    struct timespec now;
-    clock_gettime(CLOCK_MONOTONIC, &now);
-    return (int64_t)now.tv_sec * 1000 * 1000 * 1000 + now.tv_nsec;
-}
-
-void checkpoint(lua_State *L) {
-    static _Thread_local int64_t due_ns;
-    if (now_ns() < due_ns) return;
-    push_callback(L, "checkpoint");
-    lua.call(L, 0, 0);
-    due_ns = now_ns() + CHECKPOINT_NS;
-}
-
-static void hook(lua_State *L, void *Py_UNUSED(record)) { checkpoint(L); }
-
-/* Install the instruction hook on the given coroutine, or on the running one if there is no argument. */
-static int set_hook(lua_State *L) {
-    lua_State *coroutine = lua.tothread(L, 1);
-    lua.sethook(coroutine ? coroutine : L, hook, COUNT_HOOK, HOOK_INSTRUCTIONS);
-    /* Each coroutine counts instructions from zero, so short ones would never reach the hook. */
-    if (coroutine) checkpoint(L);
-    return 0;
-}
 
 void grow_output(output *out, size_t size) {
     out->capacity = out->size + (size > out->size ? size + sizeof out->first : out->size);
@@ -156,7 +117,9 @@ static bool ask(lua_State *L) {
     push_shared(L, "resp");
     if (r && !r->failure[0]) {
         Py_CLEAR(r->reply);
+        lua_State *watched = watch_coroutine(NULL); /* Other scripts may run while the command waits. */
         r->reply = call_host(L, r, count, (long)lua.tonumber(L, -1));
+        watch_coroutine(watched);
         if (!r->reply) PyErr_Fetch(&r->failure[0], &r->failure[1], &r->failure[2]);
     }
     lua.settop(L, 0);
@@ -166,7 +129,8 @@ static bool ask(lua_State *L) {
     }
     slice reply = {PyBytes_AsString(r->reply), (size_t)Py_SIZE(r->reply)};
     if ((size_t)lua.gc(L, GC_KILOBYTES, 0) * 1024 + reply.size > b->memory_bytes_max) {
-        push_callback(L, "abort");
+        push_shared(L, "host");
+        lua.getfield(L, -1, "abort");
         lua.pushnil(L);
         lua.call(L, 1, 0);
     }
@@ -200,6 +164,8 @@ __attribute__((visibility("default"))) int luaopen_redraft(lua_State *L) {
 #define ADD(name) (lua.pushcclosure(L, name, 0), lua.setfield(L, -2, #name))
     ADD(set_hook), ADD(redis_call), ADD(redis_pcall), ADD(resp_encode), ADD(json_encode), ADD(json_decode);
     ADD(msgpack_pack), ADD(msgpack_unpack), ADD(struct_pack), ADD(struct_unpack), ADD(struct_size);
+    ADD(string_find), ADD(string_match), ADD(string_gmatch), ADD(string_gsub), ADD(string_rep);
+    ADD(table_insert), ADD(table_remove), ADD(table_sort), ADD(table_concat);
     push_bit_library(L);
     lua.setfield(L, -2, "bit");
     lua.pushlightuserdata(L, NULL);
@@ -217,7 +183,9 @@ static PyObject *bind(PyObject *Py_UNUSED(module), PyObject *path) {
     struct lua_api found;
     bool ok = library && (*(void **)&found.fail = dlsym(library, "luaL_error"));
 #define LOOK_UP(result, name, ...) ok = ok && (*(void **)&found.name = dlsym(library, "lua_" #name));
+#define LOOK_UP_AUXILIARY(result, name, ...) ok = ok && (*(void **)&found.name = dlsym(library, "luaL_" #name));
     LUA_API(LOOK_UP)
+    LUA_AUXILIARY(LOOK_UP_AUXILIARY)
     if (ok) lua = found;
     return PyBool_FromLong(ok);
 }
@@ -226,6 +194,11 @@ static PyObject *take_bridge(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ar
     bridge *b = last_opened;
     last_opened = NULL;
     return b ? PyCapsule_New(b, CAPSULE, NULL) : Py_NewRef(Py_None);
+}
+
+static PyObject *leave(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(arguments)) {
+    watch_coroutine(NULL);
+    Py_RETURN_NONE;
 }
 
 static void push_bytes(lua_State *L, PyObject *bytes) {
@@ -279,7 +252,8 @@ static PyObject *run(PyObject *Py_UNUSED(module), PyObject *arguments) {
 }
 
 static PyMethodDef functions[] = {
-    {"bind", bind, METH_O, NULL}, {"take_bridge", take_bridge, METH_NOARGS, NULL}, {"run", run, METH_VARARGS, NULL}, {0},
+    {"bind", bind, METH_O, NULL}, {"take_bridge", take_bridge, METH_NOARGS, NULL}, {"run", run, METH_VARARGS, NULL},
+    {"leave", leave, METH_NOARGS, NULL}, {0},
 };
 
 static PyModuleDef definition = {

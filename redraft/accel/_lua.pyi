@@ -21,3 +21,6 @@ def run(
 
     An exception from `call` is re-raised.  `in_script[0]` is set to 0 during each `call`, and to 1 after it.
     """
+
+def leave() -> None:
+    """Note that Lua has returned to Python, so that the timer no longer touches its state."""

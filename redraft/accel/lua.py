@@ -9,9 +9,9 @@ from redraft.accel.native import NATIVE
 
 if TYPE_CHECKING or NATIVE is not None:
     from redraft.accel import _lua
-    from redraft.accel._lua import run, take_bridge
+    from redraft.accel._lua import leave, run, take_bridge
 else:
-    run = take_bridge = None  # These are never called without the C extension.
+    leave = run = take_bridge = None  # These are never called without the C extension.
 
 
 def library_for(interpreter_path: str) -> bytes | None:
@@ -21,4 +21,4 @@ def library_for(interpreter_path: str) -> bytes | None:
     return os.fsencode(_lua.__file__)
 
 
-__all__ = ["library_for", "run", "take_bridge"]
+__all__ = ["leave", "library_for", "run", "take_bridge"]

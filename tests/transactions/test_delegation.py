@@ -308,15 +308,17 @@ def test_endless_script_at_the_leader_delays_no_other_node(spinning_site):
     assert "killed" in str(at_leader.next())
 
 
-def test_pattern_that_could_backtrack_is_declined_before_it_runs(site):
-    """This text matches at once, so only the pattern's worst case can be the reason."""
-    client = site.client(ORIGIN)
-    for name in ("find", "match", "gmatch", "gsub"):
-        call = known(client, f"pcall(string.{name}, ('a'):rep(200), ARGV[1], 1) " + COUNT)
-        with delegations(COMMITTED):
-            assert client.call(*call, "a*") == 1
-        with delegations(DECLINED):
-            assert client.call(*call, "a*" * 9) == 2
+@checks(delegation_rules.LONG_SCRIPTS_RUN_AT_ORIGIN)
+def test_backtracking_pattern_returns_to_its_origin(spinning_site):
+    client, killer = spinning_site.client(ORIGIN), spinning_site.client(ORIGIN)
+    call = known(client, "string.find(('a'):rep(200), ARGV[1]) " + COUNT)
+    with delegations(COMMITTED):
+        assert client.call(*call, "a*" * 20) == 1
+    with delegations(DECLINED):
+        client.post(*call, "a*" * 20 + "b", "endless")
+        await_long_script(spinning_site, ORIGIN)
+    assert killer.call("SCRIPT", "KILL") == "OK"
+    assert "killed" in str(client.next())
 
 
 # ---- transactions over several groups ----

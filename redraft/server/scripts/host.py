@@ -273,13 +273,9 @@ class ScriptHost(Host):
                 return OVER_MEMORY
             if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
                 raise AbortError(error(FULL_INDEXES))
-        if name in _STREAM_READS and block_timeout_ms(words) is not None:
-            return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
+        if self._node.semantics < RELEASE_0_6 and name in _BLOCKING and block_timeout_ms(words) is not None:
+            return "ERR Scripts can call blocking commands once all nodes run release 0.6"
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
-
-    def may_block(self) -> None:
-        """Note that the script is about to call a function of Lua that can take long and can't yield."""
-        self.script.turn_slow()
 
     def seed(self) -> int:
         """Return a 32-bit seed for the script's random number generator."""

@@ -64,7 +64,7 @@ class Interpreters:
         """Parse and compile a script.  Raises CommandError if it is invalid."""
         script = parse_script(source)
         with self._borrowed() as interpreter:
-            interpreter.compile(script, lambda: None)
+            interpreter.compile(script, pause_if_due)
         return script
 
     def check_library(self, code: bytes) -> LibraryRecord:

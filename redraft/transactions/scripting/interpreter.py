@@ -10,9 +10,9 @@ The C functions in `native/lua/` replace their Lua equivalents in `lua/` if lupa
 Lua reports allocation failure with a longjmp, which must not cross Python's frames.  The memory limit is
 therefore checked before any data is passed to Lua, and the allocator itself fails only at twice the limit.
 
-Lua's built-in C functions can't yield, so a flag tells the keepalive thread whether Lua or a callback is
-running.  The thread keeps the node alive during a long command, but lets other nodes take over if the node is
-stuck inside Lua.
+Lua reaches a checkpoint after at most one pass over its memory.  In case even that takes long, a flag tells
+the keepalive thread whether Lua or a callback is running.  The thread keeps the node alive during a long
+command, but lets other nodes take over if the node is stuck inside Lua.
 """
 
 from __future__ import annotations
@@ -68,9 +68,6 @@ class Host(Protocol):
     def is_allowed(self, words: list[bytes]) -> bytes:
         """Return a RESP 1 or 0 for whether the script's user may execute a command, or a RESP error."""
 
-    def may_block(self) -> None:
-        """Called before a pattern is matched that could take long."""
-
     def seed(self) -> int:
         """Return 32 random bits with which to seed the script's `math.random`."""
 
@@ -110,7 +107,6 @@ class Interpreter:
             ),
             b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - the host changes per script
             b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - the callback changes per script
-            b"may_block": lambda: self._host.may_block() if self._host else None,
             b"abort": self._abort,
             b"source": _source,
             b"sha1hex": sha1hex,
@@ -211,6 +207,8 @@ class Interpreter:
             raise self._failure or AbortError(error(OUT_OF_MEMORY)) from None
         finally:
             _IN_SCRIPT[0] = 0
+            if self._bridge is not None:
+                native.leave()
             failure, self._failure = self._failure, None
         if failure is not None:
             raise failure

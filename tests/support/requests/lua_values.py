@@ -29,3 +29,7 @@ def value(rng: Random, depth: int = 0) -> str:
     if depth == 3 or rng.random() < 0.55:
         return rng.choice(SCALARS)
     return re.sub("V", lambda _: value(rng, depth + 1), rng.choice(TABLES))
+
+
+SPARSE = "{1, 2, 3, 4, [5] = 5, " + ", ".join(f"[{5 * 2**power}] = 0" for power in range(1, 28)) + "}"
+"""A table with 32 keys, whose length is 671,088,640."""

@@ -6,12 +6,14 @@ import re
 
 import pytest
 
+from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.rules import checks, raft_rules
+from tests.support.requests.lua_values import SPARSE
 
 
 class FailingHost:
@@ -102,6 +104,54 @@ def test_endless_script_is_killed_whatever_it_catches(interpreter: Interpreter, 
     """And the next one runs."""
     assert run(interpreter, f"local function spin() while true do end end {source}") == b"-killed"
     assert run(interpreter, "return 1") == b":1\r\n"
+
+
+@pytest.mark.parametrize("in_c", [True, False], ids=["C", "Lua"])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "('a'):rep(99):find(('a*'):rep(20) .. 'b')",
+        "('a'):rep(99):match(('.-'):rep(20) .. 'b')",
+        "('a'):rep(99):gmatch(('a?'):rep(60) .. 'b')()",
+        "('a'):rep(1e6):gsub('a+b', '')",
+        "('('):rep(1e6):find('%b()')",
+        "('a'):rep(1e6):find('^[' .. ('b'):rep(1e6) .. 'a]*')",
+        "('a'):rep(1e6):gsub('()', ('%0'):rep(1e5))",
+        "loadstring('local a return ' .. ('a and '):rep(3e5) .. 'a')",
+        pytest.param(f"table.foreachi({SPARSE}, getmetatable)", id="foreachi"),
+        "local t = {('a'):rep(1e6)} for i = 2, 2e4 do t[i] = t[1] end table.sort(t)",
+        "cjson.encode_sparse_array(false, 0) cjson.encode({[2^31 - 1] = 1})",
+    ],
+)
+def test_one_long_call_is_killed(source: str, in_c: bool) -> None:
+    interpreter = Interpreter(256 * MIB, versions(NEWEST), in_c=in_c)
+    assert run(interpreter, f"do end {source}") == b"-killed"
+
+
+@pytest.mark.skipif(NATIVE is None, reason="only the C extension has a timer")
+@pytest.mark.parametrize(
+    "form", ["%s", "coroutine.wrap(function() %s end)()", "coroutine.wrap(function() end)() %s"]
+)
+def test_checkpoint_soon_follows_a_costly_instruction(form: str) -> None:
+    """The script is too short for the count of instructions to bring a second checkpoint."""
+    interpreter, events = Interpreter(256 * MIB, versions(NEWEST)), []
+
+    class Host:
+        def call(self, _proto: int, _words: list[bytes]) -> bytes:
+            events.append("|")
+            return b":1\r\n"
+
+    loop = "redis.call('PING') for _ = 1, 6 do text:upper() end redis.call('PING')"
+    interpreter.serve(Host(), lambda: events.append("c"))
+    source = f"local text = ('a'):rep(8e6) {form % loop}"
+    interpreter.run(parse_script(source.encode()), [], 0, 2, 0)
+    assert "".join(events).split("|")[1].count("c") >= 2
+
+
+def test_garbage_of_a_long_call_does_not_end_the_script(interpreter: Interpreter) -> None:
+    """A checkpoint follows the call before the collector has caught up."""
+    source = "local text = ('x'):rep(1.5e6) for _ = 1, 9 do text = text:upper():lower() end return #text"
+    assert run(interpreter, source, checkpoints=10_000) == b":1500000\r\n"
 
 
 def test_exception_of_the_host_is_not_seen_by_the_script(interpreter: Interpreter) -> None:

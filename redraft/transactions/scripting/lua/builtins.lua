@@ -2,14 +2,10 @@
 
 local shared = ...
 local sandbox, control = shared.import("sandbox"), shared.import("control")
-local targets, floor = sandbox.targets, math.floor
+local targets, c_int, floor = sandbox.targets, sandbox.c_int, math.floor
 local next, pairs, rawget, rawset, setmetatable, unpack = next, pairs, rawget, rawset, setmetatable, unpack
 
-local INDEX_MAX = 2 ^ 30 - 1 -- Lua 5.1 computes indexes in a C int, without checking for overflow.
-local PATTERN_REPEATS_MAX = 5000 -- Lua's pattern matcher recurses for each quantifier, without a limit.
-local QUICK_MATCH_STEPS = 2e8 -- These take less than a second.
-local NUMBER_BYTES_MAX = 24
-local CACHED_PATTERN_BYTES = 4096
+local UNPACKED_MAX = 2 ^ 30 -- Lua 5.1 counts the results in a C int, without checking for overflow.
 
 local function copy(library)
   local copied = {}
@@ -44,74 +40,20 @@ function globals.setmetatable(subject, ...)
   return setmetatable(subject, ...)
 end
 
-local function is_index(value)
-  local number = tonumber(value) or 0
-  return number >= -INDEX_MAX and number <= INDEX_MAX
-end
-
 function globals.unpack(list, ...)
   local first, last = ...
-  if last == nil and type(list) == "table" then last = #list end
-  if not (is_index(first) and is_index(last)) then error("too many results to unpack") end
+  last = last and c_int(last) or type(list) == "table" and #list or 0
+  if last - (first and c_int(first) or 1) > UNPACKED_MAX then error("too many results to unpack") end
   return unpack(list, ...)
 end
 
-local tables, insert = copy(table), table.insert
-
-function tables.insert(list, ...)
-  if targets[list] then sandbox.refuse_write() end
-  return insert(list, ...)
-end
-
-globals.table = sandbox.read_only(tables)
+globals.table = sandbox.read_only(shared.import("loops").table)
 
 ---- strings ----
 
 local strings = copy(string)
-
--- Tell the host if a match could take long.  At worst, it tries every way to divide the text among the
--- pattern's start, quantifiers, balanced pairs and back references.
-local function weigh(text, pattern, choices)
-  local steps, length = #pattern, type(text) == "string" and #text or NUMBER_BYTES_MAX
-  for count = 1, choices do
-    steps = steps * (length + count) / count
-  end
-  if steps > QUICK_MATCH_STEPS then shared.may_block = shared.host.may_block() end
-end
-
-local function count_choices(pattern)
-  local _, scans = string.gsub(pattern, "%%[b1-9]", "")
-  local bare = string.gsub(string.gsub(pattern, "%%.", "x"), "%[[^][]+%]", "x")
-  return scans + select(2, string.gsub(bare, "[?*+-]", "")) + (string.sub(pattern, 1, 1) == "^" and 0 or 1)
-end
-
-local choices_of, cached = {}, 0
-
-local function check(text, pattern, is_plain)
-  if type(pattern) ~= "string" then return pattern end
-  if shared.may_block and #pattern <= PATTERN_REPEATS_MAX then return pattern end
-  local choices = is_plain and 1 or choices_of[pattern]
-  if not choices then
-    if select(2, string.gsub(pattern, "[?*+-]", "")) > PATTERN_REPEATS_MAX then error("pattern too complex") end
-    choices = count_choices(pattern)
-    if cached > CACHED_PATTERN_BYTES then choices_of, cached = {}, 0 end
-    choices_of[pattern], cached = choices, cached + #pattern
-  end
-  weigh(text, pattern, choices)
-  return pattern
-end
-
-function strings.find(text, pattern, start, is_plain)
-  return string.find(text, check(text, pattern, is_plain), start, is_plain)
-end
-
-function strings.match(text, pattern, start) return string.match(text, check(text, pattern), start) end
-
-function strings.gmatch(text, pattern) return string.gmatch(text, check(text, pattern)) end
-
-function strings.gsub(text, pattern, with, count) return string.gsub(text, check(text, pattern), with, count) end
-
-strings.gfind = strings.gmatch
+for name, each in pairs(shared.import("patterns")) do strings[name] = each end
+strings.gfind, strings.rep = strings.gmatch, shared.import("loops").rep
 globals.string = sandbox.read_only(strings)
 debug.setmetatable("", { __index = strings, __metatable = sandbox.read_only({ __index = globals.string }) })
 
@@ -169,7 +111,6 @@ end
 -- Options whose effect would outlast the script are ignored.
 function globals.collectgarbage(option, size)
   if option == "stop" or option == "setpause" or option == "setstepmul" then return 0 end
-  shared.host.checkpoint()
   return collectgarbage(option, size)
 end
 

@@ -4,27 +4,32 @@ local shared = ...
 local host, sandbox = shared.host, shared.import("sandbox")
 local getinfo, sethook, match = debug.getinfo, debug.sethook, string.match
 
-local HOOK_INSTRUCTIONS = 200 -- The interval is short, because any instruction may call a slow C function.
-local CHECKPOINT_SECONDS = 0.001
+local HOOK_INSTRUCTIONS = 200
+local CHECKPOINT_SECONDS, LATE_SECONDS = 0.001, 0.01
 local SEARCHED_FRAMES_MAX = 50
 
 local control = {}
 local program, body
 
-local clock, due = shared.clock, 0
+local clock, due, interval = shared.clock, 0, HOOK_INSTRUCTIONS
 
+-- One instruction can take as long as a pass over all memory.  The twin in C has a timer for that, whereas
+-- this hook shortens its interval after it has come late.
 local function hook()
-  if clock() >= due then
-    host.checkpoint()
+  local late = clock() - due
+  interval = late > LATE_SECONDS and 1 or math.min(interval + 1, HOOK_INSTRUCTIONS)
+  sethook(hook, "", interval)
+  if late >= 0 then
+    shared.checkpoint()
     due = clock() + CHECKPOINT_SECONDS
   end
 end
 
--- Install the hook in a new coroutine, or in the running coroutine if `thread` is nil.
+-- Install the hook in the coroutine that is about to run, or in the running one if `thread` is nil.
 local set_hook = shared.native.set_hook or function(thread)
-  if not thread then return sethook(hook, "", HOOK_INSTRUCTIONS) end
-  sethook(thread, hook, "", HOOK_INSTRUCTIONS)
-  hook() -- Each coroutine counts instructions from zero, so a short one would never reach the hook.
+  if not thread then return sethook(hook, "", interval) end
+  sethook(thread, hook, "", interval)
+  hook() -- The count starts anew with each switch of coroutines, so short ones would never reach the hook.
 end
 
 -- Return "chunk:line" for the script's innermost frame.  A tail call, as in `return redis.call()`, leaves
@@ -80,14 +85,14 @@ function control.xpcall(callee, handler)
   return finish(function(failure) return select(2, control.pcall(handler, failure)) end, xpcall(callee, relocate))
 end
 
-local function create(body)
-  local thread = coroutine.create(body)
-  set_hook(thread)
-  return thread
+local function resumed(...)
+  set_hook()
+  return finish(unchanged, ...)
 end
 
 local function resume(thread, ...)
-  return finish(unchanged, coroutine.resume(thread, ...))
+  if type(thread) == "thread" then set_hook(thread) end
+  return resumed(coroutine.resume(thread, ...))
 end
 
 local function results(ok, ...)
@@ -96,13 +101,13 @@ local function results(ok, ...)
 end
 
 control.coroutine = sandbox.read_only({
-  create = create,
+  create = coroutine.create,
   resume = resume,
   running = coroutine.running,
   status = coroutine.status,
   yield = coroutine.yield,
   wrap = function(body)
-    local thread = create(body)
+    local thread = coroutine.create(body)
     return function(...) return results(resume(thread, ...)) end
   end,
 })

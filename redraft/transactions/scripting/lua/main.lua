@@ -29,6 +29,12 @@ for name, callback in pairs(callbacks) do
   end
 end
 
+-- Let the host yield or end the script.  The host also checks the memory limit, which garbage must not exceed.
+function shared.checkpoint()
+  if gcinfo() * 1024 > memory_bytes_max then collectgarbage() end
+  shared.host.checkpoint()
+end
+
 -- Limit the bytes passed to the host.  Lua stores a repeated string once, but the host copies each occurrence.
 function shared.check_copied(size)
   if size > copied_bytes_max then shared.host.abort("The arguments of a call are too large") end
@@ -59,12 +65,14 @@ local loading_globals = sandbox.strict({ redis = registering, server = registeri
 local scripts, libraries = {}, {}
 
 local function compile(code, sha)
+  shared.is_aborted = false
   local script, complaint = sandbox.compile(code, "@user_script", environment)
   scripts[sha] = script
   return complaint and "ERR Error compiling script (new function): " .. complaint
 end
 
 local function load(code, sha)
+  shared.is_aborted = false
   local own_environment = sandbox.read_only(loading_globals)
   local library, complaint = sandbox.compile(code, "@user_function", own_environment)
   if not library then return "ERR Error compiling function: " .. complaint end
@@ -101,7 +109,7 @@ function shared.run(sha, name, reply_proto, own_keys, own_arguments)
   if name and not libraries[sha][name] then return "-ERR Function not found\r\n" end
   program, proto = name and libraries[sha][name].callback or scripts[sha], reply_proto
   keys, arguments = own_keys, own_arguments
-  shared.resp, shared.is_seeded, shared.json_settings, shared.may_block = 2, false, false, false
+  shared.resp, shared.is_seeded, shared.json_settings = 2, false, false
   if not name then globals.KEYS, globals.ARGV = keys, arguments end
   local ok, result = control.run(program, name and run_function or run_script)
   globals.KEYS, globals.ARGV, keys, arguments = nil, nil, nil, nil

@@ -69,7 +69,8 @@ function redis.error_reply(text, ...)
   if type(text) ~= "string" or select("#", ...) > 0 then return failure("wrong number or type of arguments") end
   text = string.match(text, "^%-?(%Z*)")
   local code, message = string.match(text, "^([^ ]*) (.*)") -- A single word is a message, not an error code.
-  return { err = (code or "ERR") .. " " .. string.match(message or text, "^[\r\n]*(.-)[\r\n]*$") }
+  message = string.match(string.match(message or text, "^[\r\n]*(.*)"), "^.*[^\r\n]") or ""
+  return { err = (code or "ERR") .. " " .. message }
 end
 
 local function as_text(value)

@@ -3,7 +3,10 @@
 -- Redis patches Lua to make tables read-only.  Here a script gets an empty proxy instead, and the functions
 -- that bypass metatables are replaced (builtins.lua), so no script can leave state behind for another.
 
+local shared = ...
 local sandbox = {}
+
+local COMPILED_PIECE_BYTES = 256
 
 -- Maps each read-only proxy to the table that it exposes.
 local targets = setmetatable({}, { __mode = "k" })
@@ -36,11 +39,19 @@ function sandbox.strict(target)
   })
 end
 
--- Lua does not verify bytecode, so only text is compiled.
+-- Lua does not verify bytecode, so only text is compiled.  The compiler takes quadratic time for some code,
+-- such as a long chain of `and`, so it gets the text in pieces, with a checkpoint between them.
 function sandbox.compile(code, name, environment)
   if string.byte(code) == 27 then code = " " .. code end
+  local taken = 0
+  local function next_piece()
+    if taken > 0 and taken < #code then shared.checkpoint() end
+    taken = taken + COMPILED_PIECE_BYTES
+    return string.sub(code, taken - COMPILED_PIECE_BYTES + 1, taken)
+  end
   -- Without pcall, some errors of the parser would run the script's error handler, which turns the hook off.
-  local ok, compiled, complaint = pcall(loadstring, code, name)
+  local ok, compiled, complaint = pcall(load, next_piece, name)
+  if shared.is_aborted then shared.abort() end
   if not ok then error(compiled, 0) end
   if not compiled then return nil, complaint end
   return setfenv(compiled, environment)
@@ -56,6 +67,15 @@ end
 
 function sandbox.integer(value, position, name)
   return (math.modf(sandbox.number(value, position, name)))
+end
+
+-- Convert an argument as Lua's C functions do on x86-64, or return nil if it is no number.
+function sandbox.c_int(value)
+  value = tonumber(value)
+  if not value or value % 2 ^ 31 == value and value % 1 == 0 then return value end
+  if not (value > -2 ^ 63 and value < 2 ^ 63) then return 0 end
+  value = (value - value % (value < 0 and -1 or 1)) % 2 ^ 32
+  return value < 2 ^ 31 and value or value - 2 ^ 32
 end
 
 function sandbox.text(value, position, name)
