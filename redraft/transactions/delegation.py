@@ -10,7 +10,9 @@ is the *delegate*.  These rules keep the promises of a job that runs at its orig
 3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
    reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
-4. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
+4. The origin runs a recalled script only if the delegate has shown that it didn't hang in it.  Otherwise the
+   script's client gets -TRYAGAIN.  Jobs that have come back are never sent again.
+5. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
 """
 
 from __future__ import annotations
@@ -50,6 +52,10 @@ class SentJob(Struct, array_like=True, gc=False):
     is_blocked_try: bool = False
     caller: bytes = b""
     """What scripts must know about the client (`redraft.server.scripts.delegated_calls`)."""
+
+    @property
+    def has_script(self) -> bool:
+        return any(database != NO_SCRIPT for _request, _proto, database in self.commands)
 
     @property
     def size(self) -> int:
@@ -120,19 +126,33 @@ def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes
     return slot if len(groups) == 1 or len(set(map(node.leader_of, groups))) == 1 else None
 
 
-def send(node: NodeApi, parcel: Parcel) -> Event[Answer]:
-    """Send jobs to the leader of their home, which `home_slot_of` has just returned."""
-    group, answered = node.group_of_slot[parcel.home_slot], Event[Answer]()
-    recall = Question(group, _RECALL, answered.set, write=True, uses_reserve=True)
-    node.gateways[group].writes.delegate(msgpack.encode(parcel), recall)
-    return answered
+class SentParcel:
+    """A parcel on its way to the leader of its home, which `home_slot_of` has just returned."""
 
+    def __init__(self, node: NodeApi, parcel: Parcel) -> None:
+        self._node, self._parcel, self._answered = node, parcel, Event[Answer]()
+        self._gateway = gateway = node.gateways[node.group_of_slot[parcel.home_slot]]
+        self._route, self._sent_ms = gateway.route, node.now_ms()
+        recall = Question(gateway.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
+        gateway.writes.delegate(msgpack.encode(parcel), recall)
 
-def results_in(answer: Answer, parcel: Parcel) -> Results:
-    """Decode the answer to a parcel.  If even the recall has timed out, that is every job's outcome."""
-    if not answer.is_done:
-        return Results([Failed(answer.reply)] * len(parcel.jobs))
-    return Results() if answer.reply == OK else _decode_results(answer.bulk)
+    def results(self) -> Results:
+        """Wait for the answer.  If even the recall has timed out, that is every job's outcome."""
+        answer = self._answered.result()
+        if not answer.is_done:
+            return Results([Failed(answer.reply)] * len(self._parcel.jobs))
+        return Results() if answer.reply == OK else _decode_results(answer.bulk)
+
+    def suspects(self) -> list[int]:
+        """Return the positions of the scripts that may have hung the delegate.  This may wait.
+
+        The jobs must have come back.  If the route is still the same, the delegate itself has answered.
+        """
+        scripts = [at for at, job in enumerate(self._parcel.jobs) if job.has_script]
+        route = self._route
+        if not scripts or route is None or route == self._gateway.route:
+            return []
+        return scripts if self._node.reachability.may_have_hung(route.leader, self._sent_ms) else []
 
 
 # ---- at the delegate ----

@@ -39,7 +39,7 @@ from redraft.base.limits import (
     SCRIPT_BATCH_MS,
 )
 from redraft.base.resp import error
-from redraft.commands.errors import INTERNAL_ERROR, KEYS_TOO_LARGE
+from redraft.commands.errors import INTERNAL_ERROR, KEYS_TOO_LARGE, LEADER_WENT_SILENT
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import current_task, sleep
@@ -173,19 +173,21 @@ class Batch:
         return parcel if parcel.jobs else None
 
     def _delegate_first_jobs(self) -> bool:
-        """Have the leader run as many of the leading jobs as it can.  Return False if it has run none."""
+        """Have the leader run as many of the leading jobs as it can.  Return False if they must run here."""
         if (parcel := self._parcel()) is None:
             return False
-        answered = delegation.send(self._node, parcel)
+        sent = delegation.SentParcel(self._node, parcel)
         self._running(0)  # The leader forms the batches, and may in turn have sent jobs to this queue.
-        results = delegation.results_in(answered.result(), parcel)
+        results = sent.results()
         for effect in results.effects:
             self._take_effect(effect)
         self._stays = not results.outcomes
         self._steps.delegated_jobs += len(results.outcomes)
         self._steps.returned_jobs += len(parcel.jobs) if self._stays else 0
         self._answer(0, results.outcomes)
-        return not self._stays
+        for answered, position in enumerate(sent.suspects() if self._stays else ()):
+            self._answer(position - answered, [outcome_of_error(error(LEADER_WENT_SILENT))])
+        return not (self._stays and self._jobs)
 
     def _line_up(self, read: list[bytes]) -> bool:
         """Wait until an optimistic attempt is likely to succeed, and return whether it has a turn.

@@ -47,3 +47,9 @@ LONG_SCRIPTS_RUN_AT_ORIGIN = Rule(
     without_it="`SCRIPT KILL` finds nothing at the client's node, and an endless script stops the leader.",
     mutations=("long-script-not-declined",),
 )
+SCRIPT_HANGS_ONE_NODE = Rule(
+    "An origin runs a recalled script only if the delegate answers again, or its link closed promptly. Jobs "
+    "that have come back are never delegated again.",
+    without_it="One script hangs the leader and then its origin, and the group has no quorum.",
+    mutations=("hung-script-rerun", "late-close-trusted", "returned-jobs-sent-again"),
+)

@@ -6,8 +6,8 @@ That peer also relays which groups the silent one leads.  Both ends report a bro
 a dead node causes no broadcast.  A link that fails in one direction is broken too, because a Ping and its
 Pong need both.
 
-Everything here is repeated and expires.  It decides only where leaders and clients should go, so safety
-doesn't depend on it.
+Everything here is repeated and expires.  It decides only where leaders, clients and scripts should go, so
+safety doesn't depend on it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from math import ceil, inf
 from typing import Final
 
+from redraft.base.limits import PROMPT_CLOSE_MS, SIGN_OF_LIFE_MS_MAX
 from redraft.base.wiring import unwired
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.peers.group_leaders import GroupLeaders
@@ -104,6 +105,23 @@ class Reachability:
         return sorted((one, other) for one, others in self.broken.items() for other in others if one < other)
 
     # ---- finding out ----
+
+    def may_have_hung(self, peer: int, since_ms: float) -> bool:
+        """Return whether a peer may have hung in work that it was sent at `since_ms`.  This may wait.
+
+        It hasn't if it answers a new Ping on the same link, or if that link closed at once.  After a longer
+        silence, a watchdog may have closed the link by killing the peer.
+        """
+        links, state = self._links, self._leaders.liveness.peer(peer)
+        number = self._heartbeat.open_read_round((peer,))
+
+        def has_closed() -> bool:
+            return links.closed_ms.get(peer, -inf) >= since_ms
+
+        wait_until(lambda: has_closed() or state.acked_round >= number, SIGN_OF_LIFE_MS_MAX)
+        if has_closed():
+            return links.closed_ms[peer] > since_ms + PROMPT_CLOSE_MS
+        return state.acked_round < number
 
     def beat(self, members: Iterable[Member]) -> None:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
+from math import inf
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
 from redraft.commands.reply import OK
+from redraft.node.peers import reachability
+from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.pending_work import Route
 from redraft.node.requests.write_path import WritePath
 from redraft.replica.state import group_transactions, receipts, write_sets
@@ -112,4 +115,28 @@ def delegate_ignores_permissions() -> Iterator[None]:
 @mutation("a delegate declines a script that runs for long")
 def long_script_not_declined() -> Iterator[None]:
     with replaced(RunningScript, turn_slow=_nothing):
+        yield
+
+
+@mutation("an origin doesn't run a script that may have hung its delegate")
+def hung_script_rerun() -> Iterator[None]:
+    with replaced(Reachability, may_have_hung=_nothing):
+        yield
+
+
+@mutation("a link that closes after a long silence doesn't show that the delegate was well")
+def late_close_trusted() -> Iterator[None]:
+    with replaced(reachability, PROMPT_CLOSE_MS=inf):
+        yield
+
+
+@mutation("jobs that have come back from a delegate stay at their origin")
+def returned_jobs_sent_again() -> Iterator[None]:
+    conflict = Batch._conflict
+
+    def conflict_and_forget(self: Batch, *arguments: Any) -> None:
+        self._stays = False
+        conflict(self, *arguments)
+
+    with replaced(Batch, _conflict=conflict_and_forget):
         yield

@@ -9,8 +9,10 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 
+from redraft.base.limits import PROMPT_CLOSE_MS
 from redraft.commands.reply import OK, bulk, integer
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch
+from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import ScriptHost
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
@@ -186,6 +188,52 @@ def recall_before_abort(stage: Stage) -> None:
     client.expect()
 
 
+# ---- the delegate doesn't answer ----
+
+
+def _stop_delegate(stage: Stage) -> _Client:
+    """Stop the delegate before it has run a script, which to the origin looks like a hang in that script."""
+    client = _Client(stage, 1)
+    stage.pause(DELEGATE)
+    client.delegate()
+    return client
+
+
+@scenario(ONE_GROUP)
+def delegate_hangs(stage: Stage) -> None:
+    """A leader goes silent after it was sent a script, which must then run nowhere else."""
+    _stop_delegate(stage).expect(b"", error=b"-TRYAGAIN")
+
+
+@scenario(ONE_GROUP)
+def hung_delegate_is_killed(stage: Stage) -> None:
+    """A watchdog kills a leader that has been silent since it was sent a script, and restarts it."""
+    client = _stop_delegate(stage)
+    stage.hold(Match(ForwardBatch, sender=ORIGIN, group=1))
+    stage.wait(PROMPT_CLOSE_MS + 100)
+    stage.restart(DELEGATE)
+    stage.release()
+    client.expect(b"", error=b"-TRYAGAIN")
+
+
+@scenario(ONE_GROUP)
+def delegate_dies_before_commit(stage: Stage) -> None:
+    """A leader is killed just after it was sent a script, so the origin runs that script."""
+    client = _stop_delegate(stage)
+    stage.restart(DELEGATE)
+    client.expect()
+
+
+@scenario(ONE_GROUP)
+def delegate_steps_down(stage: Stage) -> None:
+    """A leader hands its group over before it gets a script, so the origin recalls and runs that script."""
+    client = _Client(stage, 1)
+    stage.hold(Match(Delegate))
+    client.delegate()
+    stage.transfer(2)
+    client.expect()
+
+
 # ---- jobs that come back ----
 
 
@@ -220,6 +268,21 @@ def delegated_script_turns_long(stage: Stage) -> None:
         stage.wait(100)
         stage.call(ORIGIN, [b"SCRIPT", b"KILL"])
         client.expect(b"", error=b"-ERR Script killed")
+
+
+@scenario(ONE_GROUP)
+def returned_script_conflicts(stage: Stage) -> None:
+    """A script that the leader has handed back meets a conflict at its origin, and must still stay there."""
+    client = _Client(stage, 1)
+    sent = stage.record(Match(Delegate, sender=ORIGIN))
+    with _slow_steps(stage), replaced(ScriptCosts, favor_leader=lambda *_calls, **_options: True):
+        client.delegate([client.script(b"x", steps=20)])
+        stage.hold(Match(ForwardBatch, sender=ORIGIN, word=b"WRITESET"))
+        stage.await_held()
+        stage.call(2, [b"SET", client.keys[0], b"-"])
+        stage.release()
+        client.expect(b"-x")
+    Checker.REPLIES.require(len(sent) == 1, f"a script was delegated {len(sent)} times")
 
 
 @scenario(ONE_GROUP)
