@@ -107,13 +107,18 @@ def test_results_and_errors_are_those_of_lua(
         assert run(source) == bulk(expected), case
 
 
-
 @pytest.mark.parametrize(
     ("source", "expected"),
     [
         ("local t = {1} table.insert(t, -2e9, 7) return t[-2e9] .. t[2] .. tostring(t[1])", "71nil"),
-        (f"local t = {SPARSE} local n = #t table.insert(t, 1, 7) return n .. t[1] .. t[2] .. t[n + 1]", "671088640710"),
-        (f"local t = {SPARSE} local n = #t return n .. table.remove(t, 1) .. t[1] .. t[n - 1]", "671088640120"),
+        (
+            f"local t = {SPARSE} local n = #t table.insert(t, 1, 7) return n .. t[1] .. t[2] .. t[n + 1]",
+            "671088640710",
+        ),
+        (
+            f"local t = {SPARSE} local n = #t return n .. table.remove(t, 1) .. t[1] .. t[n - 1]",
+            "671088640120",
+        ),
         ("for _ = 1, 99 do (''):rep(2^31 - 1) end return ''", ""),
         ("return #redis.error_reply('a b' .. ('\\n'):rep(1e6) .. 'c').err .. ''", "1000004"),
     ],
