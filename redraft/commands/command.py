@@ -209,6 +209,8 @@ class Command:
     """Whether a user needs permission to read all keys."""
     no_touch: bool = False
     """Whether the command leaves the LRU and LFU statistics of its keys unchanged."""
+    always_touches: bool = False
+    """Whether the command updates those statistics even after CLIENT NO-TOUCH."""
 
     # ---- when a node accepts the command ----
     logs_in: bool = False

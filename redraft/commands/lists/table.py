@@ -144,14 +144,14 @@ _COMMANDS = (
         handler=list_commands.ltrim, verbatim=True,
     ),
     _blocking_pop(
-        "blpop", -3, "write noscript blocking", ALL_BUT_LAST, "RW access delete",
+        "blpop", -3, "write blocking", ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the first element of the first non-empty list, or blocks",
         usage="key [key ...] timeout", complexity=_BY_KEYS,
         handler=partial(list_commands.blocking_pop, left=True),
         blocks=Blocking(LIST, push_behind=b"rpush"), event=b"lpop",
     ),
     _blocking_pop(
-        "brpop", -3, "write noscript blocking", ALL_BUT_LAST, "RW access delete",
+        "brpop", -3, "write blocking", ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the last element of the first non-empty list, or blocks",
         usage="key [key ...] timeout", complexity=_BY_KEYS,
         handler=partial(list_commands.blocking_pop, left=False),
@@ -166,12 +166,12 @@ _COMMANDS = (
         blocks=Blocking(LIST, timeout_at=1, check=lambda words: multi_pop(words[2:], b"left", b"right")),
     ),
     _blocking_move(
-        "blmove", 6, "write denyoom noscript blocking", (1, 2, 1), "RW access delete/RW insert",
+        "blmove", 6, "write denyoom blocking", (1, 2, 1), "RW access delete/RW insert",
         since="6.2.0", summary="Moves an element from one list to another, or blocks",
         usage="source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout", handler=list_commands.blmove,
     ),
     _blocking_move(
-        "brpoplpush", 4, "write denyoom noscript blocking", (1, 2, 1), "RW access delete/RW insert",
+        "brpoplpush", 4, "write denyoom blocking", (1, 2, 1), "RW access delete/RW insert",
         since="2.2.0", summary="Moves the last element of a list to the head of another, or blocks",
         usage="source destination timeout", handler=list_commands.brpoplpush,
     ),
@@ -179,7 +179,7 @@ _COMMANDS = (
 
 LISTS = DataType(
     name=b"list", title="Lists", letters=(LIST, PACKED_LIST), commands=_COMMANDS,
-    encoding=lambda _body: b"quicklist",  # Redis 7.0 reports this for lists of any size.
+    encoding=lambda _body: b"quicklist",  # OBJECT ENCODING also asks `fits_listpack`.
     event_class="l", events=b"lpush rpush lpop rpop linsert lset lrem ltrim sortstore", edits=elements.edits,
     dump=list_payload.write, parse=list_payload.read, rdb_types=list_payload.TYPES,
     added_by=b"RPUSH", elements=lambda type_, reader: zip(list_payload.read_elements(type_, reader)),

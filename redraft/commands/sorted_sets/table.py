@@ -255,7 +255,7 @@ _COMMANDS = (
         handler=sorted_set_operations.zintercard, cost=costs.COMBINES,
     ),
     _blocking_pop(
-        "bzpopmin", -3, "write noscript blocking fast", ALL_BUT_LAST, "RW access delete",
+        "bzpopmin", -3, "write blocking fast", ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the lowest-scored member of the first non-empty sorted set, or blocks",
         usage="key [key ...] timeout", complexity="O(log(N))",
@@ -263,7 +263,7 @@ _COMMANDS = (
         event=b"zpopmin",
     ),
     _blocking_pop(
-        "bzpopmax", -3, "write noscript blocking fast", ALL_BUT_LAST, "RW access delete",
+        "bzpopmax", -3, "write blocking fast", ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the highest-scored member of the first non-empty sorted set, or blocks",
         usage="key [key ...] timeout", complexity="O(log(N))",

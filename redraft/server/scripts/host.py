@@ -19,6 +19,7 @@ from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, READ_ONLY
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
+from redraft.commands.semantics import RELEASE_0_6
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
 from redraft.commands.table.unsupported import with_reason
@@ -49,7 +50,8 @@ _ALLOWED: Final = frozenset(
 A script may be rerun, so node-local commands are included only if they have no immediate side effects.
 """
 REJECTED: Final = None
-_STREAM_READS: Final = frozenset(row.name for row in COMMANDS if row.blocks and row.group == "stream")
+_BLOCKING: Final = frozenset(row.name for row in COMMANDS if row.blocks and row.blocks.timeout_at != 1)
+"""The blocking commands that a leader before release 0.6 refuses in a script that it runs for others."""
 
 _Rules = tuple[dict[bytes, Command], Unchecked]
 _CHECKED: Final[_Rules] = {}, unchecked(())
@@ -65,7 +67,8 @@ def _plain(version: int, may_write: bool) -> _Rules:
     rows = [
         row
         for row in COMMANDS
-        if row.name in _ALLOWED - _STREAM_READS - NAMES_DATABASES
+        if row.name in _ALLOWED - NAMES_DATABASES
+        and (version >= RELEASE_0_6 or row.name not in _BLOCKING)
         and (row.kind is CommandKind.READ or (may_write and row.kind is CommandKind.WRITE))
         and row.semantics <= version
         and not row.subcommands
@@ -130,7 +133,7 @@ class ScriptHost(Host):
         return super()._run_command(command)
 
     def _count_uses(self, command: Command, words: list[bytes]) -> None:
-        if not (command.no_touch or self._caller.no_touch):
+        if command.always_touches or not (command.no_touch or self._caller.no_touch):
             uses = self._workspace.usage.uses
             for at in command.key_positions(words):
                 uses[words[at]] += 1

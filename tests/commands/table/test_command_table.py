@@ -30,6 +30,8 @@ LATER = OURS | OF_MODULES | NEWER
 """Not in Redis 7.0."""
 ARITIES_BEFORE = {b"zrank": 3, b"zrevrank": 3}
 """WITHSCORE came with 7.2."""
+NOSCRIPT_BEFORE = {b"blpop", b"brpop", b"blmove", b"brpoplpush", b"bzpopmin", b"bzpopmax", b"wait"}
+"""Scripts may call these since 7.2."""
 AS_IN_7_2 = {("waitaof", "flags"), ("waitaof", "categories"), ("cluster|myshardid", "flags")}
 """Facts that Redis has changed since."""
 
@@ -74,7 +76,8 @@ def test_table_row_equals_command_info(redis_7_0: Oracle, command: Command) -> N
     at = reply.index(command.name) + 1
     assert int(reply[at][1:]) == ARITIES_BEFORE.get(command.name, command.arity)
     flags = int(reply[at + 1][1:])
-    assert {word[1:].decode() for word in reply[at + 2 : at + 2 + flags]} == set(command.flags)
+    dropped = {"noscript"} if command.name in NOSCRIPT_BEFORE else set()
+    assert {word[1:].decode() for word in reply[at + 2 : at + 2 + flags]} - dropped == set(command.flags)
     at += 2 + flags
     assert tuple(int(word[1:]) for word in reply[at : at + 3]) == command.keys
     categories = int(reply[at + 3][1:])
