@@ -97,3 +97,20 @@ def test_ranges_of_bits_are_checked_late_in_entries_before_version_6() -> None:
     script = "SET a 1|BITCOUNT none x|BITCOUNT a -1 -5 FOO|BITPOS none 0 x"
     assert replies(5, script)[1:] == [b":0\r\n"] * 3
     assert all(reply.startswith(b"-ERR") for reply in replies(semantics.RELEASE_0_3, script)[1:])
+
+
+@pytest.mark.parametrize(
+    ("script", "before", "since"),
+    [
+        ("RPUSH l a|OBJECT ENCODING l", b"$9\r\nquicklist", b"$8\r\nlistpack"),
+        (f"RPUSH l {'abc ' * 1500}|OBJECT ENCODING l", b"$9\r\nquicklist", b"$8\r\nlistpack"),
+        (f"RPUSH l {'abc ' * 1700}|OBJECT ENCODING l", b"$9\r\nquicklist", b"$9\r\nquicklist"),
+        (f"RPUSH l a {'x' * 9000}|RPOP l|OBJECT ENCODING l", b"$9\r\nquicklist", b"$8\r\nlistpack"),
+        ("SET n 5|OBJECT REFCOUNT n", b":2147483647", b":1"),
+        (f"RPUSH l a|LREM l {-(2**63)} a", b":1", b"-ERR value is out of range"),
+    ],
+    ids=["short list", "long list", "large list", "shrunk list", "small integer", "lowest count"],
+)
+def test_replies_follow_redis_8_since_release_0_6(script: str, before: bytes, since: bytes) -> None:
+    assert replies(semantics.RELEASE_0_5, script)[-1].startswith(before)
+    assert replies(semantics.RELEASE_0_6, script)[-1].startswith(since)

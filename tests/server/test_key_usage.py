@@ -50,6 +50,17 @@ def test_the_idle_time_ends_at_the_first_use(site, node, wrapping, other):
 
 
 @pytest.mark.parametrize("wrapping", WRAPPINGS)
+def test_touch_is_a_use_even_after_no_touch(site, wrapping):
+    client = site.client(1)
+    client.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
+    client.call("SET", "b", 1)
+    client.call("CLIENT", "NO-TOUCH", "ON")
+    site.run(1100)
+    statistics(client, wrapping, "TOUCH b")
+    assert statistics(client, alone, "OBJECT IDLETIME b") == ["0"]
+
+
+@pytest.mark.parametrize("wrapping", WRAPPINGS)
 @pytest.mark.parametrize("database", [0, 9])
 def test_the_frequency_counts_each_use_once(site, node, wrapping, database):
     client, key = site.client(node), f"{{b}}{node}{wrapping.__name__}"

@@ -14,11 +14,14 @@ from redraft.commands import semantics
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.generic.data_types import data_type_of
+from redraft.commands.lists.elements import fits_listpack
 from redraft.commands.reply import NIL, ONE, bulk, help_text, integer
 from redraft.storage.engine.value_record import (
+    LIST,
     STRINGS,
     body_of,
     payload,
+    type_of,
 )
 
 _SHARED_INTEGERS: Final = 10000
@@ -51,14 +54,16 @@ def object_(ctx: Context, args: list[bytes]) -> bytes:
         return NIL[ctx.proto]
     body = body_of(record)
     if subcommand == b"encoding":
-        return bulk(data_type_of(body).encoding(body))
+        is_list = type_of(record) == LIST and ctx.semantics >= semantics.RELEASE_0_6
+        is_small_list = is_list and fits_listpack(record, ctx.keyspace.settings)
+        return bulk(b"listpack" if is_small_list else data_type_of(body).encoding(body))
     if subcommand == b"idletime":
         seconds = ctx.usage.idle_seconds(args[2]) if ctx.usage is not None else 0
         if seconds is None:
             raise CommandError(b"ERR An LFU maxmemory policy is selected, idle time not tracked." + _ADJUST)
         return integer(seconds)
     if subcommand == b"refcount":
-        if body[0] not in STRINGS:
+        if body[0] not in STRINGS or ctx.semantics >= semantics.RELEASE_0_6:  # Redis 8 shares no values.
             return ONE
         number = parse_integer(payload(body)) if data_type_of(body).encoding(body) == b"int" else None
         shared = number is not None and 0 <= number < _SHARED_INTEGERS

@@ -17,6 +17,7 @@ from typing import Final, cast
 
 from redraft.accel.packed_search import entry_offset
 from redraft.base.configuration.entry_settings import EntrySettings
+from redraft.base.limits import KIB
 from redraft.commands.collections.collection import Collection
 from redraft.commands.collections.packed import (
     PACKED_MEMBERS_MAX,
@@ -28,7 +29,7 @@ from redraft.commands.collections.splices import splices
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
-from redraft.storage.engine.value_record import LIST, body_of, collection_id, collection_of
+from redraft.storage.engine.value_record import LIST, body_of, collection_id, collection_of, collection_size
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -52,6 +53,16 @@ def packed_elements_max(settings: EntrySettings) -> int:
     """
     size = settings.list_max_listpack_size
     return min(size or 1, PACKED_MEMBERS_MAX) if size >= 0 else (PACKED_ELEMENTS_MAX << min(-size, 5)) // 4
+
+
+def fits_listpack(record: bytes, settings: EntrySettings) -> bool:
+    """Estimate whether Redis would keep a list in one listpack, where an element has two bytes of overhead.
+
+    A negative `list-max-listpack-size` limits the bytes.  A positive one limits the count, and allows 8 KiB.
+    """
+    (count, size), limit = collection_size(record), settings.list_max_listpack_size
+    size += 2 * count - (count * len(_name(0)) if collection_id(record) else count)
+    return size < 2 * KIB << min(-limit, 5) if limit < 0 else count <= (limit or 1) and size < 8 * KIB
 
 
 class Elements(Collection):

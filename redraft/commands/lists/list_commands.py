@@ -23,6 +23,7 @@ from redraft.commands.errors import (
 )
 from redraft.commands.lists.elements import find_list, open_list
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, bulk, bulk_array, integer
+from redraft.commands.semantics import RELEASE_0_6
 
 _EMPTY_ARRAY: Final = array([])
 _MINUS_ONE: Final = integer(-1)
@@ -215,7 +216,7 @@ def linsert(ctx: Context, args: list[bytes]) -> bytes:
 
 def lrem(ctx: Context, args: list[bytes]) -> bytes:
     """LREM key count element: a negative count starts at the end, 0 removes all."""
-    count = arguments.integer(args[2])
+    count = (arguments.negatable if ctx.semantics >= RELEASE_0_6 else arguments.integer)(args[2])
     elements = find_list(ctx, args[1])
     if elements is None:
         return ZERO

@@ -109,6 +109,7 @@ GENERIC: tuple[Command, ...] = (
         "touch", -2, "readonly fast", ALL_KEYS, "RO",
         since="3.2.1", summary="Marks keys as accessed and returns how many exist",
         usage="key [key ...]", complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM,
+        always_touches=True,
     ),
     _generic(
         "type", 2, "readonly fast", ONE_KEY, "RO",

@@ -22,7 +22,7 @@ _SWITCH = "noscript loading stale fast allow_busy"
 _ADMIN = "admin noscript loading stale"
 _VARIES = "nondeterministic_output"
 _BY_SUBCOMMAND = "Depends on the subcommand"
-_SECRET_SETTING = re.compile(rb"pass|auth$|secret|masteruser", re.IGNORECASE)
+_SECRET_SETTING = re.compile(rb"pass|auth$|secret|(master|primary)user", re.IGNORECASE)
 _BACKUP_START = WITH_ARGUMENTS._replace(once_per_backup=True)
 
 
@@ -38,6 +38,10 @@ def _names_and_plain_values(words: Sequence[bytes]) -> set[int]:
     return {at for at in range(2, len(words)) if at % 2 == 0 or not _SECRET_SETTING.search(words[at - 1])}
 
 
+def _after_subcommand(words: Sequence[bytes]) -> range:
+    return range(2, len(words))
+
+
 def _secret_values(words: Sequence[bytes]) -> list[int]:
     return [at + 1 for at, word in enumerate(words) if _SECRET_SETTING.search(word)]
 
@@ -51,12 +55,12 @@ _ACL = (
             usage="[category]"),
     _server("acl|deluser", -3, _ADMIN, since="6.0.0", changes_catalog=True,
             summary="Deletes users and closes their connections, on all nodes",
-            usage="username [username ...]", no_multi=True, audit=WITH_ARGUMENTS),
+            usage="username [username ...]", no_multi=True, secrets=_after_subcommand, audit=WITH_ARGUMENTS),
     _server("acl|dryrun", -4, _ADMIN, since="7.0.0", summary="Checks whether a user may run a command",
-            usage="username command [arg [arg ...]]", secrets=lambda words: range(2, len(words)), audit=None),
+            usage="username command [arg [arg ...]]", secrets=_after_subcommand, audit=None),
     _server("acl|genpass", -2, _SELF, since="6.0.0", summary="Returns a random password", usage="[bits]"),
     _server("acl|getuser", 3, _ADMIN, since="6.0.0", summary="Returns the rules of a user", complexity="O(N)",
-            usage="username", audit=None),
+            usage="username", secrets=_after_subcommand, audit=None),
     _server("acl|help", 2, _ALWAYS, since="6.0.0", summary="Lists the ACL subcommands"),
     _server("acl|list", 2, _ADMIN, since="6.0.0", summary="Lists the users with their rules",
             complexity="O(N)", audit=None),
@@ -72,7 +76,7 @@ _ACL = (
     _server("acl|setuser", -3, _ADMIN, since="6.0.0", changes_catalog=True,
             summary="Creates or changes a user, on all nodes",
             complexity="O(N)", usage="username [rule [rule ...]]", no_multi=True,
-            secrets=lambda words: range(2, len(words)), audit=Audit(_name_and_permissions)),
+            secrets=_after_subcommand, audit=Audit(_name_and_permissions)),
     _server("acl|users", 2, _ADMIN, since="6.0.0", summary="Lists the names of the users", complexity="O(N)",
             audit=None),
     _server("acl|whoami", 2, _SELF, since="6.0.0", summary="Returns the user of the connection"),

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from redraft.base.limits import AUDIT_BACKUPS_MAX, AUDIT_COMMAND_BYTES_MAX, AUDIT_WORDS_MAX
+from redraft.commands.command import WITH_ARGUMENTS
 from redraft.commands.errors import INTERNAL_ERROR, NOT_EXECUTED, REPLIES_TOO_LARGE, WRITE_REPLY_DROPPED
 from redraft.commands.table.all_commands import find_row
 from redraft.server.diagnostics.shown_commands import REDACTED, short_requests
@@ -97,7 +98,8 @@ class AuditLog:
                 self._backups.append(backup)
             logged = _all_words(request) if request and outcome in {"ok", "unknown"} else words
             # In a request that was not accepted, a password may be at any position.
-            shown = rule.shown(logged) if outcome == "ok" or row.secrets is None else ()
+            is_harmless = row.secrets is None or rule is WITH_ARGUMENTS
+            shown = rule.shown(logged) if outcome == "ok" or is_harmless else ()
             texts = [_text(word if at in shown else REDACTED) for at, word in enumerate(logged)]
             record(
                 user,

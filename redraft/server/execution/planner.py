@@ -76,6 +76,7 @@ _PLAIN: Final = frozenset(
 """The commands that need no further planning once the scanner has found their group."""
 _USING_DATA: Final = ids_of(lambda command: command.uses_data)
 _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
+_ALWAYS_TOUCHING: Final = ids_of(lambda command: command.always_touches)
 _HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
 """The commands whose keys the statistics can't locate, so the planner records their key accesses."""
 _SENT: Final = attrgetter("sent")
@@ -529,6 +530,9 @@ class Planner:
             calls.executed, calls.pieces = b"", list(map(_SENT, self._executed))
         if self._uses_keys and stored != sent:
             front.node.keys_used(count_commands(stored, KEY_RANGES)[1])
+        for each in self._executed if self._connection.no_touch else ():
+            if each.number in _ALWAYS_TOUCHING:
+                front.node.keys_used(uses_of(ClientCommand(each.request, 2).keys))
 
 
 def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:

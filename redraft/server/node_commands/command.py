@@ -31,8 +31,8 @@ def _row(command: Command) -> Value:
         last,
         step,
         Members(Status(f"@{category}") for category in command.categories),
-        list(command.tips),
-        _key_specifications(command),
+        Members(command.tips),
+        Members(_key_specifications(command)),
         [_row(subcommand) for subcommand in command.subcommands],
     ]
 

@@ -106,3 +106,11 @@ def test_slow_log_has_two_names_and_each_log_its_own_limit(served):
     assert [each[3][1] for each in newest] == ["d", "c", "b"]
     assert client.call("COMMANDLOG", "GET", 3, "slow")[1:] == newest[:2]
     assert [client.call("COMMANDLOG", "LEN", kind) for kind in ("large-request", "large-reply")] == [0, 2]
+
+
+@pytest.mark.parametrize("command", ["ACL GETUSER", "ACL DELUSER", "CONFIG SET primaryuser"])
+def test_user_names_are_redacted(served, command):
+    client = served.client()
+    client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    client.call(*command.split(), "alice")
+    assert client.call("SLOWLOG", "GET", 1)[0][3] == [*command.split(), "(redacted)"]

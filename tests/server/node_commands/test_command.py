@@ -212,3 +212,9 @@ def test_help_lists_subcommands(site: Site) -> None:
     assert lines[0].startswith("CLIENT <subcommand>")
     assert "ID" in lines
     assert lines[-2] == "HELP"
+
+
+def test_tips_and_key_specifications_are_sets_in_resp3(site: Site) -> None:
+    client = site.client()
+    client.ask("HELLO", "3")
+    assert client.ask("COMMAND", "INFO", "echo").endswith(b"~0\r\n~0\r\n*0\r\n")

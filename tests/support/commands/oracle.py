@@ -11,6 +11,7 @@ import io
 import re
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Any, BinaryIO
@@ -35,6 +36,7 @@ from tests.support.commands.executors import (
 from tests.support.commands.redis_changes import (
     REORDERED,
     differs_in_digits,
+    differs_in_storage,
     is_known_change,
     with_fewest_digits,
 )
@@ -80,6 +82,8 @@ class RunningServer:
                 break
         else:
             raise AssertionError("redis-server did not start")
+        self._log_reader = threading.Thread(target=self._process.stdout.read, daemon=True)
+        self._log_reader.start()  # A full pipe would stop the server.
         self._connections: dict[int, io.BufferedRWPair] = {}
 
     def ask(self, request: bytes, connection: int = 0) -> bytes:
@@ -100,6 +104,7 @@ class RunningServer:
         self.disconnect(keep=None)
         self._process.terminate()
         self._process.wait()
+        self._log_reader.join()
         assert self._process.stdout is not None
         self._process.stdout.close()
 
@@ -233,6 +238,8 @@ def execute_one(ctx: Context, words: Sequence[bytes]) -> bytes:
 def _same(name: bytes, ours: bytes, theirs: bytes) -> bool:
     if ours == theirs or differs_in_digits(ours, theirs):
         return True
+    if name == b"object":
+        return differs_in_storage(ours, theirs)
     tolerance = TOLERANCE.get(name)
     if tolerance is None or _TIME.sub(b":", ours) != _TIME.sub(b":", theirs):
         return False

@@ -53,6 +53,14 @@ def _as_coordinates(reply: bytes) -> bytes:
     return _NUMBER.sub(lambda found: b"%r\r\n" % round(float(found[1]), 17), reply)
 
 
+def differs_in_storage(ours: bytes, theirs: bytes) -> bool:
+    """Whether replies of OBJECT differ only because Redis 7.0 shares integers and has no listpack lists."""
+    return (ours, theirs) in {
+        (b":1\r\n", b":2147483647\r\n"),
+        (b"$8\r\nlistpack\r\n", b"$9\r\nquicklist\r\n"),
+    }
+
+
 def as_in_7_0(payload: bytes) -> bytes:
     """Return the payload of a DUMP with the version that Redis 7.0 gives it."""
     return add_footer(payload[:-10]) if is_newer() else payload

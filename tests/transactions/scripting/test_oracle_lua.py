@@ -48,7 +48,7 @@ SCRIPTS = (
     "return {xpcall(function() error('x') end, function(e) return e .. '!' end)}", "table.insert(nil, 1)",
     "return coroutine.wrap(function() coroutine.yield(redis.call('ping')) end)()",
     "return string.find('a', {})", "return loadstring('return KEYS[1]')()", "redis.setresp(4)",
-    "redis.log(9, 'x')", "redis.log(0, 'x')", "#!lua flags=no-writes\nredis.call('publish', 'a', 'b')",
+    "redis.log(0, 'x')", "#!lua flags=no-writes\nredis.call('publish', 'a', 'b')",
     "#!lua flags=what\n", "#!sh\n", "#!lua", "return {struct.unpack('bc0s', '\\2abcd\\0')}",
     "return rawget(_G, 'cjson') == cjson",
     "local t = {} for i = 1, 7999 do t[i] = i end return redis.call('rpush', 'c', unpack(t))",
@@ -202,3 +202,7 @@ def test_dumped_libraries_are_exchanged_with_redis(site: Site, redis_7_0: Oracle
 )
 def test_numbers_are_written_as_by_redis_7_2(site: Site, script: str, text: str) -> None:
     assert site.client().ask("EVAL", f"return {script}", "1", "a") == bulk(text.encode())
+
+
+def test_bad_log_level_is_worded_as_by_redis_8(site: Site) -> None:
+    assert site.client().ask("EVAL", "redis.log(9, 'x')", "0").startswith(b"-ERR Invalid log level.")

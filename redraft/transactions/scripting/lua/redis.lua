@@ -86,7 +86,7 @@ function redis.log(level, ...)
   local count, values, words = select("#", ...), { ... }, {}
   if count == 0 then error(failure("redis.log() requires two arguments or more.")) end
   level = math.modf(tonumber(level) or error(failure("First argument must be a number (log level).")))
-  if not (level >= redis.LOG_DEBUG and level <= redis.LOG_WARNING) then error(failure("Invalid debug level.")) end
+  if not (level >= redis.LOG_DEBUG and level <= redis.LOG_WARNING) then error(failure("Invalid log level.")) end
   for at = 1, count do words[#words + 1] = as_text(values[at]) end
   host.log(level, table.concat(words, " "))
 end
