@@ -106,8 +106,10 @@ static inline void need_stack(lua_State *L) {
 void checkpoint(lua_State *L);
 /* Install the hook on the coroutine that is about to run, or on the running one if there is no argument. */
 lua_function set_hook;
-/* Tell the timer which coroutine runs, or that none does, and return the previous one. */
-lua_State *watch_coroutine(lua_State *coroutine);
+lua_function offer_checkpoint;
+/* Let the timer interrupt the coroutine that got the hook last, until Lua calls the host or returns. */
+void start_watching(lua_State *L);
+void stop_watching(void);
 extern volatile sig_atomic_t is_overdue;
 
 /* module.c: push a field of the table shared by the files in redraft/transactions/scripting/lua/. */

@@ -58,12 +58,14 @@ static void arm(watch *w) {
     if (w->has_timer) syscall(SYS_timer_settime, w->timer, 0, &(struct itimerspec){.it_value.tv_nsec = TIMER_NS}, NULL);
 }
 
-lua_State *watch_coroutine(lua_State *coroutine) {
-    watch *w = &own;
-    lua_State *previous = w->coroutine;
-    w->coroutine = coroutine;
-    if (coroutine && !w->is_armed) arm(w);
-    return previous;
+void stop_watching(void) { own.coroutine = NULL; }
+
+void start_watching(lua_State *L) {
+    lua.pushlightuserdata(L, &coroutine_key);
+    lua.rawget(L, REGISTRY);
+    own.coroutine = lua.tothread(L, -1);
+    pop(L, 1);
+    if (!own.is_armed) arm(&own);
 }
 
 static int64_t now_ns(void) {
@@ -75,12 +77,14 @@ static int64_t now_ns(void) {
 void checkpoint(lua_State *L) {
     if (!is_overdue && now_ns() < own.due_ns) return;
     is_overdue = false;
-    lua_State *watched = watch_coroutine(NULL); /* Other scripts may run during the checkpoint. */
+    stop_watching(); /* Other scripts may run during the checkpoint. */
     push_shared(L, "checkpoint");
     lua.call(L, 0, 0);
-    watch_coroutine(watched);
+    start_watching(L);
     own.due_ns = now_ns() + CHECKPOINT_NS;
 }
+
+int offer_checkpoint(lua_State *L) { return checkpoint(L), 0; }
 
 int set_hook(lua_State *L) {
     bool is_other = lua.tothread(L, 1);
@@ -89,7 +93,7 @@ int set_hook(lua_State *L) {
     else lua.pushthread(L);
     lua_State *coroutine = lua.tothread(L, -1);
     lua.rawset(L, REGISTRY);
-    watch_coroutine(coroutine);
+    start_watching(L);
     if (!lua.gethookmask(coroutine)) lua.sethook(coroutine, hook, COUNT_HOOK, HOOK_INSTRUCTIONS);
     /* Each new coroutine counts instructions from zero, so short ones would never reach the hook. */
     if (is_other && !lua.status(coroutine)) checkpoint(L);

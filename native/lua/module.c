@@ -117,9 +117,9 @@ static bool ask(lua_State *L) {
     push_shared(L, "resp");
     if (r && !r->failure[0]) {
         Py_CLEAR(r->reply);
-        lua_State *watched = watch_coroutine(NULL); /* Other scripts may run while the command waits. */
+        stop_watching(); /* Other scripts may run while the command waits. */
         r->reply = call_host(L, r, count, (long)lua.tonumber(L, -1));
-        watch_coroutine(watched);
+        start_watching(L);
         if (!r->reply) PyErr_Fetch(&r->failure[0], &r->failure[1], &r->failure[2]);
     }
     lua.settop(L, 0);
@@ -165,7 +165,7 @@ __attribute__((visibility("default"))) int luaopen_redraft(lua_State *L) {
     ADD(set_hook), ADD(redis_call), ADD(redis_pcall), ADD(resp_encode), ADD(json_encode), ADD(json_decode);
     ADD(msgpack_pack), ADD(msgpack_unpack), ADD(struct_pack), ADD(struct_unpack), ADD(struct_size);
     ADD(string_find), ADD(string_match), ADD(string_gmatch), ADD(string_gsub), ADD(string_rep);
-    ADD(table_insert), ADD(table_remove), ADD(table_sort), ADD(table_concat);
+    ADD(offer_checkpoint), ADD(table_insert), ADD(table_remove), ADD(table_sort), ADD(table_concat);
     push_bit_library(L);
     lua.setfield(L, -2, "bit");
     lua.pushlightuserdata(L, NULL);
@@ -197,7 +197,7 @@ static PyObject *take_bridge(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ar
 }
 
 static PyObject *leave(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(arguments)) {
-    watch_coroutine(NULL);
+    stop_watching();
     Py_RETURN_NONE;
 }
 

@@ -4,7 +4,7 @@
 -- that bypass metatables are replaced (builtins.lua), so no script can leave state behind for another.
 
 local shared = ...
-local sandbox = {}
+local sandbox, checkpoint = {}, shared.native.offer_checkpoint or shared.checkpoint
 
 local COMPILED_PIECE_BYTES = 256
 
@@ -45,7 +45,7 @@ function sandbox.compile(code, name, environment)
   if string.byte(code) == 27 then code = " " .. code end
   local taken = 0
   local function next_piece()
-    if taken > 0 and taken < #code then shared.checkpoint() end
+    if taken > 0 and taken < #code then checkpoint() end
     taken = taken + COMPILED_PIECE_BYTES
     return string.sub(code, taken - COMPILED_PIECE_BYTES + 1, taken)
   end
