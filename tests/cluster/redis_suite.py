@@ -45,8 +45,9 @@ from pathlib import Path
 
 import click
 
+from tests.support import redis_server
 from tests.support.cluster.harness import Cluster, redraft_command
-from tests.support.cluster.ports import LOCALHOST, free_ports
+from tests.support.cluster.ports import HOST, LOCALHOST, free_ports
 from tests.support.commands.oracle import Oracle
 
 UNITS = {
@@ -62,12 +63,31 @@ SKIPPED = (
     "/Script delete the expired", "/expires are skipped", "/containing long chain",
 )  # fmt: skip
 """These fail, and would take later tests with them."""
+VALKEY_UNITS = {
+    "data types": "type/hash type/incr type/list type/set type/stream type/stream-cgroups type/string "
+    "type/zset bitops bitfield geo hyperloglog sort",
+    "hash fields": "hashexpire",
+    "keys": "expire keyspace dump scan",
+    "others": "tracking multi pubsub introspection-2 info-command slowlog latency-monitor pause other "
+    "lazyfree",
+    "scripts": UNITS["scripts"],
+}
+SKIPPED_OF_VALKEY = (
+    "/Nested MULTI", "/WATCH inside MULTI", "/MULTI is rejected when", "/MULTI with S",
+    "/expired event \\(Expiration time is already", "/eviction is skipped during client pause",
+    "/not enough good replicas", "/Consistent eval error reporting",
+)  # fmt: skip
+LONG = (
+    "/[Ff]uzz|FUZZ|[Ss]tress|#4906|during the flush async|with simd|10000|mass insertion|order consistency",
+    "/SETNX against expired|Check consistency of different|payload random access|does not leak in the Lua",
+)
+"""These tests send thousands of writes, one at a time."""
 SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")
 
 
-def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str] = ()) -> Counter[str]:
+def passed(source: Path, unit: str, host: str, port: int, log: Path, skipped: Sequence[str]) -> Counter[str]:
     """Run a unit; return the names of the tests that pass."""
-    command = ["tclsh", "tests/test_helper.tcl", "--host", LOCALHOST, "--port", str(port), "--durable"]
+    command = ["tclsh", "tests/test_helper.tcl", "--host", host, "--port", str(port), "--durable"]
     command += ["--baseport", str(free_ports(1)[0] + 32)]  # it listens 32 below that
     command += [
         "--single",
@@ -76,41 +96,45 @@ def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str]
         "600",
         *(f for name in skipped for f in ("--skiptest", name)),
     ]
+    environment = os.environ | {"TERM": "dumb"}
+    if valkey := redis_server.find(redis_server.VALKEY_9):
+        environment["VALKEY_BIN_DIR"] = str(Path(valkey.path).parent)
     with log.open("wb") as output:
-        subprocess.run(
-            command, cwd=source, stdout=output, stderr=output, env=os.environ | {"TERM": "dumb"}, check=False
-        )
+        subprocess.run(command, cwd=source, stdout=output, stderr=output, env=environment, check=False)
     return Counter(re.findall(r"^\[ok\]: (.*) \(\d+ ms\)", log.read_text(errors="replace"), re.MULTILINE))
 
 
 @click.command()
 @click.argument("source", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.argument("units", nargs=-1)
+@click.option("--nodes", default=3, show_default=True, help="Of the cluster.")
 @click.option("--groups", default="3", show_default=True, help="Of the cluster.")
-def main(source: Path, units: tuple[str, ...], groups: str) -> None:
+@click.option("--quick", is_flag=True, help="Leave out the longest tests, on both servers.")
+def main(source: Path, units: tuple[str, ...], nodes: int, groups: str, quick: bool) -> None:
     """Print the tests that fail, and the share that passes."""
     directory = Path(tempfile.mkdtemp(prefix="redis-suite-"))
     print(f"The logs are in {directory}.")
-    for title, names in ({"chosen": " ".join(units)} if units else UNITS).items():
+    is_valkey = (source / "valkey.conf").exists()
+    kind, usual = (redis_server.VALKEY_9, VALKEY_UNITS) if is_valkey else (None, UNITS)
+    left_out = LONG if quick else ()
+    skipped = (*left_out, *SKIPPED, *(SKIPPED_OF_VALKEY if is_valkey else ()))
+    flags = ("--groups", groups, "--enable-debug-command", "yes", *(() if is_valkey else SETS_OF_REDIS_7_0))
+    for title, names in ({"chosen": " ".join(units)} if units else usual).items():
         good = total = 0
         for unit in names.split():
             own = directory / Path(unit).name
             own.mkdir()
-            with closing(Oracle(databases=16, directory=own)) as oracle:
-                expected = passed(source, unit, oracle.port, own / "redis.log")
+            with closing(Oracle(databases=16, directory=own, kind=kind)) as oracle:
+                expected = passed(source, unit, LOCALHOST, oracle.port, own / "redis.log", left_out)
             if (
                 "[ok]" not in (said := (own / "redis.log").read_text(errors="replace"))
                 and "The End" not in said
             ):
                 raise click.ClickException(f"The suite did not run:\n{said}")
-            with Cluster(
-                own,
-                command=redraft_command(
-                    "--groups", groups, "--enable-debug-command", "yes", *SETS_OF_REDIS_7_0
-                ),
-            ) as cluster:
+            with Cluster(own, size=nodes, command=redraft_command(*flags)) as cluster:
                 cluster.wait_until_leaders_stay()
-                failed = expected - passed(source, unit, cluster.nodes[0].port, own / "redraft.log", SKIPPED)
+                port = cluster.nodes[0].port
+                failed = expected - passed(source, unit, HOST, port, own / "redraft.log", skipped)
             good, total = good + (expected - failed).total(), total + expected.total()
             print(
                 f"{unit}: {(expected - failed).total()} of {expected.total()}",
