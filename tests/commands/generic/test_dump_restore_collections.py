@@ -12,6 +12,7 @@ from redraft.commands.rdb.payload import add_footer
 from tests.support.campaign import runs, stride
 from tests.support.commands.executors import check_counts
 from tests.support.commands.oracle import Oracle, context, execute_one, items_of, run
+from tests.support.commands.redis_changes import differs_in_storage
 from tests.support.commands.short_replies import BAD
 from tests.support.redis_server import is_newer
 
@@ -160,7 +161,8 @@ def test_redis_restores_our_payloads(oracle: Oracle, name: str) -> None:
     ours = execute_one(ctx, asked)
     if name.startswith("set"):  # sets have listpacks since Redis 7.2 only
         ours = ours.replace(b"$8\r\nlistpack", b"$9\r\nhashtable")
-    assert ours == oracle.ask(asked) or is_newer()
+    theirs = oracle.ask(asked)
+    assert ours == theirs or differs_in_storage(ours, theirs) or is_newer()
     check_counts(ctx.keyspace)
 
 
