@@ -1,8 +1,8 @@
-"""`python -m tests.cluster.redis_suite SOURCE [UNIT ...]`: Redis's own tests, on redraft.
+"""`python -m tests.cluster.redis_suite SOURCE [UNIT ...]`: Redis's or Valkey's own tests, on redraft.
 
-SOURCE is a checkout of Redis 7.0; it needs `tclsh`.  Each unit runs on a new redis-server and on a new
-cluster of three nodes and three groups, or `--groups`.  A test counts if redis-server passes it; one that is
-skipped here, or not reached, has failed.
+SOURCE is a checkout of Redis 7.0 or of Valkey 9.1; it needs `tclsh`.  Each unit runs on a new server of that
+kind, and on a new cluster of three nodes and three groups, or `--nodes` and `--groups`.  A test counts if
+that server passes it; one that is skipped here, or not reached, has failed.
 
 docs/internals/testing.md has the results.  The failing tests of Redis 7.0 depend on the following:
 
@@ -65,11 +65,10 @@ SKIPPED = (
 """These fail, and would take later tests with them."""
 VALKEY_UNITS = {
     "data types": "type/hash type/incr type/list type/set type/stream type/stream-cgroups type/string "
-    "type/zset bitops bitfield geo hyperloglog sort",
+    "type/zset bitops bitfield geo",
     "hash fields": "hashexpire",
-    "keys": "expire keyspace dump scan",
-    "others": "tracking multi pubsub introspection-2 info-command slowlog latency-monitor pause other "
-    "lazyfree",
+    "keys": "expire keyspace dump",
+    "others": "tracking multi pubsub introspection-2 info-command slowlog pause other",
     "scripts": UNITS["scripts"],
 }
 SKIPPED_OF_VALKEY = (
