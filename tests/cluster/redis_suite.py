@@ -65,7 +65,7 @@ SKIPPED = (
 """These fail, and would take later tests with them."""
 VALKEY_UNITS = {
     "data types": "type/hash type/incr type/list type/set type/stream type/stream-cgroups type/string "
-    "type/zset bitops bitfield geo",
+    "type/zset bitops bitfield geo sort",
     "hash fields": "hashexpire",
     "keys": "expire keyspace dump",
     "others": "tracking multi pubsub introspection-2 info-command slowlog pause other",

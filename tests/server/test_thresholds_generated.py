@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from redraft.base.resp import encode_request
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.node.hosting.replica_storage import MemoryStorage
 from tests.support.campaign import first_then_slow, runs, seeds
 from tests.support.commands.json_model import Model
@@ -38,6 +39,11 @@ from tests.support.server.three_groups import Told, Words, play
 from tests.support.thresholds import scale_down
 
 
+def _may_block(words: Words) -> bool:
+    row = COMMANDS_BY_NAME.get(words[0].lower())
+    return bool(row and row.blocks and (row.group != "stream" or b"BLOCK" in map(bytes.upper, words)))
+
+
 def wrapped(send: Send, requests: list[Words], seed: int, between: Callable[[], None] = lambda: None) -> Told:
     """Send a few requests at a time, in wrappings that the seed chooses, and then read all keys."""
     rng, replies = random.Random(seed), []
@@ -45,7 +51,10 @@ def wrapped(send: Send, requests: list[Words], seed: int, between: Callable[[], 
         requests = [[word.replace(b"x" * 50, b"x" * 350) for word in words] for words in requests]
     send([[b"FLUSHALL"], [b"SELECT", rng.choice([b"0", b"0", b"9"])]])
     while some := requests[len(replies) : len(replies) + rng.choice([1, 2, 4, 9])]:
-        replies += rng.choice(WRAPPINGS)(send, some)
+        wrapping = rng.choice(WRAPPINGS)
+        if wrapping is in_script and any(map(_may_block, some)):  # Redis 7.0 refuses these in a script.
+            wrapping = in_multi
+        replies += wrapping(send, some)
         if rng.random() < 0.3:
             between()
     contents = play([], lambda _number, words: send([words])[0])
