@@ -153,9 +153,10 @@ def read(client: redis.Redis, keys: Iterable[str] = ()) -> Contents:
     contents: Contents = {}
     for name in names:
         kind = client.execute_command("TYPE", name).decode()
+        encoding = _text(client.execute_command("OBJECT", "ENCODING", name))
         contents[name.decode("latin-1")] = {
             "type": kind,
-            "encoding": _text(client.execute_command("OBJECT", "ENCODING", name)),
+            "encoding": "quicklist" if kind == "list" else encoding,  # Releases before 0.6 name no other.
             "expires_ms": client.execute_command("PEXPIRETIME", name),
             "value": _text(_READERS[kind](client, name)),
         }

@@ -81,3 +81,11 @@ def test_reports_have_only_numbers_that_fit(served):
         assert not isinstance(reply, Exception), line
         numbers = re.findall(r"(?<![\w.])\d{16,20}(?![\w.])", str(reply))
         assert [each for each in numbers if int(each) > 2**53] == [], line
+
+
+@pytest.mark.parametrize("scan", WAYS.values(), ids=WAYS)
+def test_cursor_may_have_leading_spaces_but_must_be_a_number(served, scan):
+    client = served.client()
+    client.call("SET", "a", 1)
+    assert scan(client, " 0") == scan(client, "0")
+    assert "invalid cursor" in str(scan(client, ""))

@@ -86,9 +86,8 @@ def shown_cursor(slot: int, position: int, version: int) -> bytes:
 def stored_cursor(text: bytes) -> bytes:
     """Return a client's cursor in the form that groups understand.  An invalid one is left for the group."""
     with suppress(CommandError):
-        slot, position = divmod(arguments.cursor(text), 1 << SHOWN_POSITION_BITS)
-        if slot < SLOTS:
-            return format_cursor(slot, position)
+        slot, position = divmod(cursor := arguments.cursor(text), 1 << SHOWN_POSITION_BITS)
+        return format_cursor(slot, position) if slot < SLOTS else b"%d" % cursor
     return text
 
 

@@ -19,6 +19,7 @@ from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
 from redraft.base.resp import CommandError
 from redraft.commands.generic.keyspace_commands import COMMITS, parse_cursor
 from redraft.commands.generic.sort import patterns_leave_slot
+from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
 from redraft.replica.state import group_transactions, write_sets
@@ -190,7 +191,7 @@ def pushed_keys(requests: bytes, slots: Container[int]) -> list[bytes]:
 
 def _slot_of_cursor(words: Sequence[bytes]) -> Collection[int]:
     try:
-        slot, _position = parse_cursor(words[1])
+        slot, _position = parse_cursor(words[1], RELEASE_0_5)  # Every entry must get the same answer.
     except (CommandError, IndexError):
         return ()
     return (slot,) if slot < SLOTS else ()
