@@ -288,8 +288,11 @@ class Command:
             return has_any_prefix([words[at] for at in self.key_positions(words)], denial)
         if not self.accepts(len(words)):
             return False
-        key, group = self.creates(words) if self.creates else (words[1], self.group)
-        return has_any_prefix([key], denial.get(group, ()))
+        if self.creates:
+            key, group = self.creates(words)
+            return has_any_prefix([key], denial.get(group, ()))
+        prefixes = denial.get(self.group)
+        return bool(prefixes and has_any_prefix([words[at] for at in self.key_positions(words)], prefixes))
 
     @property
     def is_blocking(self) -> bool:

@@ -293,6 +293,18 @@ def test_full_index_of_all_keys_refuses_only_what_could_enter_it(monkeypatch, gr
             assert client.call("INCR", "n") == 4
 
 
+def test_full_index_refuses_a_write_of_several_documents_for_any_of_them(monkeypatch):
+    with ServedCluster(size=1, groups=1) as site:
+        client = site.client()
+        client.call("FT.CREATE", "i", "ON", "JSON", "PREFIX", 1, "d:", "SCHEMA", "$.n", "AS", "n", "NUMERIC")
+        client.call("JSON.SET", "d:1", "$", '{"n":1}')
+        client.call("FT.SEARCH", "i", "*")
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 1)
+        site.run(400)
+        assert client.ask("JSON.MSET", "a", "$", "{}", "d:2", "$", "{}").startswith(b"-OOM")
+        assert client.ask("JSON.MSET", "a", "$", "{}", "b", "$", "{}") == b"+OK\r\n"
+
+
 def test_full_index_is_dropped_before_the_kernel_would_end_the_node(monkeypatch):
     with ServedCluster(size=1, groups=1) as site:
         client, expected = fill(site)
