@@ -58,27 +58,28 @@ def passes(count: int) -> Estimate:
     return lambda _words, size, _record: count * size
 
 
-def in_place(piece_steps: int) -> Edit:
-    """Return the bound for a command whose estimate covers its whole value, but which rewrites one piece.
+def in_place(steps_of: Callable[[Sequence[bytes]], int]) -> Edit:
+    """Return the bound for a command whose estimate covers its whole value, but which rewrites few pieces.
 
-    A series of such commands pays only once for the value.
+    A series of such commands pays only once for the value.  `steps_of` bounds a request's work on its pieces.
     """
 
-    def edit(_words: Sequence[bytes], estimate: float, kept: float, _record: object) -> tuple[float, float]:
+    def edit(words: Sequence[bytes], estimate: float, kept: float, _record: object) -> tuple[float, float]:
         built = max(0.0, estimate - kept)
-        return min(estimate, built + piece_steps * ESTIMATED_BYTES_PER_STEP) / ESTIMATED_BYTES_PER_STEP, built
+        handled = min(estimate, built + steps_of(words) * ESTIMATED_BYTES_PER_STEP)
+        return handled / ESTIMATED_BYTES_PER_STEP, built
 
     return edit
 
 
-EDITS_STRING: Final = in_place(512)
+STRING_PIECE_STEPS: Final = 512
 
 
 def up_to_offset(units_per_byte: int) -> Cost:
     """Return the cost of a command that extends a string to the offset in its second argument."""
     return Cost(
         lambda words, _size, _record: max(0, parse_integer(words[2]) or 0) // units_per_byte,
-        edit=EDITS_STRING,
+        edit=in_place(lambda _words: STRING_PIECE_STEPS),
         has_offset=True,
     )
 

@@ -196,6 +196,20 @@ def test_many_edits_of_one_value_are_executed_only_once(monkeypatch, before, lin
     assert rehearsed == [semantics.RELEASE_0_5]
 
 
+@pytest.mark.parametrize(("before", "line"), [
+    ("SET k a", "BITFIELD k SET u8 0 1 INCRBY u8 8000000 1"),
+    (f"JSON.SET k $ {'[' * 5}0{(',0' * 900 + ']') * 5}", f"JSON.SET k ${'[0]' * 5} 1"),
+    ("JSON.SET k $ " + '{"a":' * 100 + f"[0{',0' * 1500}]" + "}" * 100, f"JSON.SET k ${'.a' * 100}[0] 1"),
+], ids=["bitfield", "arrays", "objects"])  # fmt: skip
+def test_edits_that_reach_over_many_pieces_pay_for_all_of_them(monkeypatch, before, line):
+    monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 2_000_000)
+    monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
+    replicas = Replicas()
+    del replicas.appliers[1:]
+    replicas.apply(before)
+    replicas.assert_discards(*[line] * 150)
+
+
 @pytest.mark.parametrize("other", ["5", "-5", "x" * 20, "9" * 30])
 @pytest.mark.parametrize("at", [0, 20, 40])
 def test_one_far_offset_in_a_run_of_edits_is_noticed(other, at):

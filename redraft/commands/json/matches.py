@@ -60,12 +60,19 @@ def _estimate(path_words: slice, words: Sequence[bytes], size: float, _record: b
     return inf if any(map(_MAY_MATCH_SEVERAL.search, paths)) else 16 * size * max(1, len(paths))
 
 
+def _edit_steps(words: Sequence[bytes]) -> int:
+    """Bound the steps of JSON.SET, which parses one piece, and another for each array on its path."""
+    path = words[2]
+    return _PIECE_STEPS * (1 + path.count(b"[")) + _NAME_STEPS * path.count(b".")
+
+
+_PIECE_STEPS, _NAME_STEPS = 5 * PIECE_BYTES, 512
 _MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
 COST: Final = Cost(partial(_estimate, slice(2, None)), member_steps=16)
 WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3)))
 """The cost of JSON commands that have value arguments, which must not be mistaken for paths."""
-SET_COST: Final = WRITE_COST._replace(edit=in_place(5 * PIECE_BYTES))
-"""The cost of JSON.SET, which parses and writes one piece of a large document, and frees what it replaces."""
+SET_COST: Final = WRITE_COST._replace(edit=in_place(_edit_steps))
+"""The cost of JSON.SET, which rewrites few pieces of a large document, and frees what it replaces."""
 
 
 def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:

@@ -16,11 +16,13 @@ from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
+from redraft.commands.costs import STRING_PIECE_STEPS
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, array, integer
 from redraft.commands.strings.bitmaps import BAD_OFFSET, bit_offset
 from redraft.commands.strings.bits import read_field, write_field
 from redraft.commands.strings.string_value import find_value, overwrite
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 _BAD_TYPE: Final = (
     b"ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -149,6 +151,17 @@ def estimate(words: Sequence[bytes], _size: float, _record: bytes | None) -> flo
         (arguments.parse_integer(each.lstrip(b"#")) or 0) * (64 if b"#" in each else 1) for each in offsets
     ]
     return 4 * (max([0, *bits]) // 8 + 9)
+
+
+def edit_steps(words: Sequence[bytes]) -> int:
+    """Bound the steps of a BITFIELD request, which rewrites everything from its first field to its last."""
+    if len(words) <= 2 + _WORDS[b"set"]:
+        return STRING_PIECE_STEPS
+    try:
+        offsets = [operation.offset >> 3 for operation in _operations(list(words[2:]))]
+    except CommandError:
+        return 0
+    return STRING_PIECE_STEPS + (max(offsets, default=0) - min(offsets, default=0)) // BYTES_PER_STEP
 
 
 def bitfield(ctx: Context, args: list[bytes]) -> bytes:

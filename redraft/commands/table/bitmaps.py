@@ -73,7 +73,7 @@ BITMAPS: tuple[Command, ...] = (
         "<SET <encoding offset value>|INCRBY <encoding offset increment>>> ...]]",
         complexity="O(1) for each number", handler=bitfield.bitfield, event=b"setbit",
         rewrite=_unless_saturating,
-        cost=costs.estimated_since_0_5(bitfield.estimate)._replace(edit=costs.EDITS_STRING),
+        cost=costs.estimated_since_0_5(bitfield.estimate)._replace(edit=costs.in_place(bitfield.edit_steps)),
     ),
     _bitmap(
         "bitfield_ro", -2, "readonly fast", ONE_KEY, "RO access",
