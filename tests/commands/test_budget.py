@@ -210,6 +210,15 @@ def test_edits_that_reach_over_many_pieces_pay_for_all_of_them(monkeypatch, befo
     replicas.assert_discards(*[line] * 150)
 
 
+def test_adds_pay_for_the_layers_that_earlier_ones_have_made(monkeypatch):
+    monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 400_000)
+    monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
+    replicas = Replicas()
+    del replicas.appliers[1:]
+    replicas.apply("BF.RESERVE k 0.01 1 EXPANSION 1")
+    replicas.assert_discards(*(f"BF.ADD k {nth}" for nth in range(200)))
+
+
 @pytest.mark.parametrize("other", ["5", "-5", "x" * 20, "9" * 30])
 @pytest.mark.parametrize("at", [0, 20, 40])
 def test_one_far_offset_in_a_run_of_edits_is_noticed(other, at):

@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from redraft.accel.bloom import ABSENT, ADDED, PIECE_BYTES, PIECES_MAX, Shape, hash_items, piece_name, probe
 from redraft.base.resp import CommandError
-from redraft.commands.bloom.layout import Layer, Layout
+from redraft.commands.bloom.layout import LAYERS_MAX, Layer, Layout
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
@@ -40,22 +40,32 @@ def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float
     """Estimate the memory needed to add or look up items, at one stored piece per hash of each item."""
     if size == inf:  # The key may contain a different filter by the time the command runs.
         return size
-    return (len(words) - 2) * max(_DEFAULT_HASHES, sum(_hashes_by_layer(record))) * 2 * PIECE_BYTES
+    return (len(words) - 2) * max(_DEFAULT_HASHES, sum(_outline(record)[0])) * 2 * PIECE_BYTES
 
 
-def edit(words: Sequence[bytes], estimate: float, _kept: float, record: bytes | None) -> tuple[float, float]:
-    """Bound the steps and the lasting memory of adding items, which read all layers but write only one."""
-    written = (len(words) - 2) * max([_DEFAULT_HASHES, *_hashes_by_layer(record)]) * 2 * PIECE_BYTES
-    return estimate / PIECE_BYTES * _PIECE_STEPS + written / BYTES_PER_STEP, written
+def edit(words: Sequence[bytes], estimate: float, kept: float, record: bytes | None) -> tuple[float, float]:
+    """Bound the steps and the lasting memory of adding items, which read all layers but write only one.
+
+    A filter whose layers don't get larger may gain many of them, each with one more hash than the last.
+    """
+    items, (by_layer, layer_items) = len(words) - 2, _outline(record)
+    hashes = max([_DEFAULT_HASHES, *by_layer])
+    item_bytes = hashes * 2 * PIECE_BYTES
+    gained = min(LAYERS_MAX, (kept / item_bytes + items) // layer_items) if layer_items else 0
+    pieces = estimate / PIECE_BYTES + items * gained * (hashes + gained)
+    return pieces * _PIECE_STEPS + items * item_bytes / BYTES_PER_STEP, items * item_bytes
 
 
-def _hashes_by_layer(record: bytes | None) -> tuple[int, ...]:
-    return _hashes_of_filter(record) if record is not None and type_of(record) == BLOOM else ()
+def _outline(record: bytes | None) -> tuple[tuple[int, ...], int]:
+    """Return the hashes of each layer, and the capacity of all further layers, or 0 if that varies."""
+    return _outline_of_filter(record) if record is not None and type_of(record) == BLOOM else ((), 0)
 
 
 @lru_cache(maxsize=16)
-def _hashes_of_filter(record: bytes) -> tuple[int, ...]:
-    return tuple(layer.hashes for layer in layout_of(record).layers)
+def _outline_of_filter(record: bytes) -> tuple[tuple[int, ...], int]:
+    layout = layout_of(record)
+    is_linear = layout.scales and layout.expansion == 1
+    return tuple(layer.hashes for layer in layout.layers), layout.layers[-1].capacity * is_linear
 
 
 def check_chunk(words: Sequence[memoryview]) -> None:
