@@ -225,7 +225,10 @@ class ReplicaLoader:
         self, group: Group, applier: Applier, configuration: Configuration, *, waits: bool
     ) -> Replica:
         config, now_ms = self._context.config, self._context.now_ms()
-        may_vote_from_ms = max(now_ms + config.election_timeout_ms, self._promised_until_ms)
+        may_vote_from_ms = now_ms + config.election_timeout_ms if waits else 0.0
+        # Even a replica with an empty log may have supported a leader, before it had synced that term.
+        if waits or configuration.nodes != (self._context.node_id,):
+            may_vote_from_ms = max(may_vote_from_ms, self._promised_until_ms)
         raft = Raft(
             node_id=self._context.node_id,
             configuration=configuration,
@@ -240,7 +243,7 @@ class ReplicaLoader:
             random=self._rng.random,
             now_ms=now_ms,
             applied_index=applier.applied_index,
-            may_vote_from_ms=may_vote_from_ms if waits else 0.0,
+            may_vote_from_ms=may_vote_from_ms,
             leader_contact_ms=partial(_leader_contact_ms, self._liveness, group.group_id),
             timeline_seed=self._timeline_seed,
         )

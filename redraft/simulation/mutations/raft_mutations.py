@@ -61,6 +61,7 @@ def vote_at_once_after_restart() -> Iterator[None]:
     replica = ReplicaLoader._replica
 
     def impatient(loader: ReplicaLoader, *of: Any, waits: bool) -> Replica:  # noqa: ARG001
+        loader._promised_until_ms = 0.0
         return replica(loader, *of, waits=False)
 
     with replaced(ReplicaLoader, _replica=impatient):

@@ -1,6 +1,9 @@
 """Nodes whose timeouts and read modes differ, as they do during a rolling change of settings."""
 
+from dataclasses import replace
+
 from redraft.base.timing import UNKNOWN_TIMING
+from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.startup.data_directory import DataDirectory
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster
@@ -57,6 +60,16 @@ def test_shorter_promise_is_saved_only_after_the_longer_has_run_out():
     assert cluster.memories[2].promise_ms == 6000
     cluster.run(1000)
     assert cluster.memories[2].promise_ms == cluster.config.election_timeout_ms
+
+
+@checks(raft_rules.VOTE_DELAYED_AFTER_RESTART)
+def test_replica_without_a_log_keeps_the_promise_too(monkeypatch):
+    monkeypatch.setattr(ReplicaLoader, "has_never_followed", lambda *_: True)
+    cluster = Cluster(settings={"read_mode": "lease"})
+    cluster.elect()
+    restart(cluster, 2)
+    blank = cluster.nodes[2].hosted._loader.make_blank(replace(cluster.map.groups[0], group_id=9))
+    assert blank.raft.may_vote_from_ms >= cluster.now + cluster.config.election_timeout_ms
 
 
 def test_promise_outlasts_the_process(tmp_path):
