@@ -58,7 +58,13 @@ class ArchiveCheck:
         if tail.end_ms >= new.unix_ms:
             record.note_use(new.unix_ms)
         ends_ms, holes = self._check_spans(backups, new, record)
-        record.write(added)
+        try:
+            record.write(added)
+        except OSError as error:  # In a bucket, this overwrites a marker, which a write-once store refuses.
+            self.say(
+                "Warning: the next run will repeat this check, and won't remember accepted holes, because "
+                f"the result can't be stored in {added}: {error.strerror or error}."
+            )
         if holes := holes or ({new.unix_ms: tail.hole} if tail.hole else {}):
             raise BackupError(
                 f"{' '.join(holes.values())} Put the missing files back, or give up those times with "

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import shutil
+from pathlib import Path
 
 import pytest
 from pyrage import x25519
@@ -105,6 +107,15 @@ def test_a_stopped_or_missing_archive_is_not_in_use(schedule):
     assert schedule.check() is None
     shutil.rmtree(schedule.site.archive_dir)
     assert schedule.check() is None
+
+
+def test_a_store_that_refuses_to_overwrite_the_marker_only_loses_the_record(schedule, monkeypatch):
+    def refuse(*_args):
+        raise PermissionError(errno.EACCES, "The object is under a retention policy")
+
+    monkeypatch.setattr(Path, "write_bytes", refuse)
+    assert schedule.check() == times(schedule)[2]
+    assert "retention policy" in schedule.said[-1]
 
 
 def test_an_archive_that_is_behind_verifies_only_its_end(schedule):
