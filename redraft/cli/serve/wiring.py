@@ -143,7 +143,7 @@ async def _serve_as_one_node(
             http = await _open_http_port(nursery, config, security, reactor, directory)
             cluster = await _form_or_join(bootstrap, peers, config, stop)
             if cluster is not None:
-                await _check_cluster(
+                check = await _check_cluster(
                     nursery, bootstrap, peers, (supervision.machine_config if supervision else None) or config
                 )
                 if http is not None:
@@ -176,6 +176,7 @@ async def _serve_as_one_node(
                 node.memory.attach(
                     system_memory, heap, log_cache=node_log.entry_cache, block_cache=_block_cache(config)
                 )
+                node.health.is_in_wrong_cluster = check.is_in_wrong_cluster
                 bootstrap.submit_save = node.submit_save
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, peers, reactor.wake)
                 if config.auto_join:
@@ -328,13 +329,15 @@ async def _form_or_join(
     return None
 
 
-async def _check_cluster(nursery: trio.Nursery, bootstrap: Bootstrap, peers: Peers, machine: Config) -> None:
+async def _check_cluster(
+    nursery: trio.Nursery, bootstrap: Bootstrap, peers: Peers, machine: Config
+) -> ClusterCheck:
     """Check the addresses in the machine's settings.  Each of its processes does, so that none serves."""
-    if not bootstrap.first_start:
-        configured = [machine.join] if machine.join else machine.cluster
-        check = ClusterCheck(bootstrap, peers, configured, machine.dir)
-        await check.before_serving()
-        nursery.start_soon(check.keep_asking)
+    configured = [machine.join] if machine.join else machine.cluster
+    check = ClusterCheck(bootstrap, peers, () if bootstrap.first_start else configured, machine.dir)
+    await check.before_serving()
+    nursery.start_soon(check.keep_asking)
+    return check
 
 
 def _node(

@@ -65,8 +65,8 @@ class Health:
     __slots__ = (
         "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
-        "has_dropped_index", "indexes_full", "is_lagging", "over_memory", "request_memory", "search_peers",
-        "sickness", "stall_level", "stalls", "write_memory",
+        "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "over_memory",
+        "request_memory", "search_peers", "sickness", "stall_level", "stalls", "write_memory",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
@@ -78,6 +78,8 @@ class Health:
         self.sickness = ""
         """Why this node is sick, or "".  `redraft.node.peers.sickness` sets this and the level."""
         self.stall_level = 0
+        self.is_in_wrong_cluster: Callable[[], bool] = lambda: False
+        """Returns whether this node is alone, but was told to join another cluster (`ClusterCheck`)."""
         self.has_dropped_index = False
         """Whether a replica has given up a search index for its size or after an error.  Search sets this."""
         self.indexes_full = False

@@ -46,6 +46,12 @@ class ClusterCheck:
             and len(by_machine(topology.nodes)) == 1
             and not any(map(topology.was_removed, range(topology.next_node_id)))
         )
+        self._strangers: set[Address] = set()
+        """The addresses whose last answer came from another cluster."""
+
+    def is_in_wrong_cluster(self) -> bool:
+        """Return whether this node has always been alone, and has found another cluster."""
+        return bool(self._strangers) and self._is_alone and len(by_machine(self._members.topology.nodes)) == 1
 
     async def before_serving(self) -> None:
         """Raise DirectoryError if this node has always been alone, and another cluster answers at once."""
@@ -79,7 +85,9 @@ class ClusterCheck:
     async def _keep_asking(self, address: Address) -> None:
         pause_s = ASK_AGAIN_S_MIN
         while not self._is_own(cluster := (await self._ask(address))[0]):
-            if cluster and not (self._is_alone and len(by_machine(self._members.topology.nodes)) == 1):
+            if cluster:
+                self._strangers.add(address)
+            if cluster and not self.is_in_wrong_cluster():
                 log.warning(
                     "ignoring %s in join or cluster: it is in cluster %s, and this node in cluster %s",
                     address.client,
@@ -91,6 +99,7 @@ class ClusterCheck:
                 log.error("%s", self._explain(address, cluster))
             await trio.sleep(ASK_AGAIN_S_MAX if cluster else pause_s)
             pause_s = min(2 * pause_s, ASK_AGAIN_S_MAX)
+        self._strangers.discard(address)
 
     async def _ask(self, address: Address) -> tuple[str, str]:
         """Return the start of the ID of the cluster at an address, or else "" and the reason."""

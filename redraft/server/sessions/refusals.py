@@ -51,6 +51,11 @@ _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
         "it refuses writes because of a switch to the standby",
         lambda front: front.node.role.is_standby and front.node.role.owner in {FENCED, RETIRED},
     ),
+    # This node refuses nothing itself, but the cluster that its clients mean gets none of their requests.
+    "other_cluster": (
+        "it is alone, and the cluster in its join or cluster setting gets none of its writes",
+        lambda front: front.node.health.is_in_wrong_cluster(),
+    ),
 }
 REASONS: Final = tuple(_STATES)
 

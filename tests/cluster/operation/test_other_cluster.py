@@ -87,6 +87,7 @@ def test_a_lone_node_keeps_asking_an_address_that_is_down(tmp_path, meant):
         wait_until(
             lambda: f"which is in cluster {name}" in node.process.tail(), timeout_s=60, what="an error"
         )
+        assert [each.reason for each in trio.run(fetch_report, at(node), 10).refusals] == ["other_cluster"]
 
 
 def test_a_member_only_warns_and_names_a_stranger_at_its_peers_address(tmp_path, meant):

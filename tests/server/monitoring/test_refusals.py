@@ -83,6 +83,10 @@ def switched_over(site, _patch):
     site.client().call("REDRAFT", "STANDBY", "BEGIN", FENCED, "west")
 
 
+def other_cluster(site, _patch):
+    site.cluster.nodes[2].health.is_in_wrong_cluster = lambda: True
+
+
 def status_text(site):
     first = read_report(site.client(1).call("REDRAFT", "STATUS").encode(), ADDRESS)
     second = read_report(site.client(2).call("REDRAFT", "STATUS", "OWN").encode(), ADDRESS)
