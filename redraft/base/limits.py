@@ -289,7 +289,7 @@ SCRIPT_BATCH_BYTES: Final = 1 * MIB
 DELEGATED_BYTES_MAX: Final = 512 * KIB
 """A script or transaction whose request or results are larger is not sent to the leader."""
 PROMPT_CLOSE_MS: Final = 1000
-"""A leader whose link closes this soon after it was sent a script was stopped, and didn't hang in it."""
+"""A leader whose link closes this soon after it was sent a script, or answered a Ping, didn't hang."""
 SIGN_OF_LIFE_MS_MAX: Final = 1000
 """How long a node that has recalled a script waits for the former leader to show that it didn't hang."""
 SCRIPT_CLOCK_LAG_MS_MAX: Final = 500

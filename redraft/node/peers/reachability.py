@@ -63,6 +63,8 @@ class Reachability:
         """The peers in `_probed` whose last ProbeReply is recent."""
         self._reports: dict[int, tuple[float, list[int]]] = {}
         """Maps each peer to the time and the content of its last BrokenLinks."""
+        self._silently_closed_ms: dict[int, float] = {}
+        """Maps each peer to the last time that its link closed long after its last answer to a Ping."""
         self.broken: Mapping[int, set[int]] = {}
         """Maps both ends of each broken link to the nodes that they can't reach."""
         self.sick: set[int] = set()
@@ -109,8 +111,8 @@ class Reachability:
     def may_have_hung(self, peer: int, since_ms: float) -> bool:
         """Return whether a peer may have hung in work that it was sent at `since_ms`.  This may wait.
 
-        It hasn't if it answers a new Ping on the same link, or if that link closed at once.  After a longer
-        silence, a watchdog may have closed the link by killing the peer.
+        It hasn't if it answers a new Ping on the same link, or if that link closed soon after `since_ms` or
+        after an answered Ping.  After a longer silence, a watchdog may have closed it by killing the peer.
         """
         links, state = self._links, self._leaders.liveness.peer(peer)
         number = self._heartbeat.open_read_round((peer,))
@@ -120,8 +122,13 @@ class Reachability:
 
         wait_until(lambda: has_closed() or state.acked_round >= number, SIGN_OF_LIFE_MS_MAX)
         if has_closed():
-            return links.closed_ms[peer] > since_ms + PROMPT_CLOSE_MS
+            return self._silently_closed_ms.get(peer, -inf) > since_ms + PROMPT_CLOSE_MS
         return state.acked_round < number
+
+    def link_down(self, peer: int, now_ms: float) -> None:
+        """Note whether a peer was silent when its link closed.  Call this before its liveness is reset."""
+        if now_ms - self._leaders.liveness.peer(peer).contact_ms > PROMPT_CLOSE_MS:
+            self._silently_closed_ms[peer] = now_ms
 
     def beat(self, members: Iterable[Member]) -> None:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""

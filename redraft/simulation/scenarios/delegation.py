@@ -225,6 +225,17 @@ def delegate_dies_before_commit(stage: Stage) -> None:
 
 
 @scenario(ONE_GROUP)
+def slow_delegate_dies(stage: Stage) -> None:
+    """A leader is killed while a script has long waited there.  It answered Pings, so the script is run."""
+    client = _Client(stage, 1)
+    stage.hold(Match(Delegate))
+    client.delegate()
+    stage.wait(PROMPT_CLOSE_MS + 500)
+    stage.restart(DELEGATE)
+    client.expect()
+
+
+@scenario(ONE_GROUP)
 def delegate_steps_down(stage: Stage) -> None:
     """A leader hands its group over before it gets a script, so the origin recalls and runs that script."""
     client = _Client(stage, 1)
