@@ -128,6 +128,29 @@ def test_one_long_call_is_killed(source: str, in_c: bool) -> None:
     assert run(interpreter, f"do end {source}") == b"-killed"
 
 
+@pytest.mark.parametrize("in_c", [True, False], ids=["C", "Lua"])
+def test_joining_numbers_beyond_the_end_of_a_list_is_killed(in_c: bool) -> None:
+    """Each number is formatted before the missing item is found, which is far slower than a copy."""
+    interpreter, is_joining = Interpreter(256 * MIB, versions(NEWEST), in_c=in_c), False
+    left = iter(range(3))
+
+    class Host:
+        def call(self, _proto: int, _words: list[bytes]) -> bytes:
+            nonlocal is_joining
+            is_joining = not is_joining
+            return b":1\r\n"
+
+    def checkpoint() -> None:
+        if is_joining and next(left, None) is None:
+            raise AbortError(b"-killed")
+
+    fill = "local t = {} for i = 1, 2e5 do t[i] = i / 7 end"
+    source = f"{fill} redis.call('PING') table.concat(t, ',', 1, #t + 1)"
+    interpreter.serve(Host(), checkpoint)
+    with pytest.raises(AbortError, match="killed"):
+        interpreter.run(parse_script(source.encode()), [], 0, 2, 0)
+
+
 @pytest.mark.skipif(NATIVE is None, reason="only the C extension has a timer")
 @pytest.mark.parametrize(
     "form", ["%s", "coroutine.wrap(function() %s end)()", "coroutine.wrap(function() end)() %s"]

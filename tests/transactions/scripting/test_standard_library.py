@@ -127,3 +127,20 @@ def test_results_and_errors_are_those_of_lua(
 def test_empty_work_is_skipped(run: Callable[[str], bytes], source: str, expected: str) -> None:
     """Each of these would take minutes if it visited every position."""
     assert run(source) == bulk(expected.encode())
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "table.concat(t, ', ')",
+        "table.concat(t, 7, -1024, 1023)",
+        "table.concat(t, nil, 0, 1024)",
+        "table.concat(t, '', 1, #t + 1)",
+        "table.concat(t, {})",
+    ],
+)
+def test_long_lists_are_treated_as_in_lua(run: Callable[[str], bytes], call: str) -> None:
+    fill = "local t = {} for i = -2000, 3000 do t[i] = i end"
+    source = f"{fill} return (select(2, pcall(function() return ({call}) end)))"
+    expected = lua51.LuaRuntime(encoding=None).globals()[b"loadstring"](source.encode(), b"@user_script")()
+    assert run(source) == bulk(expected)

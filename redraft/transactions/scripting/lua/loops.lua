@@ -7,6 +7,7 @@ local sandbox = shared.import("sandbox")
 local getinfo, insert, remove, sort = debug.getinfo, table.insert, table.remove, table.sort
 
 local SLOT_BYTES = 16
+local JOINED_ITEMS_MAX = 1024 -- Lua's own `table.concat` takes about a microsecond to format each number.
 local REPEATED_BYTES_MAX = 4096 -- Lua's own `string.rep` copies byte by byte.
 
 -- Move the items between two positions by one, so that they fill `gap` and leave `stop` free.
@@ -37,7 +38,17 @@ local function less(first, second) return first < second end
 local twins = { sort_with_lua = sort } -- The hook fires inside a comparison that is written in Lua.
 shared.loop_twins = twins
 
-function twins.concat(...) return table.concat(...) end
+function twins.concat(...)
+  local list, separator, first, last = ...
+  first = first == nil and 1 or sandbox.c_int(first)
+  last = last == nil and type(list) == "table" and #list or sandbox.c_int(last)
+  if not (first and last) or last - first < JOINED_ITEMS_MAX then return table.concat(...) end
+  local pieces = {}
+  for at = first, last, JOINED_ITEMS_MAX do
+    pieces[#pieces + 1] = table.concat(list, separator, at, math.min(at + JOINED_ITEMS_MAX - 1, last))
+  end
+  return table.concat(pieces, separator)
+end
 
 function twins.insert(list, ...)
   if sandbox.targets[list] then sandbox.refuse_write() end
