@@ -137,6 +137,7 @@ def test_empty_work_is_skipped(run: Callable[[str], bytes], source: str, expecte
         "table.concat(t, nil, 0, 1024)",
         "table.concat(t, '', 1, #t + 1)",
         "table.concat(t, {})",
+        "table.sort(t, function() return true end)",
     ],
 )
 def test_long_lists_are_treated_as_in_lua(run: Callable[[str], bytes], call: str) -> None:

@@ -35,8 +35,11 @@ end
 
 local function less(first, second) return first < second end
 
-local twins = { sort_with_lua = sort } -- The hook fires inside a comparison that is written in Lua.
+local twins = {}
 shared.loop_twins = twins
+
+-- The hook fires inside a comparison that is written in Lua.  Errors name a line only if Lua code calls `sort`.
+function twins.sort_with_lua(list, is_less) sort(list, is_less) end
 
 function twins.concat(...)
   local list, separator, first, last = ...
