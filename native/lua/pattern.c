@@ -132,6 +132,7 @@ static const char *match(matcher *m, const char *at, const char *item, progress 
             return end;
         } else if (*after == '*' || *after == '+' || *after == '?') {
             const char *least = at + (*after == '+'), *most = *after == '?' ? at + 1 : m->end;
+            if (*item == '.' && most == m->end) at = most;
             while (at < most && accepts(m, item, after, at)) at++;
             if (at < least) return NULL;
             for (const char *end; at > least; at--) {
