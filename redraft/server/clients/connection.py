@@ -100,9 +100,9 @@ class Connection:
     """A client's connection.  `number` is its CLIENT ID.  `Session` implements the abstract methods."""
 
     __slots__ = (
-        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_wait",
-        "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls", "clients",
-        "delayed_login", "fd", "local_address", "may_wait", "memory", "number", "output", "port",
+        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_own_at", "_pushed", "_timer",
+        "_wait", "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls",
+        "clients", "delayed_login", "fd", "local_address", "may_wait", "memory", "number", "output", "port",
         "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
@@ -147,6 +147,7 @@ class Connection:
         self.output = OutputBuffer(sock)
         # Messages to send before the next reply, or at the end of the flush cycle.
         self._pushed: list[bytes] = []
+        self._own_at: int | None = None  # The index in `_pushed` of the first message from the client itself.
         # Messages that are held back, in one list per call of `withhold`.  They follow `_pushed`.
         self._withheld: list[list[bytes]] = []
         self._withheld_bytes = 0
@@ -646,19 +647,22 @@ class Connection:
             self.clients.schedule_push(self)
 
     def _after_messages(self, replies: Sequence[Reply]) -> Sequence[Reply]:
-        """Return the replies, preceded by the pushed messages that must be sent first."""
+        """Return the replies together with the pushed messages.  The client's own follow the first reply."""
         if self._withheld:
             if any(replies):
                 self._release(self._withheld[-1])
             else:
                 replies = []
-        self._pushed, replies = [], [*self._pushed, *replies]
-        return replies
+        pushed, at, self._pushed, self._own_at = self._pushed, self._own_at, [], None
+        if at is None:
+            return [*pushed, *replies]
+        # Any of the commands may have published, and a message must not follow a later command's reply.
+        return [*pushed[:at], *replies[:1], *pushed[at:], *replies[1:]]
 
     def send_pushed(self) -> None:
         """Send the pushed messages that didn't go out with a reply."""
         if self._pushed:
-            data, self._pushed = b"".join(self._pushed), []
+            data, self._pushed, self._own_at = b"".join(self._pushed), [], None
             self.clients.counters.bytes_out += len(data)
             try:
                 self.output.write(data)

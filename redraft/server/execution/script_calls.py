@@ -115,7 +115,7 @@ class _Caller:
         return entry is not None
 
     def publish(self, words: list[bytes]) -> None:
-        self._connection.front.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))
+        self._connection.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))
 
 
 def is_call(number: int, argc: int) -> bool:

@@ -80,14 +80,14 @@ def _change_subscriptions(
 
 
 def _publish(connection: Session, args: list[bytes]) -> Value:
-    return connection.front.publish(Published(False, args[1], args[2])) + _remote_receivers(
+    return connection.publish(Published(False, args[1], args[2])) + _remote_receivers(
         connection, args[1], shard=False
     )
 
 
 def _spublish(connection: Session, args: list[bytes]) -> Value:
     _groups_serving(connection, args[1:2])
-    return connection.front.publish(Published(True, args[1], args[2])) + _remote_receivers(
+    return connection.publish(Published(True, args[1], args[2])) + _remote_receivers(
         connection, args[1], shard=True
     )
 

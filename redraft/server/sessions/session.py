@@ -236,6 +236,14 @@ class Session(Connection):
         """Return the group for a command with the scanned `slot` and `group`, or an error such as MOVED."""
         return self.port.route(RouteQuery(slot, group, write, self.readonly, self.audience))
 
+    def publish(self, message: Published) -> int:
+        """Publish the client's message, and return the number of local receivers."""
+        at = len(self._pushed)
+        count = self.front.publish(message)
+        if self._own_at is None and len(self._pushed) > at:
+            self._own_at = at
+        return count
+
     # ---- WATCH and MULTI, whose bytes count as client memory ----
 
     def watch(self, group: int, keys: Sequence[bytes], index: int) -> None:

@@ -14,6 +14,7 @@ from redraft.server.pubsub.channels import ChannelKind
 from tests.support.commands.oracle import Oracle, items_of
 from tests.support.redis_server import is_newer
 from tests.support.server.harness import Site, request
+from tests.support.server.served_cluster import ServedCluster
 
 PATIENCE_S = 5.0
 
@@ -178,7 +179,8 @@ def _run(site: Site, redis_server: Oracle, script: str, proto: int, *, end: bool
                 both.hello(name, 2)
                 continue
             ours, theirs = both.do(name, line)
-            if is_newer():  # its own message comes to a publisher behind the reply, no longer before it
+            # Redis 7.0 sends a publisher its own message before the reply.
+            if not is_newer() and "PUBLISH" in line and ours[name].count(b"message"):
                 ours, theirs = _in_any_order(line, ours), _in_any_order(line, theirs)
             assert ours == theirs, line
             assert ours[name] or "REPLY" in script or line == "QUIT", line
@@ -248,6 +250,29 @@ def test_publish_comes_after_earlier_commands(site: Site) -> None:
     listener.expect(message("message", "x", "1"))
     site.node.release()
     client.expect(b"+OK\r\n:1\r\n$1\r\nv\r\n")
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("PUBLISH x 1", [1, "1"]),
+        ("SPUBLISH x 1", [1, "1"]),
+        ("PUBLISH x 1|PING", [1, "1", "PONG"]),
+        ("MULTI|PUBLISH x 1|PUBLISH x 2|EXEC|PING", ["OK", "QUEUED", "QUEUED", [1, 1], "1", "2", "PONG"]),
+        ("MULTI|PUBLISH x 1|INCR k|EXEC", ["OK", "QUEUED", "QUEUED", [1, 1], "1"]),
+        ("EVAL redis.call('PUBLISH','x',1)return(7) 0|PING", [7, "1", "PONG"]),
+        ("EVAL redis.call('PUBLISH','x',1)return(redis.call('INCR','k')) 0", [1, "1"]),
+    ],
+)
+def test_own_message_follows_the_reply(commands: str, expected: list[object]) -> None:
+    """The message still precedes the reply to the next command, as in Redis 8 and Valkey 9."""
+    with ServedCluster() as served:
+        client = served.client(proto=3)
+        client.call("SUBSCRIBE", "x")
+        client.call("SSUBSCRIBE", "x")
+        client.send(b"".join(request(*each.split()) for each in commands.split("|")))
+        received = [client.next() for _ in expected]
+    assert [each[-1] if "message" in str(each) else each for each in received] == expected
 
 
 def test_publish_commands_in_a_row_are_one_pipeline(site: Site) -> None:
