@@ -30,7 +30,8 @@ class Saves:
         self._ended_ms = context.now_ms()
         self._writes: dict[int, int] = {}
         """Maps each group to its count of applied writes when the last save began."""
-        self._written = context.awake.total(self._unsaved_writes)
+        self.unsaved_writes = context.awake.total(self._unsaved_writes)
+        """Returns the number of logged commands that were applied since the last save began."""
 
     def _unsaved_writes(self, replica: Replica) -> int:
         return abs(replica.applier.writes - self._writes.get(replica.group.group_id, 0))
@@ -41,7 +42,7 @@ class Saves:
         if not points or self.began_ms is not None:
             return
         passed_s = (self._context.now_ms() - self._ended_ms) / 1000
-        written = self._written()
+        written = self.unsaved_writes()
         if any(
             passed_s >= seconds and written >= writes
             for seconds, writes in zip(points[::2], points[1::2], strict=True)

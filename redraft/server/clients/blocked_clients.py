@@ -491,10 +491,11 @@ class BlockedClients:
         """The number of blocked clients that have a timeout."""
         return sum(blocked.deadline_ms < inf for blocked in self._by_number.values())
 
-    @property
-    def key_count(self) -> int:
-        """The number of keys that clients wait for."""
-        commands = (blocked.command for blocked in self._by_number.values() if blocked.has_waited)
+    def count_keys(self, *, of_consumers: bool = False) -> int:
+        """Return the number of keys that clients wait for, or only those of XREADGROUP."""
+        commands = [blocked.command for blocked in self._by_number.values() if blocked.has_waited]
+        if of_consumers:
+            commands = [command for command in commands if command.reads_streams and command.written]
         return len({condition.key for command in commands for condition in command.conditions})
 
     @property

@@ -130,3 +130,15 @@ def test_newer_options_wait_for_the_upgrade(site: Site) -> None:
         "XREADGROUP GROUP claim claim STREAMS claim >",
     ):  # fmt: skip
         assert not client.ask(*line.split()).startswith(b"-"), line
+
+
+def test_info_counts_the_keys_whose_deletion_would_unblock_a_client(served):
+    client = served.client()
+    served.client().post("BLPOP", "list", 0)
+    served.client().post("XREAD", "BLOCK", 0, "STREAMS", "b", "$")
+    blocked(served, 1, "")
+    blocked(served, 1, "")
+    assert [client.info("total_blocking_keys"), client.info("total_blocking_keys_on_nokey")] == ["3", "1"]
+    client.call("DEL", "a")
+    served.run(100)
+    assert [client.info("total_blocking_keys"), client.info("total_blocking_keys_on_nokey")] == ["2", "0"]

@@ -162,6 +162,18 @@ def test_save_makes_snapshots_from_which_databases_and_settings_return(served):
     assert node.api.config.maxmemory_samples == 9
 
 
+def test_info_counts_the_writes_since_the_last_save(served):
+    client, writer = served.client(), served.client(2)
+    for count in (2, 1):
+        assert client.call("SAVE") == "OK"
+        assert client.info("rdb_changes_since_last_save") == "0"
+        for key in "ab"[:count]:
+            writer.call("SET", key, 1)
+            writer.call("GET", key)
+        served.run(1000)
+        assert client.info("rdb_changes_since_last_save") == str(count)
+
+
 def test_sentinels_name_a_living_node_and_announce_the_next():
     with ServedCluster(sentinel_port=26379, sentinel_replica_port=9379) as served:
         master = served.cluster.leader(0)

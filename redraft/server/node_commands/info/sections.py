@@ -106,7 +106,8 @@ def _clients(connection: Requester) -> Fields:
         ),
         "blocked_clients": front.blocked_clients.waiting_count
         + sum(len(front.clients.blocked(reason)) for reason in _COUNT_AS_BLOCKED),
-        "total_blocking_keys": front.blocked_clients.key_count,
+        "total_blocking_keys": front.blocked_clients.count_keys(),
+        "total_blocking_keys_on_nokey": front.blocked_clients.count_keys(of_consumers=True),
         "tracking_clients": len(front.tracking.clients),
         "pubsub_clients": sum(each.subscriptions is not None for each in front.connections.values()),
         "clients_in_timeout_table": front.blocked_clients.with_timeout,
@@ -217,6 +218,7 @@ def _persistence(connection: Requester) -> Fields:
     status = "err" if saves.has_failed else "ok"
     seconds = -1 if saves.began_ms is None else int((now_ms - saves.began_ms) / 1000)
     return {
+        "rdb_changes_since_last_save": saves.unsaved_writes(),
         "rdb_bgsave_in_progress": int(saves.began_ms is not None),
         "rdb_last_save_time": saves.last_unix_s,
         "rdb_last_bgsave_status": status,

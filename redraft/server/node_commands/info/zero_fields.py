@@ -8,9 +8,6 @@ from __future__ import annotations
 from typing import Final
 
 ZERO_FIELDS: Final = {
-    "clients": """
-        total_blocking_keys_on_nokey
-    """,
     "memory": """
         allocator_allocated allocator_active allocator_resident allocator_frag_ratio allocator_frag_bytes
         allocator_rss_ratio allocator_rss_bytes rss_overhead_ratio rss_overhead_bytes
@@ -20,7 +17,7 @@ ZERO_FIELDS: Final = {
     """,
     "persistence": """
         loading async_loading current_cow_peak current_cow_size current_cow_size_age current_fork_perc
-        current_save_keys_processed current_save_keys_total rdb_changes_since_last_save rdb_last_cow_size
+        current_save_keys_processed current_save_keys_total rdb_last_cow_size
         rdb_last_load_keys_expired rdb_last_load_keys_loaded aof_rewrite_scheduled
         aof_rewrites_consecutive_failures aof_last_cow_size aof_base_size aof_pending_rewrite
         aof_buffer_length aof_rewrite_buffer_length aof_pending_bio_fsync aof_delayed_fsync
