@@ -130,6 +130,7 @@ class Session(Connection):
         self.tracking: Tracking | None = None
         self.author = 0  # With CLIENT TRACKING on, the client's id, which marks its requests.  Otherwise 0.
         self.capabilities = ""  # The letters of the capabilities from CLIENT CAPA.  RESET keeps them.
+        self.lib_name = self.lib_version = b""  # RESET also keeps what CLIENT SETINFO has set.
         self.user: User | None = None  # The user is None until the client has logged in.
         self.is_restricted = True  # Whether each command must pass `command_checks`.
         self.is_checked = True  # Whether commands need checks beyond the user's permissions.
@@ -142,7 +143,7 @@ class Session(Connection):
         self.database = 0
         self.standby_owner = ""  # The owner name that the client gave to REDRAFT STANDBY ATTACH.
         self.reply_mode = REPLIES_ON
-        self.name = self.lib_name = self.lib_version = b""
+        self.name = b""
         self.no_evict = self.no_touch = False
         self.wants_rdb_only = self.wants_functions_only = False  # REPLCONF sets these options for SYNC.
         self.dialect: Dialect | None = None  # The RDB dialect of a server that is about to become a replica.

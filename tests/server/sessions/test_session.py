@@ -177,3 +177,11 @@ def test_every_local_command_has_a_handler() -> None:
     """Handlers exist for exactly the local and whole-keyspace commands; scripts have their own way."""
     rows = {row.name for row in COMMANDS if row.kind == CommandKind.LOCAL or row.all_groups}
     assert rows | {b"memory"} == {*HANDLERS, *(COMMANDS[number].name for number in CALLS)}
+
+
+def test_reset_keeps_the_name_and_version_of_the_library(site: Site) -> None:
+    client = site.client()
+    client.ask("CLIENT", "SETINFO", "LIB-NAME", "lib")
+    client.ask("CLIENT", "SETINFO", "LIB-VER", "1.2")
+    client.ask("RESET")
+    assert b" lib-name=lib lib-ver=1.2 " in client.ask("CLIENT", "INFO")
