@@ -20,7 +20,8 @@ docs/internals/testing.md has the results.  The failing tests of Redis 7.0 depen
 The results for Redis 8.8 use its tests as of June 2026, with `external:skip` removed from the outer blocks of
 `type/hash-field-expire`.  The failing tests, counted in parentheses, need the following:
 
-- Streams (3): `total_blocking_keys_on_nokey` or `rdb_changes_since_last_save` in `INFO`.
+- Streams (3): `total_blocking_keys_on_nokey` or `rdb_changes_since_last_save` in `INFO`, which were always 0
+  in that run.
 - Streams (1): Redis's wording of a `CONFIG SET` error.
 - Streams (1): data from a slow test that was skipped (`XRANGE fuzzing`).
 - Hash fields (11): expired fields that are still counted, or that keep a hash in its large encoding.
@@ -69,16 +70,19 @@ VALKEY_UNITS = {
     "hash fields": "hashexpire",
     "keys": "expire keyspace dump",
     "others": "tracking multi pubsub introspection-2 info-command slowlog pause other",
+    "further units": "scan hyperloglog type/list-3 protocol introspection commandlog latency-monitor "
+    "lazyfree",
     "scripts": UNITS["scripts"],
 }
 SKIPPED_OF_VALKEY = (
     "/Nested MULTI", "/WATCH inside MULTI", "/MULTI is rejected when", "/MULTI with S",
     "/expired event \\(Expiration time is already", "/eviction is skipped during client pause",
-    "/not enough good replicas", "/Consistent eval error reporting",
+    "/not enough good replicas", "/Consistent eval error reporting", "/Redaction does not leak",
 )  # fmt: skip
 LONG = (
     "/[Ff]uzz|FUZZ|[Ss]tress|#4906|during the flush async|with simd|10000|mass insertion|order consistency",
     "/SETNX against expired|Check consistency of different|payload random access|does not leak in the Lua",
+    "/cardinality of union #|value encoding and backlink",
 )
 """These tests send thousands of writes, one at a time."""
 SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")
@@ -88,6 +92,8 @@ def passed(source: Path, unit: str, host: str, port: int, log: Path, skipped: Se
     """Run a unit; return the names of the tests that pass."""
     command = ["tclsh", "tests/test_helper.tcl", "--host", host, "--port", str(port), "--durable"]
     command += ["--baseport", str(free_ports(1)[0] + 32)]  # it listens 32 below that
+    command += ["--tags", "-ipv6"]  # These tests change `bind`, and end their unit if that is refused.
+    command += ["--skiptest", "/Partial command after blocking"]  # Valkey 9.1.0 never answers it.
     command += [
         "--single",
         f"unit/{unit}",
