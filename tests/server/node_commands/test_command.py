@@ -203,7 +203,8 @@ def test_info_has_redis_fields_by_section(site: Site) -> None:
 
 def test_redraft_status_is_json(site: Site) -> None:
     """For `redraft status`."""
-    assert json.loads(parsed(site.client().ask("REDRAFT", "STATUS"))) == {"node": 1, "groups": []}
+    status = json.loads(parsed(site.client().ask("REDRAFT", "STATUS")))
+    assert status == {"node": 1, "groups": [], "refusals": []}
 
 
 def test_help_lists_subcommands(site: Site) -> None:

@@ -230,7 +230,11 @@ class FakeNode:
         self.transactions: Any = NoTransactions()
         self.read_executor = SimpleNamespace()
         self.health = SimpleNamespace(
-            is_full=False, over_memory=False, indexes_full=False, has_dropped_index=False
+            is_full=False,
+            over_memory=False,
+            indexes_full=False,
+            has_dropped_index=False,
+            is_in_wrong_cluster=bool,
         )
         self.index_health = SimpleNamespace(review=lambda: None)
         self.index_files = SimpleNamespace(keep_only=lambda _is_wanted: None)
