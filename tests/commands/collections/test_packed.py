@@ -116,7 +116,8 @@ def test_collection_is_converted_beyond_a_limit(oracle: Oracle, limit: str) -> N
     assert collection_id(record_of(ctx))
     assert deadline_of(record_of(ctx)) == ctx.keyspace.next_deadline_ms() == ctx.now_ms + 100_000
     reads = READS[fill[0]] + "|OBJECT ENCODING k|TYPE k"
-    compare(oracle, requests_of(f"{fill}|EXPIRE k 100|{reads}|{exceed}|{reads}"), 2, without_small_sets)
+    requests = requests_of(f"{fill}|EXPIRE k 100|{reads}|{exceed}|{reads}")
+    compare(oracle, requests, 2, (lambda _, reply: reply) if fill[0] == "R" else without_small_sets)
 
 
 @pytest.mark.parametrize("limit", LIMITS)

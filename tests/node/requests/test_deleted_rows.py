@@ -8,6 +8,7 @@ import hiredis
 import pytest
 
 from redraft.base.limits import SCAN_DELETED_MAX
+from redraft.commands.generic.keyspace_commands import stored_cursor
 from redraft.storage.engine import disk_engine
 from redraft.storage.engine.interface import Cached
 from tests.support.node.engines import Mixed
@@ -43,7 +44,8 @@ def check_scan(cluster, *command):
     """A read stops early and misses nothing, while a log entry's reply doesn't depend on deleted names."""
     pages = [call(cluster, *command, b"0", b"COUNT", b"300")]
     while pages[-1][0] != b"0":
-        pages.append(call(cluster, *command, pages[-1][0], b"COUNT", b"300"))
+        cursor = stored_cursor(pages[-1][0]) if command == (b"SCAN",) else pages[-1][0]
+        pages.append(call(cluster, *command, cursor, b"COUNT", b"300"))
     assert 3 <= len(pages) <= 4
     found = [name for _, names in pages for name in names]
     assert sorted(name for name in found if name != b"1") == sorted(LIVE)

@@ -24,8 +24,8 @@ READS_AND_WRITES = pytest.mark.parametrize("write", [False, True], ids=["read", 
 class BufferedLink(Link):
     """Messages leave with `flush`, as on a real link."""
 
-    def __init__(self, session: int, incarnation: int) -> None:
-        super().__init__(session, incarnation)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self.unflushed: deque[tuple[int, Any]] = deque()
 
     def send(self, group: int, message: Any) -> None:

@@ -35,6 +35,7 @@ from tests.support.commands.executors import (
 )
 from tests.support.commands.redis_changes import (
     REORDERED,
+    differs_in_cursor,
     differs_in_digits,
     differs_in_storage,
     is_known_change,
@@ -340,7 +341,7 @@ def difference(
         if number not in ordered:
             our, their = _in_any_order(name, our), _in_any_order(name, their)
         our, their = known(request, our), known(request, their)
-        if not _same(name, our, their):
+        if not _same(name, our, their) and not differs_in_cursor(request, our):
             if not is_strict and redis_server.is_newer() and is_known_change(request, our, their):
                 if their[:1] == b"-" != our[:1] or (name in SCORING and our[:1] == b"-" != their[:1]):
                     break  # what follows may find other keys

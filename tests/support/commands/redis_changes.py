@@ -61,6 +61,12 @@ def differs_in_storage(ours: bytes, theirs: bytes) -> bool:
     }
 
 
+def differs_in_cursor(request: Sequence[bytes], ours: bytes) -> bool:
+    """Whether we take a cursor of SCAN as later releases do, where Redis 7.0 does the opposite."""
+    is_refused = ours == b"-ERR invalid cursor\r\n"
+    return not is_newer() and [*request, is_refused] in ([b"SCAN", b" 0", False], [b"SCAN", b"", True])
+
+
 def as_in_7_0(payload: bytes) -> bytes:
     """Return the payload of a DUMP with the version that Redis 7.0 gives it."""
     return add_footer(payload[:-10]) if is_newer() else payload
