@@ -1,6 +1,6 @@
-"""The backups, the encrypted archive and the running standby of release 0.4 go on through an upgrade.
+"""The backups, the encrypted archive and the running standby of old releases go on through an upgrade.
 
-The tools execute the source's log, so those of 0.4 work until the source switches to today's formats.  The
+The tools execute the source's log, so the old ones work until the source switches to today's formats.  The
 switch waits for a follower.  A rotation must fail without harm, and today's must continue its work.
 """
 
@@ -16,7 +16,7 @@ from contextlib import ExitStack
 import pytest
 from pyrage import x25519
 
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.semantics import NEWEST
 from redraft.storage.archive.locations import location_of
 from redraft.tools.backup.destinations import Catalog
 from redraft.tools.backup.manifest import show_time
@@ -56,7 +56,7 @@ def cluster_of(code, path, **settings):
 
 def upgrade(cluster, delay_ms=3_600_000):
     [node] = cluster.nodes
-    assert status(cluster, node)["semantics"] < RELEASE_0_5
+    assert status(cluster, node)["semantics"] < NEWEST
     cluster.terminate(node)
     node.process.environment |= environment_of(release.ROOT)
     node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = str(delay_ms)
@@ -70,12 +70,12 @@ def switch(cluster):
 
 def await_switch(cluster):
     [node] = cluster.nodes
-    wait_until(lambda: status(cluster, node)["semantics"] >= RELEASE_0_5, timeout_s=WAIT_S, what="the switch")
+    wait_until(lambda: status(cluster, node)["semantics"] == NEWEST, timeout_s=WAIT_S, what="the switch")
 
 
-@pytest.fixture
-def old(code_of):
-    release.build(code := code_of("0.4"))
+@pytest.fixture(params=["0.4", "0.5"])
+def old(code_of, request):
+    release.build(code := code_of(request.param))
     return code
 
 

@@ -5,7 +5,7 @@ That group's leader therefore makes the switch by proposing a single entry.  Nod
 before then, so the switch waits for `upgrade_delay_ms`.  A new cluster has no earlier release to return to,
 and switches at once.
 
-A standby's follower of release 0.4 can't execute newer entries, so each sign of one restarts the delay.
+A standby's follower of an older release can't execute newer entries, so each sign of one restarts the delay.
 """
 
 from __future__ import annotations

@@ -177,15 +177,19 @@ def _news(connection: Session, args: list[bytes]) -> Value:
 
     The child process of a replication stream also gets the messages published so far.  With STAMP, each group
     first logs an entry, whose timestamp tells a standby that no earlier write can follow.  With FROM, the
-    given positions must lie in the groups' histories, and each index is followed by its timeline.  STAMP
-    without FROM comes from a follower of release 0.4.
+    given positions must lie in the groups' histories, and each index is followed by its timeline.  KNOWS
+    names the newest semantics version that the follower can execute.  Followers before 0.6 omit it.
     """
-    stamps = [word.upper() for word in args[2:3]] == [b"STAMP"]
-    positions = _positions(args[3:] if stamps else args[2:])
+    words, known = args[2:], semantics.RELEASE_0_5
+    if stamps := bool(words) and words[0].upper() == b"STAMP":
+        words = words[1:]
+        if len(words) > 1 and words[0].upper() == b"KNOWS":
+            known, words = arguments.non_negative(words[1]), words[2:]
+    positions = _positions(words)
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
     begin_wait(connection)
-    if stamps and positions is None and node.semantics == semantics.RELEASE_0_4:
+    if stamps and node.semantics >= semantics.RELEASE_0_4 and max(known, node.semantics) < semantics.NEWEST:
         _note_old_follower(node, connection.front.config.upgrade_delay_ms)
     if stamps:
         send_all(node.submit, {each.group_id: STAMP_REQUEST for each in node.groups}, write=True).result()

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.semantics import NEWEST, RELEASE_0_5
 from redraft.node.snapshots.backup_pins import PIN_MS
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import Position
@@ -130,7 +130,7 @@ class LogReader:
         self.received = dict(indexes)
         """Maps each group to the index of the last entry that has arrived."""
         self._kept_after: Mapping[int, int] = {}
-        self._node_is_old_until = 0.0
+        self._rejected_until: dict[str | int, float] = {}
         self._history = FollowedHistory(sources)
         self.checksums: dict[int, tuple[int, int]] = {}
         """The index and CRC of each group's latest batch of writes, if the source has no timelines."""
@@ -223,14 +223,18 @@ class LogReader:
         return indexes, messages
 
     def _stamp(self, *words: str | int) -> Any:
-        """Send FROM to any node that knows it, or the cluster would postpone its upgrade for this process."""
-        if not words and time.monotonic() >= self._node_is_old_until:
-            try:
-                return self._call("BACKUP-NEWS", "STAMP", "FROM")
-            except RefusedError as error:
-                if not error.reply.startswith("ERR syntax"):
-                    raise
-                self._node_is_old_until = time.monotonic() + OLD_NODE_S
+        """Use the newest form that the node knows, or the cluster would postpone its upgrade for us.
+
+        Nodes of release 0.6 recognize a current follower by KNOWS, and those of 0.5 by FROM.
+        """
+        for form in (("KNOWS", NEWEST, *words), words or ("FROM",)):
+            if time.monotonic() >= self._rejected_until.get(form[0], 0.0):
+                try:
+                    return self._call("BACKUP-NEWS", "STAMP", *form)
+                except RefusedError as error:
+                    if not error.reply.startswith("ERR syntax"):
+                        raise
+                    self._rejected_until[form[0]] = time.monotonic() + OLD_NODE_S
         return self._call("BACKUP-NEWS", "STAMP", *words)
 
     def _call(self, *words: str | int) -> Any:

@@ -68,8 +68,16 @@ def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.Monke
     assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
 
 
-@pytest.mark.parametrize("is_forced", [False, True])
-def test_older_follower_postpones_the_switch(monkeypatch: pytest.MonkeyPatch, is_forced: bool) -> None:
+@pytest.mark.parametrize(
+    ("version", "old_words", "is_forced"),
+    [
+        (semantics.RELEASE_0_4, (), False),
+        (semantics.RELEASE_0_4, (), True),
+        (semantics.RELEASE_0_5, ("FROM",), False),
+        (semantics.RELEASE_0_5, ("KNOWS", "8", "FROM"), False),
+    ],
+)
+def test_older_follower_postpones_the_switch(monkeypatch, version, old_words, is_forced) -> None:
     """It need not be a client of the topology group's leader."""
 
     def follow(*words: str) -> set[int]:
@@ -78,15 +86,15 @@ def test_older_follower_postpones_the_switch(monkeypatch: pytest.MonkeyPatch, is
             served.run(DELAY_MS // 4)
         return versions(served.cluster)
 
-    monkeypatch.setattr(Link, "semantics", semantics.RELEASE_0_4)
+    monkeypatch.setattr(Link, "semantics", version)
     with ServedCluster(groups=1, upgrade_delay_ms=0 if is_forced else DELAY_MS) as served:
         nodes = served.cluster.nodes
         client = served.client(next(each for each in nodes if not nodes[each].replicas[TOPOLOGY_GROUP].leads))
         monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
         for node in nodes.values():
             node.semantics_upgrade._is_new_cluster = False
-        assert follow() == {semantics.NEWEST if is_forced else semantics.RELEASE_0_4}
-        assert follow("FROM") == {semantics.NEWEST}
+        assert follow(*old_words) == {semantics.NEWEST if is_forced else version}
+        assert follow("KNOWS", str(semantics.NEWEST), "FROM") == {semantics.NEWEST}
 
 
 def test_restarted_cluster_keeps_its_version() -> None:
