@@ -21,8 +21,8 @@ _SAME_NAME: Final = """
     clients_in_timeout_table cluster_connections cluster_enabled connected_clients connected_slaves
     lazyfree_pending_objects mem_clients_normal mem_fragmentation_bytes mem_fragmentation_ratio
     number_of_cached_scripts process_id pubsub_channels pubsub_patterns pubsubshard_channels
-    rdb_bgsave_in_progress rdb_last_bgsave_status total_error_replies tracking_clients tracking_total_items
-    tracking_total_keys tracking_total_prefixes uptime_in_seconds
+    rdb_bgsave_in_progress rdb_changes_since_last_save rdb_last_bgsave_status total_error_replies
+    tracking_clients tracking_total_items tracking_total_keys tracking_total_prefixes uptime_in_seconds
 """
 _WITH_TOTAL: Final = """
     acl_access_denied_auth acl_access_denied_channel acl_access_denied_cmd acl_access_denied_key evicted_keys
