@@ -97,7 +97,7 @@ SCENES = {
         $ redraft backup /backups/monday .*
         $ redraft backup /backups/tuesday .*
         $ redraft restore /backups/monday --at .*
-        $ redraft backup (verify|rotate) .*
+        $ redraft backup (verify|rotate) (?!.*key.txt).*
 
         rm -r /backups/*; redis-cli -h 10.0.1.1 FLUSHALL
         page encryption
