@@ -98,10 +98,10 @@ class Trial:
             self.ask(requests, begin, size_min)
 
     @contextmanager
-    def case(self, name: str, *, without: Node | None = None, elections_max: int = 0) -> Iterator[None]:
+    def case(self, name: str, *, without: Node | None = None) -> Iterator[None]:
         """Measure a block and print its row.
 
-        `without` is a node that it ends or starts.  Without one, `elections_max` limits the elections.
+        `without` is a node that it ends or starts.  Without one, there must be no election.
         """
         nodes = [node for node in self.cluster.nodes if node is not without]
         problems = []
@@ -122,7 +122,7 @@ class Trial:
             f"| {len(others.errors)} | {elections} | {max(map(_peak_bytes, nodes)) // MIB:,} MB |",
             flush=True,
         )
-        if elections > elections_max and without is None:
+        if elections and without is None:
             problems.append(f"{elections} elections")
         self.failures += [f"{name}: {problem}" for problem in problems + others.errors[:1]]
 
@@ -224,14 +224,12 @@ def _never_read(trial: Trial, name: str, requests: bytes, *, clients: int) -> No
 
 
 def scripts(trial: Trial) -> None:
-    """Scripts that take seconds: in Lua, where they give way, and in one function in C, where they can't."""
+    """Long scripts yield, in Lua and in its library.  These end before other clients would get -BUSY."""
     count = trial.scaled(20_000_000)
     loop = b"for _ = 1, %d do end return redis.call('incr', KEYS[1])" % count
     trial.run(f"a script with {count:,} loops", request("EVAL", loop, b"1", b"{a}n"), b":1")
-    search = b"return string.find(string.rep('a', 1000), '.-.-b') or 1"
-    # Another node takes over the stuck node's group, and may hand it back.
-    with trial.case("a script with a pattern that backtracks", elections_max=2):
-        trial.ask(request("EVAL", search, b"0"), b":1")
+    search = b"return string.find(string.rep('a', 700), '.-.-b') or 1"
+    trial.run("a script with a pattern that backtracks", request("EVAL", search, b"0"), b":1")
 
 
 def failover(trial: Trial) -> None:
