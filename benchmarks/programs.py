@@ -9,7 +9,6 @@ Needs valkey-server, `pip install '.[benchmarks]'`, and for BullMQ `npm install 
 from __future__ import annotations
 
 import os
-import select
 import signal
 import sys
 import tempfile
@@ -38,6 +37,7 @@ from benchmarks.paired import (
 from benchmarks.results import Results
 from tests.support.cluster.harness import ROOT
 from tests.support.cluster.processes import Process
+from tests.support.polling import readable
 
 WINDOW: Final = 100
 POLL_S: Final = 0.1
@@ -153,7 +153,7 @@ class Running:
 
     def _collect(self, timeout_s: float) -> list[tuple[int, int]]:
         """Return the producer and the worker of each job that has ended."""
-        ready = select.select(self._done, [], [], timeout_s)[0]
+        ready = readable(self._done, timeout_s)
         jobs = [
             (int(digit), self._done.index(pipe)) for pipe in ready for digit in os.read(pipe, WINDOW).decode()
         ]

@@ -19,7 +19,7 @@ def main(directory: str, parent: int) -> None:
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     # Standard input closes when the parent ends, unless a fork of the parent still has the pipe.
-    while os.getppid() == parent and not select.select([sys.stdin], [], [], POLL_S)[0]:
+    while os.getppid() == parent and not select.select([sys.stdin], [], [], POLL_S)[0]:  # noqa: TID251
         pass
     group = os.getpid()
     if os.fork():  # Fork, because a process group's leader can't leave the group.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import struct
 
@@ -13,6 +12,7 @@ from redraft.commands.errors import ABANDONED
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import sleep
 from redraft.server.clients.admission import CALM_MS
+from tests.support.polling import has_urgent_data
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
@@ -96,7 +96,7 @@ def test_half_closed_clients_get_their_replies_and_no_urgent_data(site):
     stop_sending(site, clients)
     site.run(1000)
     assert running(site)
-    assert select.select([], [], [client.sock for client in clients], 0)[2] == []
+    assert not any(has_urgent_data(client.sock) for client in clients)
     assert [len(client.next()) for client in clients] == [200] * 3
 
 

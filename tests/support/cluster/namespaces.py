@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import select
 import struct
 import subprocess
 import sys
@@ -17,6 +16,8 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+
+from tests.support.polling import is_readable
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000  # These are from <linux/if_tun.h>.
 PACKET_BYTES_MAX = 65_536
@@ -86,7 +87,7 @@ class SlowLink:
         packets: deque[tuple[float, bytes]] = deque()
         while True:
             wait_s = max(0.0, packets[0][0] - time.monotonic()) if packets else None
-            if select.select([self._device], [], [], wait_s)[0]:
+            if is_readable(self._device, wait_s):
                 packets.append((time.monotonic() + self._delay_s, os.read(self._device, PACKET_BYTES_MAX)))
             while packets and packets[0][0] <= time.monotonic():
                 _, packet = packets.popleft()
