@@ -76,7 +76,7 @@ REFUSING_MS: Final = 60_000
 """How long a node reports that it has refused a connection or a login, so that no scrape misses it."""
 ACCEPTS_PER_TURN: Final = 256
 """The number of connections accepted from one listener in one turn of the event loop."""
-NEWCOMERS_PER_TURN: Final = 8
+OVERLOAD_ACCEPTS_PER_TURN: Final = 8
 """The same during an overload, when begun work needs the turns more.  A long turn gets this per tick."""
 CLIENT_READS_WITHIN_SECONDS: Final = 60
 """When memory is short, a client counts as slow if it needs longer than this to read its pending replies."""
@@ -344,7 +344,7 @@ APPLY_SLICE_BYTES: Final = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
 GIVEN_UP_MS: Final = 100
 GIVEN_UP_CLIENTS_MAX: Final = 16
-"""New connections take turns while a node works for more clients that hung up after waiting GIVEN_UP_MS."""
+"""New connections need admission while a node works for more clients that hung up after GIVEN_UP_MS."""
 HALF_CLOSED_CLIENTS_MAX: Final = 32
 """The number of clients that have stopped sending whose costly reads a node keeps.  Further ones fail."""
 SCAN_DELETED_MAX: Final = 2000

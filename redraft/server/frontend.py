@@ -238,7 +238,7 @@ class FrontEnd(Services):
         if clients.admission.waiting:
             clients.admission.admit()
         if clients.scheduled and not clients.paused:
-            clients.take_turns()
+            clients.advance_scheduled()
         self.peer_subscriptions.flush()
         if clients.pushed:
             clients.send_pushed()

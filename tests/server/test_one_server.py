@@ -95,7 +95,7 @@ def test_a_confirmation_does_not_wait_for_a_peer_whose_link_breaks(served):
 
 def test_messages_do_not_pile_up_behind_a_withheld_confirmation(served, monkeypatch):
     """Sent all at once, they could exceed the output limit of a client that reads fast enough."""
-    monkeypatch.setattr("redraft.server.clients.connection.WITHHELD_BYTES_MAX", 100)
+    monkeypatch.setattr("redraft.server.clients.pushed_messages.WITHHELD_BYTES_MAX", 100)
     subscriber, publisher = served.client(1), served.client(1)
     served.cluster.paused.add(2)
     subscriber.post("SUBSCRIBE", "a")

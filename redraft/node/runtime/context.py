@@ -35,7 +35,7 @@ class Clients(Protocol):
 
     @property
     def are_giving_up(self) -> bool:
-        """Whether so many clients time out that new connections take turns."""
+        """Whether so many clients time out that new connections must wait for admission."""
         ...
 
     @property

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.server.clients.connection import ConnectionSet
+from redraft.server.clients.connection import Connection
+from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
 
 
 class ClientPause:
     """The node's CLIENT PAUSE state.  `changed` is called whenever `is_on` may have changed."""
 
-    def __init__(self, clients: ConnectionSet, changed: Callable[[], None]) -> None:
+    def __init__(self, clients: ConnectionSet[Connection], changed: Callable[[], None]) -> None:
         self._clients, self._changed = clients, changed
         self.is_on = self.includes_reads = False
         self._writes_until_ms = self._reads_until_ms = 0.0

@@ -4,10 +4,10 @@ A connection has one pipeline in flight, so only new connections can lengthen th
 
 1. A client has *given up* if it waited for a reply and then hung up.  Its writes still run to their end.
    A client that hangs up at once has not given up, and is never refused.
-2. While such clients pile up, new connections are *newcomers*, whose first command on data needs a place.
+2. While such clients pile up, a new connection needs *admission*: its first command on data needs a place.
    Clients that have given up fill places too.  Other connections and other commands never wait.
-3. The newest newcomer goes first, because it has the most time left.  One that gives up is refused.
-4. Each client that gives up takes a place away.  Places are added while newcomers are served and others wait.
+3. The newest connection is admitted first, because it has the most time left.  One that gives up is refused.
+4. Each client that gives up takes a place away.  Places are added while some are served and others wait.
 5. Nobody waits while a group has no leader, because its clients would take the places of all others.
 
 TCP shows a client that has gone like one that has only stopped sending, as `nc -N` does.  The costly reads of
@@ -37,7 +37,7 @@ PLACES_PER_SUCCESS: Final = 0.5
 PLACE_MS: Final = 1000.0
 """The longest that a patient client keeps its place."""
 CALM_MS: Final = 5000.0
-"""How long new connections stay newcomers after the last client has given up."""
+"""How long new connections need admission after the last client has given up."""
 _EXECUTING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT)
 _LAST_RECEIVED: Final = struct.Struct("52xII")
 """The fields `tcpi_last_data_recv` and `tcpi_last_ack_recv` of Linux's `tcp_info`."""
@@ -60,7 +60,7 @@ class Client(Protocol):
 
 
 class Admission:
-    """A node's newcomers and their places.  `scheduled` has the clients that are about to go on."""
+    """Admits a node's new connections.  `scheduled` has the clients that are about to go on."""
 
     def __init__(self, node: NodeApi, scheduled: Container[Client]) -> None:
         self._node, self._scheduled = node, scheduled
@@ -73,7 +73,7 @@ class Admission:
 
     @property
     def is_on(self) -> bool:
-        """Whether a new connection is a newcomer."""
+        """Whether a new connection needs admission."""
         return len(self._given_up) > GIVEN_UP_CLIENTS_MAX or self._node.now_ms() < self._until_ms
 
     def on_hang_up(self, client: Client) -> None:
@@ -114,14 +114,14 @@ class Admission:
             self._free_place(client)
 
     def enqueue(self, client: Client) -> None:
-        """Block a newcomer until it has a place."""
+        """Block a new connection until it has a place."""
         self.waiting[client], client.active_ms = None, self._node.now_ms()
         client.block(BlockedOn.ADMISSION, Wait(hang_up=keep_waiting, end=partial(self.waiting.pop, client)))
         if client.hung_up:
             self.on_hang_up(client)
 
     def admit(self) -> None:
-        """Give the free places to newcomers.  Call this in each flush cycle while some wait."""
+        """Give the free places to waiting connections.  Call this in each flush cycle while some wait."""
         now_ms = self._node.now_ms()
         for client, since_ms in list(self._admitted_ms.items()):
             if now_ms - since_ms > PLACE_MS or not self._is_executing(client):
@@ -132,7 +132,7 @@ class Admission:
             client.on_admitted()
 
     def tick(self) -> None:
-        """Forget the clients that cause no more work, and release all newcomers if they need not wait."""
+        """Forget the clients that cause no more work, and admit all connections if they need not wait."""
         self._given_up = set(filter(self._is_executing, self._given_up))
         self._backlog = set(filter(self._is_executing, self._backlog))
         if self.waiting and not (self.is_on and self._node.reaches_all_leaders):
@@ -153,7 +153,7 @@ class Admission:
 
     def _prolong(self) -> None:
         if self._node.now_ms() >= self._until_ms:
-            log.warning("clients give up waiting for their replies: new connections must take turns")
+            log.warning("clients give up waiting for their replies: new connections must wait for admission")
         self._until_ms = self._node.now_ms() + CALM_MS
 
 

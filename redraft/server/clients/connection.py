@@ -1,4 +1,4 @@
-"""A client's connection: when its socket is read, when commands start, and how replies are sent.
+"""The state machine of one client's socket, which alternates between taking commands and sending replies.
 
 The reactor reports when the socket is ready.  `on_event` and `advance` pass the input from the
 `RequestReader` to `execute`, which blocks the connection until `send_replies` is called.  A connection is in
@@ -20,7 +20,8 @@ A block ends with a reply, a call to `unblock`, or the closing of the connection
 Invariants: commands start in the order received, and only while the connection is OPEN and not blocked, so at
 most one pipeline is in flight.  No command starts until the kernel has accepted all earlier replies.
 
-This module doesn't know what commands mean or what state they set up (`redraft.server.sessions.session`).
+This module doesn't know what commands mean or what state they set up (`redraft.server.sessions.session`), or
+which connection runs next (`connection_set`).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ import logging
 import math
 import select
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
@@ -37,31 +38,25 @@ from typing import Any, Final, Protocol, Self
 
 from redraft.accel.scan import ScanResult
 from redraft.base.address import Audience
-from redraft.base.greetings import GreetingLog
 from redraft.base.limits import (
     CLIENT_BULK_READ_BYTES,
     CLIENT_READ_BYTES,
     CLIENT_READS_PER_TURN,
-    CLIENT_RESERVE_SHARE,
     CLIENTS_READ_BYTES_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
-    WITHHELD_BYTES_MAX,
 )
 from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.throttle import Attempt
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.node.node_api import NodeApi
-from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
-from redraft.server.clients.admission import Admission
-from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
+from redraft.server.clients.client_memory import EVICTED
+from redraft.server.clients.connection_set import ConnectionSet
+from redraft.server.clients.pushed_messages import PushedMessages
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
-from redraft.server.diagnostics.audit_log import AuditLog
-from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, format_address
@@ -100,15 +95,15 @@ class Connection:
     """A client's connection.  `number` is its CLIENT ID.  `Session` implements the abstract methods."""
 
     __slots__ = (
-        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_own_at", "_pushed", "_timer",
-        "_wait", "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls",
-        "clients", "delayed_login", "fd", "local_address", "may_wait", "memory", "number", "output", "port",
-        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_timer", "_wait", "active_ms",
+        "address", "audience", "blocked_on", "calls", "clients", "delayed_login", "fd", "local_address",
+        "may_wait", "memory", "number", "output", "port", "proto", "pushed", "reader", "rest_of_scan", "sock",
+        "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
         self,
-        clients: ConnectionSet,
+        clients: ConnectionSet[Connection],
         port: Port,
         sock: AnySocket,
         address: str,
@@ -145,12 +140,7 @@ class Connection:
         self._is_taking = False
         self._has_large_replies = False  # Whether the last replies were too large for the fast path.
         self.output = OutputBuffer(sock)
-        # Messages to send before the next reply, or at the end of the flush cycle.
-        self._pushed: list[bytes] = []
-        self._own_at: int | None = None  # The index in `_pushed` of the first message from the client itself.
-        # Messages that are held back, in one list per call of `withhold`.  They follow `_pushed`.
-        self._withheld: list[list[bytes]] = []
-        self._withheld_bytes = 0
+        self.pushed = PushedMessages()
 
     @property
     def writes_several_groups(self) -> bool:
@@ -195,7 +185,7 @@ class Connection:
             return
         if reader.readable or reader.unscanned or reader.partial or reader.ahead or self.rest_of_scan:
             return
-        if not (self.output.waiting or self._pushed or self._withheld) and self._attach():
+        if not (self.output.waiting or self.pushed.ready or self.pushed.withheld) and self._attach():
             self.state = FAST_PATH
 
     def leave_fast_path(self) -> None:
@@ -222,7 +212,7 @@ class Connection:
             self._end_wait(self._wait)
         self.reader.clear()
         self.memory.forget(self)
-        self._pushed, self._withheld = [], []
+        self.pushed = PushedMessages()
         self.calls = self.rest_of_scan = self.unfinished = None
         self.clients.admission.on_close(self)
         self.clients.reactor.unregister(self.fd)
@@ -231,8 +221,8 @@ class Connection:
     def _on_end_of_input(self) -> None:
         """Close the connection after the client has closed its end and all its commands are answered."""
         log.debug("client %d at %s has closed its connection", self.number, self.address)
-        if self._withheld:  # A client that has stopped sending may still be reading.
-            self._release(self._withheld[-1])
+        if self.pushed.withheld:  # A client that has stopped sending may still be reading.
+            self._release()
             self.send_pushed()
         self.close()
 
@@ -611,22 +601,13 @@ class Connection:
             if self.state is not FAST_PATH:
                 return
             self.leave_fast_path()
-        if self._withheld:
-            last = self._withheld[-1]
-            # The first item holds the subscription confirmations, and doesn't count toward the limit.
-            self._withheld_bytes += len(data) if last else 0
-            last.append(data)
-            if self._withheld_bytes > WITHHELD_BYTES_MAX:
-                self._release(last)
-            return
-        if not self._pushed:
-            self.clients.schedule_push(self)
-        self._pushed.append(data)
-
-    @property
-    def withholds(self) -> bool:
-        """Whether pushed messages are being held back."""
-        return bool(self._withheld)
+        pushed = self.pushed
+        if not pushed.withheld:
+            if not pushed.ready:
+                self.clients.schedule_push(self)
+            pushed.ready.append(data)
+        elif not pushed.add_withheld(data):
+            self._release()
 
     def withhold(self) -> Callable[[], None]:
         """Hold back pushed messages from now on, and return a function that releases them.
@@ -634,35 +615,28 @@ class Connection:
         A reply also releases them, and so does exceeding WITHHELD_BYTES_MAX.
         """
         messages: list[bytes] = []
-        self._withheld.append(messages)
-        return lambda: self._release(messages)
+        self.pushed.withheld.append(messages)
+        return partial(self._release, messages)
 
-    def _release(self, last: list[bytes]) -> None:
-        """Queue the withheld messages for sending, up to and including the list `last`."""
-        count = next((at + 1 for at, each in enumerate(self._withheld) if each is last), 0)
-        if count:
-            self._pushed += [data for each in self._withheld[:count] for data in each]
-            del self._withheld[:count]
-            self._withheld_bytes = 0
+    def _release(self, last: list[bytes] | None = None) -> None:
+        """Queue the withheld messages for sending, up to and including the list `last`, or else all."""
+        if self.pushed.release(self.pushed.withheld[-1] if last is None else last):
             self.clients.schedule_push(self)
 
     def _after_messages(self, replies: Sequence[Reply]) -> Sequence[Reply]:
-        """Return the replies together with the pushed messages.  The client's own follow the first reply."""
-        if self._withheld:
+        """Return the replies together with the pushed messages, including those that were withheld."""
+        if self.pushed.withheld:
             if any(replies):
-                self._release(self._withheld[-1])
+                self._release()
             else:
                 replies = []
-        pushed, at, self._pushed, self._own_at = self._pushed, self._own_at, [], None
-        if at is None:
-            return [*pushed, *replies]
-        # Any of the commands may have published, and a message must not follow a later command's reply.
-        return [*pushed[:at], *replies[:1], *pushed[at:], *replies[1:]]
+        return self.pushed.take(replies)
 
     def send_pushed(self) -> None:
         """Send the pushed messages that didn't go out with a reply."""
-        if self._pushed:
-            data, self._pushed, self._own_at = b"".join(self._pushed), [], None
+        pushed = self.pushed
+        if pushed.ready:
+            data, pushed.ready, pushed.own_at = b"".join(pushed.ready), [], None
             self.clients.counters.bytes_out += len(data)
             try:
                 self.output.write(data)
@@ -698,7 +672,7 @@ class Connection:
         raise NotImplementedError
 
     def on_admitted(self) -> None:
-        """End a newcomer's wait, and start its commands."""
+        """End the wait for admission, and start the connection's commands."""
         raise NotImplementedError
 
     def _attach(self) -> bool:
@@ -712,95 +686,3 @@ class Connection:
     def _on_close(self) -> None:
         """Release the client's session state."""
         raise NotImplementedError
-
-
-class ConnectionSet:
-    """The state that a node's connections share: the run queue, the clock and memory accounting.
-
-    The owner updates `now_ms`, `config` and `by_number`.  While `paused` is set, no socket is read and no
-    command starts.  The pause applies to all clients, so they keep their places in the run queue instead of
-    being blocked individually.
-    """
-
-    def __init__(
-        self, node: NodeApi, reactor: Reactor, by_number: Mapping[int, Connection], refused: Holder
-    ) -> None:
-        self.node, self.reactor, self.by_number = node, reactor, by_number
-        self.now_ms, self.config = node.now_ms(), node.config
-        self.paused = False
-        self.turn_bytes = 0  # The number of bytes read since `paused` was last recomputed.
-        self.audit = AuditLog()
-        self.counters = ClientCounters(self.now_ms)
-        self.memory: ClientMemory[Connection] = ClientMemory(node, by_number, refused)
-        # The value of `memory.held_bytes` beyond which all clients pause, or 0 while it is under the limit.
-        self.reserve_end = 0
-        self.waiting: dict[Connection, None] = {}  # The connections that are blocked with a `Wait`.
-        self.scheduled: dict[Connection, None] = {}
-        self.admission = Admission(node, self.scheduled)
-        self.pushed: list[Connection] = []
-        self.greetings = GreetingLog()
-
-    def schedule(self, connection: Connection) -> None:
-        """Schedule a connection to advance in the next flush cycle."""
-        if connection not in self.scheduled:
-            self.scheduled[connection] = None
-            self.reactor.wake()
-
-    def take_turns(self) -> None:
-        """Advance the scheduled connections.  If a pause interrupts this, the rest go first next time."""
-        self.reactor.wake()  # The submitted commands reach the node in the next flush cycle.
-        for connection in list(self.scheduled):
-            if self.paused:
-                return
-            del self.scheduled[connection]
-            connection.advance()
-
-    def schedule_push(self, connection: Connection) -> None:
-        """Schedule a connection to send its pushed messages at the end of the flush cycle."""
-        if not self.pushed:
-            self.reactor.wake()
-        self.pushed.append(connection)
-
-    def send_pushed(self) -> None:
-        """Send the pushed messages of all connections.  Call this at the end of the flush cycle."""
-        pushed, self.pushed = self.pushed, []
-        for connection in pushed:
-            connection.send_pushed()
-
-    def blocked(self, reason: BlockedOn) -> list[Connection]:
-        """Return the connections that are blocked with a `Wait` for this reason, longest waiting first."""
-        return [connection for connection in self.waiting if connection.blocked_on is reason]
-
-    def input_buffered(self, size: int) -> None:
-        """Count bytes that a client has sent, and that can't be executed yet."""
-        self.memory.buffered_bytes += size
-        if self.memory.is_over:
-            self.use_reserve()
-
-    def use_reserve(self) -> None:
-        """Allow small requests some extra memory beyond `maxmemory_clients`, then pause all clients.
-
-        The allowance counts from the usage at which the limit was first exceeded, because a single reply may
-        overshoot the limit by far.  Once usage is back under the limit, clients that wait for memory resume.
-        """
-        memory = self.memory
-        if not memory.is_over:
-            self.reserve_end = 0
-            for connection in self.blocked(BlockedOn.MEMORY):
-                connection.unblock()
-            for connection in memory.slow:  # Slow readers may buffer input again.
-                self.schedule(connection)
-        elif not self.reserve_end:
-            self.reserve_end = memory.held_bytes + self.config.clients_bytes_max // CLIENT_RESERVE_SHARE
-        elif memory.held_bytes > self.reserve_end:
-            self.paused = True
-
-    def close_idle(self) -> None:
-        """Close the connections that have done nothing for `timeout` seconds."""
-        since_ms = self.now_ms - self.config.timeout * 1000
-        for connection in list(self.by_number.values()) if self.config.timeout else ():
-            if connection.active_ms < since_ms:
-                connection.leave_fast_path()  # Detaching updates `active_ms` with activity on the fast path.
-                is_idle = connection.output.waiting or connection.blocked_on in {None, BlockedOn.MEMORY}
-                if is_idle and connection.active_ms < since_ms and not connection.listens:
-                    connection.close()

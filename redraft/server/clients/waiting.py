@@ -42,7 +42,7 @@ class BlockedOn(Enum):
     LOGIN = "login"
     PAUSE = "pause"
     ADMISSION = "admission"
-    """The client has connected during an overload, and waits for its turn."""
+    """The client has connected during an overload, and waits to be admitted."""
     CLUSTER_REPLY = "cluster-reply"
     SYNC = "sync"
     MEMORY = "memory"

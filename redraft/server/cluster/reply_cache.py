@@ -25,7 +25,8 @@ from redraft.base.address import Audience, TlsPorts
 from redraft.base.limits import CLUSTER_REPLY_BYTES_PER_TURN, GROUPS_PER_TURN
 from redraft.base.resp import CommandError
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.server.clients.connection import Connection, ConnectionSet
+from redraft.server.clients.connection import Connection
+from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.ports.known_leaders import KnownLeaders, choose_acting_leader
 from redraft.server.protocol.resp_encoder import Encoded, Value, encode
@@ -142,7 +143,7 @@ def _changed_groups(before: ClusterView | None, view: ClusterView, elected: set[
 class ReplyCache:
     """The cached replies of a front end, and the clients that wait for them."""
 
-    def __init__(self, clients: ConnectionSet, leaders: KnownLeaders) -> None:
+    def __init__(self, clients: ConnectionSet[Connection], leaders: KnownLeaders) -> None:
         self._clients, self._leaders = clients, leaders
         self._replies: dict[tuple[type[CachedReply[Any]], object], CachedReply[Any]] = {}
         self._askers: dict[CachedReply[Any], list[_Asker]] = {}  # The clients that wait for a build.

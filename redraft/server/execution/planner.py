@@ -58,13 +58,14 @@ from redraft.server.execution import (
     script_calls,
 )
 from redraft.server.execution.audited_commands import AUDITED, with_audit
+from redraft.server.execution.connection_holds import hold_commands
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
-from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand, with_executed
+from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
@@ -79,7 +80,6 @@ _PLAIN: Final = frozenset(
     if kind != KIND_SLOW and not (COMMANDS[number].subcommands or COMMANDS[number].no_multi)
 )
 """The commands that need no further planning once the scanner has found their group."""
-_USING_DATA: Final = ids_of(lambda command: command.uses_data)
 _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
 _ALWAYS_TOUCHING: Final = ids_of(lambda command: command.always_touches)
 _HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
@@ -95,7 +95,6 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
             return
         data = bytes(data)
     node, scanner = connection.front.node, connection.scanner
-    has_waited, connection.has_waited = connection.has_waited, False
     scanned = scanner.scan(data, offset)
     consumed, _status, _needed, count, group, writes, last_command, _cursor, _left = scanned
     if not count:
@@ -103,22 +102,9 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         if not (is_first and other_protocols.intercept(connection, data[offset:])):
             connection.keep_unscanned(data, scanned)
         return
-    if connection.is_newcomer:
-        command_ids = scanner.commands()[1::COMMAND_FIELDS]
-        if not _USING_DATA.isdisjoint(command_ids):
-            connection.reader.put_back(data, offset)
-            connection.is_newcomer = False
-            connection.clients.admission.enqueue(connection)
-            return
-    requests, reservations = data[offset:consumed], node.reservations
-    if reservations.holds and not has_waited:
-        holds = reservations.holding(with_executed(requests, connection.transaction, connection.watched))
-        if holds:
-            connection.reader.put_back(data, offset)
-            connection.has_waited = True
-            connection.block(BlockedOn.WAKEUP)
-            reservations.after(holds, connection.unblock)
-            return
+    requests = data[offset:consumed]
+    if hold_commands(connection, requests, data, offset):
+        return
     if consumed != len(data):
         connection.reader.put_back(data, consumed)
     connection.last_command, connection.active_ms = last_command, connection.clients.now_ms
@@ -258,7 +244,7 @@ class Planner:
         connection, commands, front = self._connection, self._commands, self._connection.front
         if (
             connection.subscriptions
-            and connection.withholds
+            and connection.pushed.withheld
             and commands[0].number not in subscriptions.CONFIRMED
         ):
             # A reply now would confirm subscriptions that other nodes don't know about yet.

@@ -15,7 +15,7 @@ from redraft.base.errors import AddressError
 from redraft.base.limits import (
     ACCEPTS_PER_TURN,
     CLIENTS_CRON_MS,
-    NEWCOMERS_PER_TURN,
+    OVERLOAD_ACCEPTS_PER_TURN,
     TICK_MS,
 )
 from redraft.node.node_api import NodeApi
@@ -115,7 +115,7 @@ class Listeners:
         self._accepted_ms[listener] = now_ms
         if not self._is_overloaded():
             return ACCEPTS_PER_TURN
-        return min(int(NEWCOMERS_PER_TURN * max(ticks, 1)), ACCEPTS_PER_TURN)
+        return min(int(OVERLOAD_ACCEPTS_PER_TURN * max(ticks, 1)), ACCEPTS_PER_TURN)
 
     def _accept_again(self, listener: _Listener) -> None:
         if listener in self._listeners:

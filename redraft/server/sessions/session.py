@@ -28,7 +28,8 @@ from redraft.server.access.client_pause import ClientPause
 from redraft.server.access.logins import Logins
 from redraft.server.clients.blocked_clients import BlockedClients
 from redraft.server.clients.client_memory import Holder
-from redraft.server.clients.connection import Connection, ConnectionSet
+from redraft.server.clients.connection import Connection
+from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.rdb_sync import RdbSync
 from redraft.server.clients.waiting import BlockedOn
@@ -101,8 +102,8 @@ class Session(Connection):
 
     __slots__ = (
         "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
-        "is_checked", "is_newcomer", "is_restricted", "last_command", "last_subcommand", "lib_name",
-        "lib_version", "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
+        "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name", "lib_version", "name",
+        "needs_admission", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
         "subscriptions", "tracking", "transaction", "user", "wants_functions_only", "wants_rdb_only",
         "watched",
     )  # fmt: skip
@@ -134,7 +135,7 @@ class Session(Connection):
         self.user: User | None = None  # The user is None until the client has logged in.
         self.is_restricted = True  # Whether each command must pass `command_checks`.
         self.is_checked = True  # Whether commands need checks beyond the user's permissions.
-        self.is_newcomer = front.clients.admission.is_on
+        self.needs_admission = front.clients.admission.is_on
         self.reset()
 
     def reset(self) -> None:
@@ -193,7 +194,7 @@ class Session(Connection):
             or self.tracking
             or self.no_touch
             or self.database
-            or self._withheld
+            or self.pushed.withheld
         )
 
     @property
@@ -239,10 +240,11 @@ class Session(Connection):
 
     def publish(self, message: Published) -> int:
         """Publish the client's message, and return the number of local receivers."""
-        at = len(self._pushed)
+        pushed = self.pushed
+        at = len(pushed.ready)
         count = self.front.publish(message)
-        if self._own_at is None and len(self._pushed) > at:
-            self._own_at = at
+        if pushed.own_at is None and len(pushed.ready) > at:
+            pushed.own_at = at
         return count
 
     # ---- WATCH and MULTI, whose bytes count as client memory ----
@@ -311,7 +313,7 @@ class Session(Connection):
             replies = []
         elif self.reply_mode:
             self.reply_mode, replies = REPLIES_ON, replies[1:]
-        if self._pushed or self._withheld:
+        if self.pushed.ready or self.pushed.withheld:
             replies = self._after_messages(replies)
         if self.tracking is not None and (messages := self.tracking.answered(is_complete=is_complete)):
             return [*replies, messages]
@@ -321,7 +323,7 @@ class Session(Connection):
         self.unblock()
         assert self.reader.unscanned is not None
         data, offset = self.reader.unscanned
-        has_output = self.output.waiting or self._pushed or self._withheld
+        has_output = self.output.waiting or self.pushed.ready or self.pushed.withheld
         if (
             self._suits_fast_path()
             and len(data) <= CLIENT_READ_BYTES
@@ -336,8 +338,8 @@ class Session(Connection):
         return not (self.reply_mode or self in self.front.monitors)
 
     def _attach(self) -> bool:
-        self.is_newcomer = self.is_newcomer and self.clients.admission.is_on
-        if self.is_newcomer or not self._suits_fast_path():
+        self.needs_admission = self.needs_admission and self.clients.admission.is_on
+        if self.needs_admission or not self._suits_fast_path():
             return False
         self._fast_path.attach(self)
         return True
@@ -371,7 +373,7 @@ class Services:
         self.node, self.coordinator, self.reactor, self.security = node, coordinator, reactor, security
         self.started_ms, self.started_s = node.now_ms(), time.time()
         self.connections: dict[int, Session] = {}
-        self.clients = clients = ConnectionSet(node, reactor, self.connections, refused)
+        self.clients = clients = ConnectionSet[Connection](node, reactor, self.connections, refused)
         self.counters, self.memory = clients.counters, clients.memory
         self.listeners = Listeners(
             node, reactor, security, self.counters, lambda: clients.admission.is_on, adopt

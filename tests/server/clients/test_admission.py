@@ -1,4 +1,4 @@
-"""New connections take turns while clients give up.  Node 1 leads the group of the key "b"."""
+"""New connections need admission while clients give up.  Node 1 leads the group of the key "b"."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, NEWCOMERS_PER_TURN, TICK_MS
+from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, OVERLOAD_ACCEPTS_PER_TURN, TICK_MS
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.server.clients.admission import CALM_MS, REFUSAL
 from redraft.server.clients.waiting import BlockedOn
@@ -41,7 +41,7 @@ def is_held(site):
     return client.connection.blocked_on is BlockedOn.ADMISSION
 
 
-def test_newcomers_wait_and_those_that_give_up_cost_nothing(site):
+def test_new_connections_wait_and_those_that_give_up_cost_nothing(site):
     old = site.client(3)
     pile_up(site)
     gone, *patient = (site.client(3) for _ in range(4))
@@ -57,7 +57,7 @@ def test_newcomers_wait_and_those_that_give_up_cost_nothing(site):
     assert [client.next() for client in patient] == [3, 2, 1]
     assert old.call("GET", "b") == str(GIVEN_UP_CLIENTS_MAX + 1)
     site.run(int(CALM_MS))
-    assert not site.client(3).connection.is_newcomer
+    assert not site.client(3).connection.needs_admission
 
 
 @pytest.mark.parametrize("case", [{"count": GIVEN_UP_CLIENTS_MAX}, {"patience_ms": 0}])
@@ -74,7 +74,7 @@ def test_nobody_waits_while_a_leader_is_out_of_reach(site):
     assert not site.fronts[3].clients.admission.waiting
 
 
-def test_write_of_a_newcomer_that_waits_for_no_reply_is_executed(site):
+def test_write_of_a_new_connection_that_waits_for_no_reply_is_executed(site):
     pile_up(site)
     client = site.client(3)
     client.post("SET", "a", "kept")
@@ -97,13 +97,13 @@ def test_write_of_a_newcomer_that_waits_for_no_reply_is_executed(site):
         "EVAL return(1) 1 a",
     ],
 )
-def test_newcomer_gets_the_replies_that_other_clients_get(site, lines):
+def test_admitted_connection_gets_the_replies_that_other_clients_get(site, lines):
     """The first read ends in the middle of a command."""
     requests = [request(*line.split()) for line in f"{lines}|DISCARD|DEL a c".split("|")]
     old, replies = site.client(3), []
     site.fronts[3].clients.admission._prolong()
     new = site.client(3)
-    assert new.connection.is_newcomer
+    assert new.connection.needs_admission
     for client in (old, new):
         client.send(b"".join(requests[:-2]) + requests[-2][:6])
         client.send(requests[-2][6:] + requests[-1])
@@ -111,7 +111,7 @@ def test_newcomer_gets_the_replies_that_other_clients_get(site, lines):
     assert replies[0] == replies[1]
 
 
-def test_long_turn_accepts_more_newcomers(site):
+def test_long_turn_accepts_more_connections(site):
     """Otherwise the kernel's queue grows, and only clients that are about to give up get out of it."""
     pile_up(site)
     front = site.fronts[3]
@@ -119,7 +119,7 @@ def test_long_turn_accepts_more_newcomers(site):
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         listener.setblocking(False)
         front.listeners.add(listener, front.client_port)
-        for _ in range(5 * NEWCOMERS_PER_TURN):
+        for _ in range(5 * OVERLOAD_ACCEPTS_PER_TURN):
             stack.enter_context(socket.create_connection(listener.getsockname()))
         accepted = []
         for turn_ms in (0, 3 * TICK_MS):
@@ -128,4 +128,4 @@ def test_long_turn_accepts_more_newcomers(site):
             front.reactor.cycle()
             accepted.append(front.counters.accepted - before)
         front.listeners.close()
-    assert accepted == [NEWCOMERS_PER_TURN, 3 * NEWCOMERS_PER_TURN]
+    assert accepted == [OVERLOAD_ACCEPTS_PER_TURN, 3 * OVERLOAD_ACCEPTS_PER_TURN]
