@@ -82,7 +82,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
     def on_forward_batch(peer: int, group: int, message: ForwardBatch) -> None:
         called(peer, group)
-        gateways[group].writes.on_forward_batch(peer, message, node.requests.latches)
+        gateways[group].holds.on_forward_batch(peer, message)
 
     def on_delegate(peer: int, group: int, message: Delegate) -> None:
         called(peer, group)

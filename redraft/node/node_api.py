@@ -44,7 +44,7 @@ class NodeApi:
         self.request_clock_ms = node.context.request_clock.patient_ms
         self.submit = node.requests.submit
         self.withdraw = node.requests.withdraw
-        self.latches = node.requests.latches
+        self.latches = node.requests.holds.latches
         self.leader_of = node.leaders.leader_of
         self.objection = node.topology.objection
         self.take_groups_with_other_leaders = node.leaders.take_changed
@@ -114,8 +114,7 @@ class NodeApi:
         if len(led) < len(replicas):
             return None
         return Turn(
-            [self.gateways[replica.group.group_id].writes.turns for replica in led],
-            self.latches,
+            [self.gateways[replica.group.group_id].holds.turns for replica in led],
             lambda: all(local_reads.are_free(replica, keys, has_priority) for replica in led),
             is_gathered,
         )

@@ -192,6 +192,7 @@ class NodeParts:
             heartbeat=heartbeat,
             health=health,
             work=work,
+            latches=self.requests.holds.latches,
             write_window=write_window,
             read_window=BatchWindow(work.timers, context.now_ms, READ_CLIENTS_MAX),
             read_rounds=self.read_rounds,

@@ -213,6 +213,11 @@ class Proposals:
             request.fail(error)
         return True
 
+    def refuse_attempt(self, batch: InflightBatch, error: bytes) -> None:
+        """Count an attempt that this node refuses as the leader, and fail the batch if it was the first."""
+        batch.sends += 1
+        self.refuse(batch.sequence, error)
+
     @property
     def has_writes(self) -> bool:
         """Whether any request is unanswered, apart from the steps that end transactions."""

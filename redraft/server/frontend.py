@@ -239,7 +239,8 @@ class FrontEnd(Services):
             clients.admission.admit()
         if clients.scheduled and not clients.paused:
             clients.advance_scheduled()
-        self.peer_subscriptions.flush()
+        if self.channels.changed or self.peer_subscriptions.releases:
+            self.peer_subscriptions.flush()
         if clients.pushed:
             clients.send_pushed()
         self.reply_cache.flush()

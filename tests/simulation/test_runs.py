@@ -14,7 +14,7 @@ import pytest
 from redraft.commands import semantics
 from redraft.commands.strings import long_string, string_value
 from redraft.node.keys.eviction import Eviction
-from redraft.node.requests import large_writes, read_executor, request_router
+from redraft.node.requests import holds, large_writes, read_executor
 from redraft.replica import apply
 from redraft.replica.state import execute
 from redraft.server.pubsub.tracking import TrackingTable
@@ -224,7 +224,7 @@ def test_simulation_holds_when_all_values_are_uploaded(monkeypatch: pytest.Monke
     """Writes with long arguments have the same guarantees, whatever happens between their parts."""
     monkeypatch.setattr(semantics, "OLDEST", semantics.NEWEST)
     monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
-    monkeypatch.setattr(request_router, "LONG_REQUEST_BYTES", 1)
+    monkeypatch.setattr(holds, "LONG_REQUEST_BYTES", 1)
     monkeypatch.setattr(large_writes, "ARGUMENT_BYTES_MIN", 1)
     monkeypatch.setattr(large_writes, "PART_BYTES", 3)
     # In such small parts, a value of the usual 5,000 bytes would take longer than a request may.

@@ -167,7 +167,7 @@ class Eviction:
             replica.delay_writes("eviction", delays=size > ceiling)
             if gateway.route is not None and gateway.route == gateway.find_route():
                 # Propose client writes first, since they would otherwise wait for the eviction entry.
-                gateway.writes.propose(replica)
+                gateway.holds.propose(replica)
             index = raft.last_index + 1
             if not (count := self._propose(group, replica, size - target)):
                 return

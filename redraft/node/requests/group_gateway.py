@@ -2,7 +2,8 @@
 
 A node has a gateway for every group, whether it leads it, follows it or has no replica of it.  The gateway
 tracks the route to the leader and the local replica, if any.  `write_path` and `read_path` do the work on
-requests, and the gateway notifies them of route changes, applied entries and timeouts.
+requests, and the gateway notifies them of route changes, applied entries and timeouts.  `holds` decides when
+the queued writes go on.
 """
 
 from __future__ import annotations
@@ -16,12 +17,14 @@ from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.commands.semantics import RELEASE_0_5, RELEASE_0_6
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.holds import QueueHolds
+from redraft.node.requests.latches import Latches
 from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.requests.read_path import ReadPath, ReadRounds
-from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN, prefetch_for
+from redraft.node.requests.replica_prefetch import prefetch_for
 from redraft.node.requests.write_path import WritePath
 from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
@@ -48,6 +51,7 @@ class ChangePublisher(Protocol):
 class GatewayServices(PathServices, frozen=True):
     """The node-wide components that all group gateways use."""
 
+    latches: Latches
     write_window: BatchWindow
     read_window: BatchWindow
     read_rounds: ReadRounds
@@ -62,7 +66,7 @@ class GatewayServices(PathServices, frozen=True):
 class GroupGateway(GroupQueues):
     """Accepts this node's requests for one group, sends them to its leader and applies its entries."""
 
-    __slots__ = ("_services", "_work", "expiry", "reads", "refusal", "writes")
+    __slots__ = ("_services", "_work", "expiry", "holds", "reads", "refusal", "writes")
 
     def __init__(self, group: Group, services: GatewayServices) -> None:
         super().__init__(group)
@@ -86,25 +90,19 @@ class GroupGateway(GroupQueues):
         self.read_queue = ReadIndexQueue(unconfirmed_max=context.config.inflight_reads_max)
         self.expiry = Expiry(self, self.submit, services)
         self.writes = WritePath(self, services, services.write_window, services.step_aside)
+        self.holds = QueueHolds(self, services, self.writes, services.latches)
         self.reads = ReadPath(
             self, self.expiry, services, services.read_window, services.read_rounds, services.read_executor
         )
 
     # ---- requests ----
 
-    def submit(self, request: Request, *, is_loaded: bool = False) -> None:
-        """Queue a request for the next flush.  `is_loaded` means that a write needs no more prefetching."""
+    def submit(self, request: Request) -> None:
+        """Queue a request for the next flush."""
         request.submitted_ms = self._services.context.request_clock.now_ms()
         if not request.write:
             self.reads.delay.arrived(request.connections)
             self.read_queue.pending.append(request)
-        elif (
-            self.prefetch is not None
-            and not is_loaded
-            and len(request.data) >= DELAYED_WRITE_BYTES_MIN
-            and (request.is_bundle or request.takes_long_replies)  # Only client writes are delayed.
-        ):
-            self.prefetch.submit_write(request, partial(self.submit, is_loaded=True))
         else:
             self.writes.delay.arrived(request.connections)
             self.proposals.submit(request)
@@ -137,9 +135,9 @@ class GroupGateway(GroupQueues):
         if reads.pending and self._services.health.search_peers:
             self.reads.divert_searches(route.leader)
         if replica is not None and route.leader == self._services.context.node_id:
-            turns = self.writes.turns
+            turns = self.holds.turns
             has_writes = self.proposals.pending or replica.batches or turns.waiting or turns.is_taken
-            if has_writes and not self.writes.propose(replica):
+            if has_writes and not self.holds.propose(replica):
                 return
             if reads.pending or reads.followers:
                 self.reads.confirm(replica)
@@ -147,7 +145,7 @@ class GroupGateway(GroupQueues):
                 self.expiry.writes_proposed.notify()
         else:
             if self.proposals.pending:
-                self.writes.forward(route)
+                self.holds.forward(route)
             if reads.pending or reads.followers:
                 self.reads.ask(route)
 
@@ -189,7 +187,7 @@ class GroupGateway(GroupQueues):
         if route is not None:
             self.writes.resend(route)
         if route is None or route.leader != self._services.context.node_id:
-            self.writes.turns.cancel()
+            self.holds.turns.cancel()
 
     # ---- apply ----
 
@@ -217,7 +215,7 @@ class GroupGateway(GroupQueues):
             elif (
                 self.proposals.pending
                 or replica.batches
-                or self.writes.turns.waiting
+                or self.holds.turns.waiting
                 or reads.pending
                 or reads.followers
                 or self.expiry.writes_proposed.waiters

@@ -25,7 +25,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
-from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.scheduler import Event, Scheduler, wait
 from redraft.node.runtime.timers import Timers
 from redraft.replica.request import Request
@@ -64,7 +64,7 @@ class Latches:
 
     def __init__(
         self,
-        gateways: Mapping[int, GroupGateway],
+        gateways: Mapping[int, GroupQueues],
         window: BatchWindow,
         timers: Timers,
         send: Callable[[Request], None],
@@ -148,7 +148,7 @@ class Latches:
     def is_written(self, keys: set[bytes], groups: Iterable[int]) -> bool:
         """Return whether this node has an unanswered write to any of these keys in these groups."""
         for gateway in filter(None, map(self._gateways.get, groups)):
-            proposals = gateway.writes.proposals
+            proposals = gateway.proposals
             for requests in (proposals.pending, *[each.requests for each in proposals.inflight.values()]):
                 if not all(map(keys.isdisjoint, map(_words_of, requests))):
                     proposals.after_answer = self.delay.retry_soon

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
-from redraft.base.limits import GIB, LONG_REQUEST_BYTES
+from redraft.base.limits import GIB
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.group_gateway import GroupGateway
-from redraft.node.requests.large_writes import LargeWrites
-from redraft.node.requests.latches import Latches
+from redraft.node.requests.holds import RequestHolds
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.replica.request import Request, refuse_all
@@ -35,24 +33,17 @@ class RequestRouter:
         self._context = context
         self._gateways = gateways
         self._work = work
-        self._large_writes = LargeWrites(context, self.submit)
+        self.holds = RequestHolds(context, gateways, work, write_window, self._route)
+        self.submit = self.holds.submit
+        """Routes a request to its group, once nothing holds it."""
         self.bytes = 0
         """The memory used by unanswered writes, in bytes, when it was last computed."""
         self._room = 0
         """The bytes that can be submitted without reaching a limit.  Each tick also forces a recount."""
         self.bytes_max = GIB
         """The limit on unanswered writes, above which clients aren't read.  The memory budget sets it."""
-        self.latches = Latches(gateways, write_window, work.timers, partial(self.submit, has_waited=True))
 
-    def submit(self, request: Request, *, has_waited: bool = False) -> None:
-        """Route a request to its group.  `has_waited` means that it has already waited for a latch."""
-        if self.latches.by_key and not has_waited and self.latches.delays(request):
-            return
-        if len(request.data) >= LONG_REQUEST_BYTES:
-            if self._large_writes.take(request):
-                return
-            # The data may be a mutable buffer (`redraft.server.execution.planner`).
-            request.data = bytes(request.data)
+    def _route(self, request: Request) -> None:
         if request.write:
             self._room -= len(request.data)
         gateway = self._gateways.get(request.group)
@@ -68,7 +59,9 @@ class RequestRouter:
         Return False if it is too late.
         """
         gateway = self._gateways.get(request.group)
-        return self.latches.withdraw(request) or (gateway is not None and gateway.proposals.withdraw(request))
+        return self.holds.latches.withdraw(request) or (
+            gateway is not None and gateway.proposals.withdraw(request)
+        )
 
     def depends_on(self, peers: set[int]) -> bool:
         """Return whether any waiting request may depend on one of these peers."""
@@ -90,7 +83,7 @@ class RequestRouter:
         work = self._work
         if work.unanswered:
             rounds_ms = (self._gateways[gateway.group_id].writes.round.ms for gateway in work.unanswered)
-            self.latches.round_ms = min(max(rounds_ms), self._context.config.heartbeat_ms)
+            self.holds.latches.round_ms = min(max(rounds_ms), self._context.config.heartbeat_ms)
         # Copy the set, because a reply may trigger a new request to another gateway.
         for gateway in list(work.unanswered):
             if gateway.idle and not gateway.proposals.owes_acknowledgement:
@@ -101,7 +94,7 @@ class RequestRouter:
     @property
     def overloaded(self) -> bool:
         """Whether to stop reading from clients, because too many writes wait or the node is stopping."""
-        if self._context.stopping or self._large_writes.bytes > LARGE_WRITES_BYTES_MAX:
+        if self._context.stopping or self.holds.uploads.bytes > LARGE_WRITES_BYTES_MAX:
             return True
         if self._room > 0:
             return False
@@ -118,16 +111,17 @@ class RequestRouter:
     @property
     def has_writes(self) -> bool:
         """Whether any write may be in progress on this node, apart from the final steps of transactions."""
-        return bool(self.latches.by_key or self._large_writes.bytes or self._context.clients.waiting) or any(
-            gateway.proposals.has_writes or (gateway.prefetch is not None and gateway.prefetch.delayed_writes)
-            for gateway in self._work.unanswered
+        return (
+            self.holds.has_writes
+            or bool(self._context.clients.waiting)
+            or any(gateway.proposals.has_writes for gateway in self._work.unanswered)
         )
 
     @property
     def drained(self) -> bool:
         """Whether every accepted request has been answered."""
         return (
-            not self.latches.by_key
+            not self.holds.latches.by_key
             and not self._context.clients.waiting
             and all(gateway.idle for gateway in self._work.unanswered)
         )

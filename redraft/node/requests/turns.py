@@ -12,31 +12,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import Any, Protocol
 
 from redraft.node.requests.pending_work import GroupQueues, PendingWork
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica.request import Request
-
-
-class Latches(Protocol):
-    """The part of `redraft.node.requests.latches.Latches` that keeps writes from running into locks."""
-
-    by_key: dict[bytes, Any]
-
-    def delays(self, request: Request) -> bool: ...
-    def after_commit(self, batch: bytes, resume: Callable[[], None]) -> bool: ...
 
 
 class Turn(Event[None]):
     """A task's place in the `Turns` of several groups."""
 
-    __slots__ = ("are_keys_free", "give_way", "groups", "is_gathered", "latches", "was_free")
+    __slots__ = ("are_keys_free", "give_way", "groups", "is_gathered", "was_free")
 
     def __init__(
         self,
         groups: Sequence[Turns],
-        latches: Latches,
         are_keys_free: Callable[[], bool],
         is_gathered: Callable[[], bool],
     ) -> None:
@@ -44,7 +32,6 @@ class Turn(Event[None]):
         super().__init__()
         self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
         self.was_free = True
-        self.latches = latches
         self.give_way: Callable[[], None] | None = None
         """Called when the keys turn out to be locked or reserved, to let their holder's requests pass."""
 
@@ -83,12 +70,11 @@ class Turn(Event[None]):
 class Turns:
     """The tasks that wait for a turn in a group that this node leads, in arrival order."""
 
-    __slots__ = ("_gateway", "_work", "is_taken", "latches", "waiting")
+    __slots__ = ("_gateway", "_work", "is_taken", "waiting")
 
     def __init__(self, gateway: GroupQueues, work: PendingWork) -> None:
         self._gateway, self._work = gateway, work
         self.waiting: list[Turn] = []
-        self.latches: Latches | None = None
         self.is_taken = False
         """Whether a task has just had its turn, so that the waiting writes must be proposed at once."""
 
@@ -108,7 +94,7 @@ class Turns:
         if turn is not None and all(group._is_drained for group in turn.groups):
             if turn.is_gathered():
                 for group in turn.groups:
-                    group.is_taken, group.latches = True, turn.latches
+                    group.is_taken = True
                 turn.notify()
             else:
                 self._work.timers.start_soon(self.retry)

@@ -71,7 +71,8 @@ class PeerSubscriptions:
         self._counts: dict[int, dict[bytes, dict[int, int]]] = {kind: {} for kind in ChannelKind}
         """Maps kind, name and peer to a number of subscribers, which is never 0."""
         self._patterns: Patterns | None = None
-        self._releases: list[Callable[[], None]] = []
+        self.releases: list[Callable[[], None]] = []
+        """What to call for waiting clients once the peers have answered the next message."""
         self._since_ms: dict[ChannelKind, dict[bytes, float]] = {kind: {} for kind in ChannelKind}
         """Maps each locally subscribed kind and name to the time at which it got its first subscriber."""
         self._changed_ms = inf
@@ -169,7 +170,7 @@ class PeerSubscriptions:
         """Hold back what is pushed to a client from now on, until the peers know its subscriptions."""
         if self._peers:
             self._changed_ms = min(self._changed_ms, self._publisher.note_arrivals())
-            self._releases.append(connection.withhold())
+            self.releases.append(connection.withhold())
             self._reactor.wake()
 
     def owed(self, peer: int, late: CatchUp) -> list[Published]:
@@ -191,13 +192,8 @@ class PeerSubscriptions:
     def await_confirmations(self, connection: Connection) -> None:
         """Block a client until the peers know its subscriptions, because any reply would confirm them."""
         connection.block(BlockedOn.PEERS)
-        self._releases += (connection.withhold(), connection.unblock)
+        self.releases += (connection.withhold(), connection.unblock)
         self._reactor.wake()
-
-    def flush(self) -> None:
-        """Send the peers the subscription changes of this flush cycle."""
-        if self._channels.changed or self._releases:
-            self._tell()
 
     def review_peers(self) -> None:
         """Detect silent peers, and send the backlog of subscriber counts on new or congested links."""
@@ -206,14 +202,15 @@ class PeerSubscriptions:
             for peer, known in self._peers.items()
             if any(known.names.values()) and self._questions.is_silent(peer)
         }
-        self._tell()
+        self.flush()
 
-    def _tell(self) -> None:
+    def flush(self) -> None:
+        """Send the peers the changed subscriptions.  Call it in a flush cycle with changes or `releases`."""
         linked = self._questions.link_ids()
         for peer in linked:
             self._linked(peer)
         changed, self._channels.changed = self._channels.changed, defaultdict(dict)
-        releases, self._releases = self._releases, []
+        releases, self.releases = self.releases, []
         self._note_times(changed)
         takes_all = self._takes_all()
         subjects = {}  # The last message for each peer, whose answer releases the waiting clients.

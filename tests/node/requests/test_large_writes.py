@@ -13,7 +13,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
 from redraft.node.control.migration_driver import SlotMigration
-from redraft.node.requests import large_writes, request_router
+from redraft.node.requests import holds, large_writes, request_router
 from redraft.node.transport.node_messages import Published
 from redraft.replica.request import TRYAGAIN
 from redraft.server.execution.redirects import Redirects
@@ -35,7 +35,7 @@ ENTRY_BYTES_MAX = 10 * LONG
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make an argument of 100 bytes a long one."""
-    monkeypatch.setattr(request_router, "LONG_REQUEST_BYTES", LONG)
+    monkeypatch.setattr(holds, "LONG_REQUEST_BYTES", LONG)
     monkeypatch.setattr(large_writes, "ARGUMENT_BYTES_MIN", LONG)
     monkeypatch.setattr(large_writes, "PART_BYTES", PART)
     monkeypatch.setattr(large_writes, "PARTS_MAX", 2)
@@ -103,7 +103,7 @@ def test_replies_are_those_of_whole_commands(seed: int, monkeypatch: pytest.Monk
         reader = Reader(clusters[0], rng.randint(1, 3), commands, write=True)
         reader.submit()
         replies.append(reader.all_replies())
-    monkeypatch.setattr(request_router, "LONG_REQUEST_BYTES", 1 << 30)
+    monkeypatch.setattr(holds, "LONG_REQUEST_BYTES", 1 << 30)
     for commands, ours in zip(sequence, replies, strict=True):
         assert clusters[1].call(1, *commands, write=True) == ours, commands
     sizes = []

@@ -11,7 +11,7 @@ import pytest
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.node.requests import expiry
-from redraft.node.requests.write_path import WritePath
+from redraft.node.requests.holds import QueueHolds
 from redraft.node.runtime.pacer import Pacer
 from redraft.replica import request_batch
 from redraft.replica.apply import Applier
@@ -71,7 +71,7 @@ def test_read_of_many_keys_is_not_repeated_while_their_removal_is_under_way(
     monkeypatch.setattr("redraft.replica.replica.EXPIRE_KEYS_MAX", 4)
     with patch.object(Applier, "read", autospec=True, side_effect=Applier.read) as tries:
         with monkeypatch.context() as delayed:
-            delayed.setattr(WritePath, "forward", lambda *_: None)
+            delayed.setattr(QueueHolds, "forward", lambda *_: None)
             read = cluster.ask(2, [b"EXISTS", *LATE * 10], write=False)
             for _ in range(10):
                 cluster.call(1, [b"INCR", b"other"], write=True)

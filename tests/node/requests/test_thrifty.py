@@ -93,7 +93,7 @@ def test_rare_read_between_writes_does_not_wake_the_spare_replica(position: int)
     node = cluster.nodes[cluster.leader()]
     followers = list(node.replicas[1].raft.progress)
     chosen, late = followers[position], followers[1 - position]
-    node.gateways[1].writes._thrifty.preferred = chosen
+    node.gateways[1].writes.thrifty.preferred = chosen
     cluster.now += TICK_MS
     assert all(ask(cluster, write=True).replies for _ in range(3))
     assert ask(cluster, write=False).replies == [b"$1\r\n3\r\n"]
