@@ -21,6 +21,7 @@ from redraft.commands.errors import (
     NUMKEYS_NOT_POSITIVE,
     SYNTAX,
 )
+from redraft.commands.gates import LONG_CURSOR_ERROR, STRICT_CURSORS
 
 INT64_MAX: Final = 2**63 - 1
 INT64_MIN: Final = -(2**63)
@@ -127,10 +128,10 @@ def key_count(words: list[bytes], at: int) -> int:
 
 def cursor(text: bytes, version: int = semantics.NEWEST) -> int:
     """Parse a cursor of the SCAN family.  `version` is the semantics version of the log entry."""
-    is_strict = version >= semantics.RELEASE_0_6  # Redis 8 skips leading spaces, but needs a number.
+    is_strict = version >= STRICT_CURSORS  # Redis 8 skips leading spaces, but needs a number.
     digits = (text.lstrip() if is_strict else text).removeprefix(b"+")
     if digits.isdigit() and len(digits) > _CURSOR_DIGITS_MAX:
-        raise CommandError(INVALID_CURSOR if version >= semantics.RELEASE_0_3 else INTERNAL_ERROR)
+        raise CommandError(INVALID_CURSOR if version >= LONG_CURSOR_ERROR else INTERNAL_ERROR)
     if (text or is_strict) and not (digits.isdigit() and int(digits) <= UINT64_MAX):
         raise CommandError(INVALID_CURSOR)
     return int(digits or b"0")

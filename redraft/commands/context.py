@@ -20,6 +20,13 @@ from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE
+from redraft.commands.gates import (
+    MEMBER_VISIT_LIMIT,
+    REQUEST_BUDGET,
+    SHORTEST_DOUBLES,
+    SLICED_REMOVALS,
+    WRITE_REPLY_LIMITS,
+)
 from redraft.commands.reply import double
 from redraft.commands.splitmix import SplitMix64
 from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget, UnslicedBudget
@@ -131,12 +138,12 @@ class Context:
         self.usage: Usage | None = None
         """The node's LRU and LFU statistics.  None in log entries, where all replicas must reply alike."""
         self._entry_random = None
-        if version >= semantics.RELEASE_0_5:
+        if version >= SLICED_REMOVALS:
             self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
-        elif version >= semantics.RELEASE_0_4:
+        elif version >= REQUEST_BUDGET:
             self.keyspace.budget = UnslicedBudget(REQUEST_STEPS_MAX, memory_bytes_max)
         else:
-            is_limited = version >= semantics.RELEASE_0_2
+            is_limited = version >= MEMBER_VISIT_LIMIT
             self.keyspace.budget = OlderBudget(REQUEST_STEPS_MAX if is_limited else UNLIMITED)
 
     @property
@@ -147,7 +154,7 @@ class Context:
     @property
     def shortest_doubles(self) -> bool:
         """Whether doubles are formatted in their shortest round-trip form instead of with 17 digits."""
-        return self.semantics >= semantics.RELEASE_0_3
+        return self.semantics >= SHORTEST_DOUBLES
 
     def double(self, number: float) -> bytes:
         """Encode a double as a reply for the current RESP and semantics versions."""
@@ -187,7 +194,7 @@ class Context:
 
         Other replies need no such limit, because the size of the stored data bounds them.
         """
-        if size > REPEATED_BYTES_MAX and (not self.write or self.semantics >= semantics.RELEASE_0_2):
+        if size > REPEATED_BYTES_MAX and (not self.write or self.semantics >= WRITE_REPLY_LIMITS):
             raise CommandError(REPLY_TOO_LARGE)
         self.keyspace.budget.need(3 * size)
 

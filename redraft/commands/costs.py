@@ -12,7 +12,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from redraft.commands.arguments import parse_integer
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.gates import REVISED_COSTS
 
 Estimate = Callable[[Sequence[bytes], float, bytes | None], float]
 """A function that returns an upper bound on the memory that a request handles, in bytes.
@@ -50,7 +50,7 @@ class Cost(NamedTuple):
 
     def at(self, version: int) -> Cost:
         """Return the cost that applies to entries of a semantics version."""
-        return self.before_0_5 if self.before_0_5 and version < RELEASE_0_5 else self
+        return self.before_0_5 if self.before_0_5 and version < REVISED_COSTS else self
 
 
 def passes(count: int) -> Estimate:

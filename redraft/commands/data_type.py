@@ -73,7 +73,7 @@ class DataType(NamedTuple):
     A new data type uses `rdb.module_value.module_type`.
     """
     newer_rdb_types: tuple[int, ...] = ()
-    """The RDB types that RESTORE rejects before semantics version `RELEASE_0_3`."""
+    """The RDB types that RESTORE rejects before the gate `NEWER_RDB_TYPES`."""
     semantics: int = OLDEST
     """The first semantics version in which RESTORE accepts this data type."""
     dumped_bytes: Callable[[bytes], int] | None = None

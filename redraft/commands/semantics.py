@@ -1,13 +1,11 @@
 """Semantics versions, which make all replicas apply a log entry identically across upgrades.
 
-Each release has one version, and every log entry records the version with which it must be applied.  Any
-change to a command's effect or reply must be conditional on the release that introduces it:
+Each release has one version, and every log entry records the version with which it must be applied.  A
+cluster switches to a version once all its nodes support it (`redraft.node.control.semantics_upgrade`), so
+versions also guard new messages between nodes.
 
-    if ctx.semantics >= semantics.RELEASE_0_3: ...
-
-The code for an old version must remain as long as logs may contain its entries.  A cluster switches to a
-version once all its nodes support it (`redraft.node.control.semantics_upgrade`), so the same condition also
-guards new messages between nodes.
+Code never compares a version with a release.  Each change in behavior has a named gate in
+`redraft.commands.gates`, and a new command has its release in its row of the command table.
 """
 
 from __future__ import annotations

@@ -25,8 +25,8 @@ from contextlib import contextmanager
 from redraft.accel.scan import key_slot
 from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply, join_replies
-from redraft.commands import semantics
 from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
+from redraft.commands.gates import WRITE_REPLY_LIMITS
 from redraft.commands.reply import NULL_ARRAY, array, array_head, bulk, integer
 
 Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[Reply]]
@@ -108,7 +108,7 @@ def resume_transaction(
 
 def replies_bytes_max(ctx: Context) -> int:
     """Return the size of a transaction's replies beyond which its reads get an error."""
-    is_limited = not ctx.write or ctx.semantics >= semantics.RELEASE_0_2
+    is_limited = not ctx.write or ctx.semantics >= WRITE_REPLY_LIMITS
     bytes_max = min(TRANSACTION_REPLIES_BYTES_MAX, ctx.keyspace.budget.bytes_left // 3)
     return bytes_max if is_limited else REPLY_BYTES_UNLIMITED
 

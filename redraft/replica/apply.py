@@ -29,6 +29,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
+from redraft.commands.gates import TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import TIMELINES_MAX, History, Timeline
@@ -217,7 +218,7 @@ class Applier:
         A leader from before the switch to release 0.5 has logged no TIMELINE, so the clock and the seed of
         its first payload after the switch take that role.
         """
-        if entry.kind != EntryKind.TIMELINE and self.semantics < semantics.RELEASE_0_5:
+        if entry.kind != EntryKind.TIMELINE and self.semantics < TIMELINES:
             return
         keyspace = self.keyspace
         data = decode_amended(entry.data)[1] if entry.kind == EntryKind.AMENDED else entry.data
@@ -402,7 +403,7 @@ class Applier:
     def _execute(self, batch: RequestBatch) -> list[Reply]:
         """Execute a request batch of the current entry, and return one reply per command."""
         context = self._context
-        if context.semantics < semantics.RELEASE_0_2:
+        if context.semantics < WRITE_REPLY_LIMITS:
             return execute_batch(context, batch.commands, batch.marks)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         self.keyspace.budget.begin_batch()

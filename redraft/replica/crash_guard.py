@@ -21,7 +21,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
 from redraft.commands.context import Context
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.gates import CRASH_LOOP_RECOVERY
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.request_batch import PAYLOAD_HEADER, decode_header, encode_payload
 from redraft.replica.witness import ALWAYS_MS, APPLIED, APPLIED_WORDS, Incident, Suspect, Witness
@@ -60,7 +60,7 @@ class CrashGuard:
         """Return a log entry with its skipped requests noted inside, so that it replays alike elsewhere."""
         if entry.index not in self.indexes or not (skipped := self.incident(entry.index).skipped):
             return entry
-        header = encode_payload(decode_header(entry.data).clock_ms, 0, False, [], RELEASE_0_4)
+        header = encode_payload(decode_header(entry.data).clock_ms, 0, False, [], CRASH_LOOP_RECOVERY)
         return replace(
             entry, kind=EntryKind.AMENDED, data=header + msgspec.msgpack.encode((skipped, entry.data))
         )

@@ -20,7 +20,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK, MIB, REQUEST_MEMORY_BYTES_MIN
-from redraft.commands import semantics
+from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, SMALL_EXPIRY_ENTRIES
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
@@ -323,7 +323,7 @@ class Replica:
     @property
     def expired_keys_per_entry(self) -> int:
         """The number of expired keys that one entry should remove."""
-        is_small = self.disk is not None and self._semantics() >= semantics.RELEASE_0_3
+        is_small = self.disk is not None and self._semantics() >= SMALL_EXPIRY_ENTRIES
         return EXPIRE_KEYS_ON_DISK if is_small else EXPIRE_KEYS_MAX
 
     def is_expired(self, key: bytes, clock_ms: int) -> bool:
@@ -460,7 +460,7 @@ class Replica:
         version = self._semantics()
         queue = self.wait_queue
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
-        if version < semantics.RELEASE_0_2:
+        if version < KEY_RESERVATIONS:
             reserved = ()
         if request_memory:  # The copies of a large entry take memory that its requests then can't use.
             request_memory = max(
@@ -478,7 +478,7 @@ class Replica:
         Pass `version` to switch the group to a newer semantics version with this entry.
         """
         version = max(version, self._semantics())
-        is_small = self.disk is not None and version >= semantics.RELEASE_0_3
+        is_small = self.disk is not None and version >= SMALL_EXPIRY_ENTRIES
         payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
 
@@ -504,7 +504,7 @@ class Replica:
     def follow_wall_clocks(self, median_wall_ms: float, now_ms: float) -> bool:
         """Propose a new offset of the group's clock if wall clocks have stepped.  Returns whether it did."""
         clock, version = self.clock, self._semantics()
-        if clock is None or self.raft.transferring_to or version < semantics.RELEASE_0_2:
+        if clock is None or self.raft.transferring_to or version < CLOCK_OFFSETS:
             return False
         offset_ms = clock.new_offset(median_wall_ms, now_ms)
         if offset_ms is None:

@@ -44,6 +44,16 @@ from redraft.base.errors import OutdatedError
 from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.commands.gates import (
+    CLUSTER_SETTINGS,
+    DENIAL_BY_TYPE,
+    INDEX_MEMORY_DENIAL,
+    KEY_RESERVATIONS,
+    MORE_ENTRY_SETTINGS,
+    REQUEST_BUDGET,
+    SLICED_REMOVALS,
+    SPLITS_AND_LARGE_CLUSTERS,
+)
 from redraft.replica.state.splits import SplitStep
 from redraft.storage.keyspace.budget import UNLIMITED
 
@@ -163,28 +173,28 @@ def encode_payload(
 ) -> bytes:
     """Encode an entry's payload.  `memory_bytes_max` is rounded down to a level, and 0 means no limit."""
     has_settings = (
-        settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= semantics.RELEASE_0_2
+        settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= CLUSTER_SETTINGS
     )
     flags = FLAG_DENY_OOM * (deny_oom is True) | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
-    if version >= semantics.RELEASE_0_4:
+    if version >= REQUEST_BUDGET:
         flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
-    count = len(batches) | ON_DISK * (on_disk and version >= semantics.RELEASE_0_5)
-    if has_prefixes := not isinstance(deny_oom, bool) and version >= semantics.RELEASE_0_5:
+    count = len(batches) | ON_DISK * (on_disk and version >= SLICED_REMOVALS)
+    if has_prefixes := not isinstance(deny_oom, bool) and version >= INDEX_MEMORY_DENIAL:
         count |= DENY_PREFIXES
     pieces = [PAYLOAD_HEADER.pack(version, flags, count, clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
     if reserved:
-        assert version >= semantics.RELEASE_0_2
+        assert version >= KEY_RESERVATIONS
         encoded = msgspec.msgpack.encode(reserved)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_settings:
-        known = settings if version >= semantics.RELEASE_0_3 else settings[:FIELDS_OF_RELEASE_0_2]
+        known = settings if version >= MORE_ENTRY_SETTINGS else settings[:FIELDS_OF_RELEASE_0_2]
         encoded = msgspec.msgpack.encode(known)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_prefixes:
-        if isinstance(deny_oom, dict) and version < semantics.RELEASE_0_6:
+        if isinstance(deny_oom, dict) and version < DENIAL_BY_TYPE:
             deny_oom = deny_oom[ANY_TYPE]
         encoded = msgspec.msgpack.encode(deny_oom)
         pieces += (encoded, LENGTH.pack(len(encoded)))
@@ -208,7 +218,7 @@ def decode_header(payload: bytes) -> PayloadHeader:
     memory = MEMORY_LEVELS[level - 1] if (level := flags >> _MEMORY_SHIFT) else UNLIMITED
     settings, end = DEFAULT_SETTINGS, len(payload)
     deny_oom: Denial = flags & FLAG_DENY_OOM != 0
-    if batch_count & DENY_PREFIXES and version >= semantics.RELEASE_0_5:
+    if batch_count & DENY_PREFIXES and version >= INDEX_MEMORY_DENIAL:
         end, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
         deny_oom = _decode_denial(payload[end : -LENGTH.size])
     if flags & FLAG_SETTINGS:
@@ -217,7 +227,7 @@ def decode_header(payload: bytes) -> PayloadHeader:
     reserved: Sequence[WaitCondition] = ()
     if flags & FLAG_RESERVED:
         reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
-    on_disk = batch_count >= ON_DISK and version >= semantics.RELEASE_0_5
+    on_disk = batch_count >= ON_DISK and version >= SLICED_REMOVALS
     batch_count -= ON_DISK * on_disk
     return PayloadHeader(version, deny_oom, batch_count, clock_ms, seed, memory, settings, reserved, on_disk)
 
@@ -229,7 +239,7 @@ def _trailer_at(payload: bytes, end: int) -> int:
 
 def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
     end = len(payload)
-    if payload[3] << 8 & DENY_PREFIXES and payload[0] >= semantics.RELEASE_0_5:
+    if payload[3] << 8 & DENY_PREFIXES and payload[0] >= INDEX_MEMORY_DENIAL:
         end = _trailer_at(payload, end)
     if payload[1] & FLAG_SETTINGS:
         end = _trailer_at(payload, end)
@@ -280,7 +290,7 @@ def decode_evicted(payload: bytes) -> tuple[int, list[bytes]]:
 
 def encode_split(clock_ms: int, step: SplitStep, version: int) -> bytes:
     """Encode the payload of a SPLIT entry, which carries one step of a group's split."""
-    assert version >= semantics.RELEASE_0_3
+    assert version >= SPLITS_AND_LARGE_CLUSTERS
     return encode_payload(clock_ms, 0, False, [], version) + msgspec.msgpack.encode(step)
 
 

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final
 
 from redraft.base.errors import CorruptionError
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SLOT_WEIGHTS
 from redraft.raft.history import History
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
@@ -286,7 +286,7 @@ def encode_checkpoint(applier: Applier, group: int, term: int, configuration: by
     """Encode the applied state apart from the keys, which a disk engine stores with each checkpoint."""
     blocks = Encoder().items(_state_without_keys(applier, group, term, configuration))
     parts = [_COUNTS.pack(*applier.keyspace.counts), *blocks]
-    if applier.semantics >= RELEASE_0_3 and applier.keyspace.weights.known:
+    if applier.semantics >= SLOT_WEIGHTS and applier.keyspace.weights.known:
         weights = applier.keyspace.weights.encode()
         parts[:0] = _WEIGHED.pack(_WEIGHED_MARK, len(weights)), weights
     return b"".join(parts)

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from redraft.base.long_reply import Reply
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import INCREMENTAL_TOPOLOGY, SPLITS_AND_LARGE_CLUSTERS
 from redraft.raft.log_view import LogView
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -106,7 +106,7 @@ class TopologyApplier(Applier):
         if isinstance(command, ScriptCommand):
             return stored_scripts.carry_out(self._context, command)
         before = self.topology
-        release_0_3 = self.semantics >= RELEASE_0_3
+        release_0_3 = self.semantics >= SPLITS_AND_LARGE_CLUSTERS
         after, answer = apply(before, command, self.applied_index + 1, release_0_3=release_0_3)
         if after is not before:
             self._store(before, after)
@@ -119,7 +119,7 @@ class TopologyApplier(Applier):
 
     def _store(self, before: Topology, after: Topology) -> None:
         self._topology = after
-        if not (self.semantics >= RELEASE_0_3 and self._store_change(before, after)):
+        if not (self.semantics >= INCREMENTAL_TOPOLOGY and self._store_change(before, after)):
             self._store_whole(after)
         if after.acl.version:
             self.keyspace.put(SLOT, ACL_VERSION_KEY, string_body(b"%d" % after.acl.version))

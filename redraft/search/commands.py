@@ -13,10 +13,10 @@ from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import not_upgraded
+from redraft.commands.gates import NEWER_SEARCH_FEATURES, PAGED_SEARCH
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
 from redraft.commands.reply import bulk, double, mapping, set_head
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.search.aggregate.cursors import LOADING, Cursors, Page
 from redraft.search.aggregate.execution import Select, aggregate, encode_page
@@ -62,7 +62,7 @@ class Search:
         self.cursors = Cursors(coordinator.node.scheduler, cursor_ids, lambda: self._memory.bytes_max)
 
     def _require_upgrade(self, feature: bytes) -> None:
-        if self._coordinator.node.semantics < RELEASE_0_5:
+        if self._coordinator.node.semantics < NEWER_SEARCH_FEATURES:
             raise CommandError(not_upgraded(feature))
 
     # ---- queries ----
@@ -112,7 +112,7 @@ class Search:
         try:
             return self._run(plan, reply)
         except CommandError as failure:
-            if self._coordinator.node.semantics < RELEASE_0_5 or not can_replace(plan, failure):
+            if self._coordinator.node.semantics < PAGED_SEARCH or not can_replace(plan, failure):
                 raise
         cursor = KeyCursor(plan, partial(self._run, plan)).open()
         return encode_page(self.cursors.add(cursor), proto, self.groups.pause)

@@ -30,7 +30,7 @@ from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import CONCURRENT_QUERIES_MAX, address_of, fetch_report
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import OWN_STATUS
 from redraft.node.startup.data_directory import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
 
@@ -138,7 +138,7 @@ class _Bundle:
             for row in report.nodes:
                 is_brief = (
                     row.id != report.node
-                    and report.semantics >= RELEASE_0_3
+                    and report.semantics >= OWN_STATUS
                     and len(report.nodes) > FULL_STATUS_NODES_MAX
                 )
                 nursery.start_soon(self._add_node, row.id, address_of(report, row, address), is_brief)

@@ -12,7 +12,7 @@ from redraft.base.address import Address
 from redraft.cli.client.credentials import Credentials, share_local_login
 from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, fetch
 from redraft.cli.client.tls_options import uses_tls
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import OWN_STATUS
 from redraft.tools.status import NodeRow, Report
 
 OTHERS_TIMEOUT_S: Final = 1.0
@@ -55,7 +55,7 @@ async def fetch_others(
     """Ask the given nodes about their own replicas.  Return the reports, and any errors by node ID."""
     reports: list[Report] = []
     errors: dict[int, NoAnswerError] = {}
-    words = ("REDRAFT", "STATUS", "OWN") if report.semantics >= RELEASE_0_3 else ("REDRAFT", "STATUS")
+    words = ("REDRAFT", "STATUS", "OWN") if report.semantics >= OWN_STATUS else ("REDRAFT", "STATUS")
     limiter = trio.CapacityLimiter(CONCURRENT_QUERIES_MAX)
 
     async def fetch_one(row: NodeRow) -> None:

@@ -31,7 +31,7 @@ from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError
-from redraft.commands import semantics
+from redraft.commands.gates import LOCALITIES
 from redraft.node.allocator import ProcessHeap
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
@@ -355,7 +355,7 @@ def _node(
 ) -> Node:
     identity = directory.identity
     descriptor = bootstrap.descriptor()
-    if config.locality and not bootstrap.first_start and directory.semantics < semantics.RELEASE_0_2:
+    if config.locality and not bootstrap.first_start and directory.semantics < LOCALITIES:
         log.warning("locality has no effect until all nodes have run this release for upgrade_delay_ms")
     startup = StartupState(
         cluster.node_id,

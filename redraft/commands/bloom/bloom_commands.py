@@ -14,9 +14,9 @@ from redraft.commands.bloom.layout import TIGHTENING, Layout
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART
 from redraft.commands.errors import wrong_arity
+from redraft.commands.gates import BLOOM_HEADER_UPDATES
 from redraft.commands.rdb.payload import FormatError
 from redraft.commands.reply import NIL, OK, ONE, ZERO, array, bulk, bulk_array, integer, mapping, simple
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.storage.engine.value_record import type_of
 
 _NOT_FOUND: Final = b"ERR not found"
@@ -168,7 +168,7 @@ def loadchunk(ctx: Context, args: list[bytes]) -> bytes:
             raise CommandError(_BAD_DATA) from None
         return OK
     bloom, at = _existing(ctx, key), iterator - len(data) - HEADER_ITERATOR
-    if iterator == HEADER_ITERATOR and data.startswith(PART) and ctx.semantics >= RELEASE_0_5:
+    if iterator == HEADER_ITERATOR and data.startswith(PART) and ctx.semantics >= BLOOM_HEADER_UPDATES:
         return _update_header(bloom, data.removeprefix(PART))
     if iterator <= 0 or iterator < len(data):
         raise CommandError(_BAD_DATA)

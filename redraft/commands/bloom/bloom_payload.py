@@ -22,9 +22,9 @@ from redraft.commands.bloom.layout import FILTER_BYTES_MAX, LAYERS_MAX, LONG_HAS
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, ChangedMembers, KeyDifference, StoreValue
+from redraft.commands.gates import BLOOM_HEADER_UPDATES
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
 from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
-from redraft.commands.semantics import RELEASE_0_5
 
 _TYPE: Final = module_type(b"MBbloom--", 4)
 TYPES: Final = _TYPE, *(module_type(b"MBbloom--", version) for version in range(4))
@@ -109,7 +109,7 @@ def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[W
 
 def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
     """Return the commands that give a standby a filter's new header and changed pieces, or else None."""
-    if change.standby_semantics < RELEASE_0_5:
+    if change.standby_semantics < BLOOM_HEADER_UPDATES:
         return None
     bloom = BloomFilter.find(ctx, change.key)
     assert bloom is not None

@@ -26,11 +26,11 @@ from typing import ClassVar, Final, Self, cast
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
 from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS, WRITE_SLICE_BYTES
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.collections.packed import EMPTY_BODIES
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
+from redraft.commands.gates import PACKED_COLLECTIONS
 from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
@@ -182,7 +182,7 @@ class Collection:
     @classmethod
     def new(cls, ctx: Context, key: bytes, value_type: int) -> Self:
         """Return an empty collection that will replace the key's value when it is saved."""
-        if value_type in EMPTY_BODIES and ctx.semantics >= semantics.RELEASE_0_2:
+        if value_type in EMPTY_BODIES and ctx.semantics >= PACKED_COLLECTIONS:
             return cls(ctx.keyspace, ctx.slot_of(key), key, value_type, None, EMPTY_BODIES[value_type])
         return cls(ctx.keyspace, ctx.slot_of(key), key, value_type, None)
 

@@ -15,10 +15,11 @@ from typing import Final, NamedTuple
 from redraft.accel.glob import compile_pattern
 from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, Columns
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
+from redraft.commands.gates import SCAN_COUNT_LIMIT, SCAN_NAMES_ONLY
 from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.reply import array, bulk, bulk_array, bulk_mapping
 from redraft.storage.keyspace.budget import BYTES_PER_STEP, UNLIMITED
@@ -124,7 +125,7 @@ def scan_count(ctx: Context, text: bytes) -> int:
     count = arguments.integer(text)
     if count < 1:
         raise CommandError(SYNTAX)
-    return min(count, SCAN_COUNT_MAX) if ctx.semantics >= semantics.RELEASE_0_2 else count
+    return min(count, SCAN_COUNT_MAX) if ctx.semantics >= SCAN_COUNT_LIMIT else count
 
 
 def scan_options(ctx: Context, words: list[bytes], own_option: bytes = b"") -> ScanOptions:
@@ -133,7 +134,7 @@ def scan_options(ctx: Context, words: list[bytes], own_option: bytes = b"") -> S
     rest = iter(words)
     for word in rest:
         option = word.lower()
-        if option in _NAMES_ONLY and ctx.semantics >= semantics.RELEASE_0_3:
+        if option in _NAMES_ONLY and ctx.semantics >= SCAN_NAMES_ONLY:
             if option != own_option:
                 raise CommandError(
                     b"ERR %b option can only be used in %b" % (option.upper(), _NAMES_ONLY[option])

@@ -12,11 +12,12 @@ from functools import partial
 from typing import Final, TypeVar, cast
 
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import OUT_OF_RANGE, SYNTAX
+from redraft.commands.gates import EARLIER_SHUFFLE
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 DRAW_STEPS: Final = 64
@@ -104,7 +105,7 @@ def pick_distinct(ctx: Context, collection: Collection, count: int) -> list[Memb
         return _sample(ctx, list(zip(*collection.packed_columns(0, size), strict=True)), count)
     collection.hold(2 * min(count, size))
     ctx.keyspace.budget.spend(min(count, size) * DRAW_STEPS // 4)
-    ratio = SHUFFLED_RATIO if ctx.semantics >= semantics.RELEASE_0_2 else _SHUFFLED_RATIO_1
+    ratio = SHUFFLED_RATIO if ctx.semantics >= EARLIER_SHUFFLE else _SHUFFLED_RATIO_1
     if count >= size or size <= SMALL_MAX or count * ratio > size:
         names = _sample(ctx, collection.members.names(collection.prefix, collection.end), count)
         values = cast("list[bytes]", collection.members.get_many(names))

@@ -13,11 +13,12 @@ from redraft.base.databases import MARK
 from redraft.base.denial import ANY_TYPE
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, StoreValue
 from redraft.commands.errors import SYNTAX, invalid_expire_time
+from redraft.commands.gates import LARGE_PAYLOADS, NEWER_RDB_TYPES, RESTORE_EVENTS, RESTORE_IN_PARTS
 from redraft.commands.generic.data_types import BY_RDB_TYPE, CLASS_OF, data_type_of
 from redraft.commands.rdb.payload import (
     VERSION_7_2,
@@ -46,12 +47,12 @@ SPARSE_BYTES_MAX: Final = VALUE_BYTES_MAX // 4
 
 def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreValue:
     """Parse a payload; raises CommandError if it is invalid or its type is not supported."""
-    takes_newer = ctx.semantics >= semantics.RELEASE_0_3
+    takes_newer = ctx.semantics >= NEWER_RDB_TYPES
     contents = verify_footer(data, VERSION_MAX if takes_newer else VERSION_7_2)
     if contents is None:
         raise CommandError(WRONG_FOOTER)
     reader = PayloadReader(contents, takes_newer=takes_newer)
-    reader.is_before_0_4 = ctx.semantics < semantics.RELEASE_0_4
+    reader.is_before_0_4 = ctx.semantics < LARGE_PAYLOADS
     reader.budget = None if reader.is_before_0_4 else ctx.keyspace.budget
     ctx.keyspace.budget.spend(1)  # Fail before parsing if the request has already used up its budget.
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
@@ -67,7 +68,7 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
             raise FormatError
         return parse(type_, reader)
     except FormatError as failure:
-        if isinstance(failure, LimitError) and ctx.semantics >= semantics.RELEASE_0_4:
+        if isinstance(failure, LimitError) and ctx.semantics >= LARGE_PAYLOADS:
             raise CommandError(f"ERR {failure}") from None
         raise CommandError(b"ERR Bad data format") from None
 
@@ -84,7 +85,7 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
     dumped_bytes = data_type_of(record).dumped_bytes
     if dumped_bytes is not None and dumped_bytes(record) > VALUE_BYTES_MAX:
         is_sparse = collection_size(record)[1] <= SPARSE_BYTES_MAX
-        if not is_sparse or ctx.semantics < semantics.RELEASE_0_4:
+        if not is_sparse or ctx.semantics < LARGE_PAYLOADS:
             raise CommandError(b"ERR The value is too large for DUMP, as RESTORE could not take it")
     elif dumped_bytes is not None and 4 * collection_size(record)[1] >= dumped_bytes(record):
         ctx.keyspace.budget.need(3 * dumped_bytes(record))
@@ -111,7 +112,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
     rest = iter(args[4:])
     for word in rest:
         option = word.lower()
-        if option in {b"replace", b"absttl"} or (word == PART and ctx.semantics >= semantics.RELEASE_0_4):
+        if option in {b"replace", b"absttl"} or (word == PART and ctx.semantics >= RESTORE_IN_PARTS):
             seen.add(option)
         elif option == b"idletime" and b"freq" not in seen and (argument := next(rest, None)) is not None:
             if arguments.integer(argument) < 0:
@@ -121,7 +122,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
             if not 0 <= arguments.integer(argument) <= 255:
                 raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
             seen.add(option)
-        elif word == MARK and ctx.semantics >= semantics.RELEASE_0_2:
+        elif word == MARK and ctx.semantics >= RESTORE_EVENTS:
             for event in filter(CLASS_OF.__contains__, next(rest, b"").split()):
                 ctx.keyspace.notify(event, args[1])
         else:

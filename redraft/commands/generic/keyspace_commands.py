@@ -34,6 +34,7 @@ from redraft.commands.collections.member_scan import SCANNED_STEPS, scan_options
 from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
+from redraft.commands.gates import SAMPLED_RANDOMKEY, SHORT_CURSORS
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import (
     flushall,
@@ -78,7 +79,7 @@ def format_cursor(slot: int, position: int) -> bytes:
 
 def shown_cursor(slot: int, position: int, version: int) -> bytes:
     """Encode a SCAN cursor for a client, in a form that all nodes of that semantics version understand."""
-    if version < semantics.RELEASE_0_6 or slot >= SLOTS:
+    if version < SHORT_CURSORS or slot >= SLOTS:
         return format_cursor(slot, position)
     return b"%d" % (slot << SHOWN_POSITION_BITS | min(position, POSITION_END - 1))
 
@@ -225,7 +226,7 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
                 return long_read(ctx, nth_key(ctx.keyspace, slot, database, chosen))
             if (
                 size > SMALL_MAX
-                and ctx.semantics >= semantics.RELEASE_0_2
+                and ctx.semantics >= SAMPLED_RANDOMKEY
                 and (near := list(keys_in(database, _keys_near(ctx, slot))))
             ):
                 return bulk(name_of(near[ctx.random.below(len(near))]))

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
+from redraft.commands.gates import OBJECT_USAGE_HELP, REDIS_8_OBJECT
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.lists.elements import fits_listpack
 from redraft.commands.reply import NIL, ONE, bulk, help_text, integer
@@ -48,13 +48,13 @@ def object_(ctx: Context, args: list[bytes]) -> bytes:
     """OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key, OBJECT HELP."""
     subcommand = args[1].lower()
     if subcommand == b"help":
-        return _HELP if ctx.semantics >= semantics.RELEASE_0_2 else _OLD_HELP
+        return _HELP if ctx.semantics >= OBJECT_USAGE_HELP else _OLD_HELP
     record = ctx.keyspace.find(ctx.slot_of(args[2]), args[2])
     if record is None:
         return NIL[ctx.proto]
     body = body_of(record)
     if subcommand == b"encoding":
-        is_list = type_of(record) == LIST and ctx.semantics >= semantics.RELEASE_0_6
+        is_list = type_of(record) == LIST and ctx.semantics >= REDIS_8_OBJECT
         is_small_list = is_list and fits_listpack(record, ctx.keyspace.settings)
         return bulk(b"listpack" if is_small_list else data_type_of(body).encoding(body))
     if subcommand == b"idletime":
@@ -63,7 +63,7 @@ def object_(ctx: Context, args: list[bytes]) -> bytes:
             raise CommandError(b"ERR An LFU maxmemory policy is selected, idle time not tracked." + _ADJUST)
         return integer(seconds)
     if subcommand == b"refcount":
-        if body[0] not in STRINGS or ctx.semantics >= semantics.RELEASE_0_6:  # Redis 8 shares no values.
+        if body[0] not in STRINGS or ctx.semantics >= REDIS_8_OBJECT:  # Redis 8 shares no values.
             return ONE
         number = parse_integer(payload(body)) if data_type_of(body).encoding(body) == b"int" else None
         shared = number is not None and 0 <= number < _SHARED_INTEGERS

@@ -24,9 +24,10 @@ from redraft.accel.geohash import (
     position_of,
 )
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
+from redraft.commands.gates import GEO_EDGE_CASES, GEO_MATCH_COST, GEO_POLYGONS
 from redraft.commands.geo.polygon import VERTICES_MAX, Polygon
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
 from redraft.commands.sorted_sets.scores import score_argument as parsed_number
@@ -138,7 +139,7 @@ def _distance_reply(number: float) -> bytes:
 
 def _bits(ctx: Context, score: float) -> int:
     """Convert a sorted-set score to the bits of a geohash."""
-    return bits_of(score) if ctx.semantics >= semantics.RELEASE_0_2 else int(score)
+    return bits_of(score) if ctx.semantics >= GEO_EDGE_CASES else int(score)
 
 
 # ---- single members ----
@@ -207,7 +208,7 @@ def _find_matches(ctx: Context, found: SortedSet | None, search: GeoSearch) -> M
     """Return the members in the shape, in the order that the search asks for."""
     if found is None:
         return Matches([], [], [])
-    newer = ctx.semantics >= semantics.RELEASE_0_2
+    newer = ctx.semantics >= GEO_EDGE_CASES
     if search.polygon is not None:
         ctx.keyspace.budget.member_steps = POLYGON_STEPS
         matches = _search_cells(found, search, search.polygon.cells(), search.polygon.distances)
@@ -273,7 +274,7 @@ def _execute_search(ctx: Context, key: bytes, search: GeoSearch) -> bytes:
     """Run a geospatial search, and either reply with the matches or store them."""
     matches = _find_matches(ctx, find(ctx, key), search)
     if (
-        ctx.semantics >= semantics.RELEASE_0_5
+        ctx.semantics >= GEO_MATCH_COST
         and search.polygon is None
         and (search.shows or search.store is not None)
     ):
@@ -377,7 +378,7 @@ def _take_shape_option(
         _radius(search, words.take(), words.take())
     elif option == b"bybox" and not has_shape:
         _box(search, words.take(), words.take(), words.take())
-    elif option == b"bypolygon" and not (has_center or has_shape) and ctx.semantics >= semantics.RELEASE_0_3:
+    elif option == b"bypolygon" and not (has_center or has_shape) and ctx.semantics >= GEO_POLYGONS:
         search.polygon = _polygon(words)
     else:
         return False

@@ -19,12 +19,12 @@ from redraft.base.resp import CommandError
 from redraft.commands.command import Handler
 from redraft.commands.context import Context
 from redraft.commands.costs import Cost, in_place
+from redraft.commands.gates import EXEMPT_JSON_REMOVALS, REQUEST_BUDGET
 from redraft.commands.json.document import Change, Document
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import ARRAYS, OBJECTS, Location, Value, Work
 from redraft.commands.json.pieces import PIECE_BYTES
 from redraft.commands.reply import NIL, array
-from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_5
 
 ROOT: Final = b"."
 """The path that a JSON command uses if the client gives none."""
@@ -84,16 +84,16 @@ def metered(handler: MeteredHandler, *, only_removes: bool = False) -> Handler:
     def execute(ctx: Context, args: list[bytes]) -> Reply:
         budget = ctx.keyspace.budget
         steps = JSON_STEPS_MAX
-        if ctx.semantics < RELEASE_0_4:
+        if ctx.semantics < REQUEST_BUDGET:
             steps = min(steps, budget.steps_left)
         budget.spend(1)  # Fail before starting if the request has already used up its budget.
         is_exempt = only_removes and not any(map(_MAY_MATCH_SEVERAL.search, args[2:3]))
-        work = Work(steps, None if is_exempt and ctx.semantics >= RELEASE_0_5 else budget)
+        work = Work(steps, None if is_exempt and ctx.semantics >= EXEMPT_JSON_REMOVALS else budget)
         try:
             return handler(ctx, args, work)
         finally:
             taken = steps - max(0, work.steps_left)
-            budget.steps_left -= taken * (COST.member_steps if ctx.semantics >= RELEASE_0_4 else 1)
+            budget.steps_left -= taken * (COST.member_steps if ctx.semantics >= REQUEST_BUDGET else 1)
 
     return execute
 

@@ -21,9 +21,9 @@ from redraft.commands.errors import (
     NO_SUCH_KEY,
     wrong_arity,
 )
+from redraft.commands.gates import LREM_COUNT_RANGE
 from redraft.commands.lists.elements import find_list, open_list
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, bulk, bulk_array, integer
-from redraft.commands.semantics import RELEASE_0_6
 
 _EMPTY_ARRAY: Final = array([])
 _MINUS_ONE: Final = integer(-1)
@@ -216,7 +216,7 @@ def linsert(ctx: Context, args: list[bytes]) -> bytes:
 
 def lrem(ctx: Context, args: list[bytes]) -> bytes:
     """LREM key count element: a negative count starts at the end, 0 removes all."""
-    count = (arguments.negatable if ctx.semantics >= RELEASE_0_6 else arguments.integer)(args[2])
+    count = (arguments.negatable if ctx.semantics >= LREM_COUNT_RANGE else arguments.integer)(args[2])
     elements = find_list(ctx, args[1])
     if elements is None:
         return ZERO

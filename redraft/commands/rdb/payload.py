@@ -31,7 +31,7 @@ VERSION: Final = 10
 """The RDB version of Redis 7.0, which DUMP writes unless the value's type requires a newer version."""
 
 VERSION_7_2: Final = 11
-"""The newest RDB version that RESTORE accepts before `semantics.RELEASE_0_3`."""
+"""The newest RDB version that RESTORE accepts before the gate `NEWER_RDB_TYPES`."""
 
 VERSION_VALKEY_9: Final = 80
 """The first RDB version in which types newer than Redis 7.2 use Valkey's numbers instead of Redis's."""
@@ -100,9 +100,9 @@ class PayloadReader:
         self, data: bytes | mmap, room: float = UNPACKED_BYTES_MAX, *, takes_newer: bool = True
     ) -> None:
         self.takes_newer = takes_newer
-        """Whether the rules of `semantics.RELEASE_0_3` apply: newer encodings, and stricter checks."""
+        """Whether the rules of the gate `NEWER_RDB_TYPES` apply: newer encodings, and stricter checks."""
         self.is_before_0_4 = False
-        """Whether the payload is being parsed for a log entry older than `semantics.RELEASE_0_4`."""
+        """Whether the payload is being parsed for a log entry older than the gate `LARGE_PAYLOADS`."""
         self.is_of_valkey = False
         """Whether the data uses the RDB type numbers of Valkey 9 and later."""
         self._data = data

@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 
 from redraft.accel.words import hashed_names
 from redraft.base.long_reply import Reply
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.long_read import Slices, long_read, name_pieces, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.errors import NEGATIVE_LIMIT
+from redraft.commands.gates import SMALL_SET_ORDER
 from redraft.commands.reply import bulk_members, integer, set_head
 from redraft.commands.sets.members import find_set, in_small_set_order, store_set
 
@@ -245,7 +246,7 @@ def _difference_slices(sources: list[Source | None]) -> Iterator[list[bytes]]:
 
 def _combine(ctx: Context, sets: list[Collection | None], combine: Combine) -> list[bytes]:
     names = combine(sets)
-    if combine is intersection or ctx.semantics < semantics.RELEASE_0_2:
+    if combine is intersection or ctx.semantics < SMALL_SET_ORDER:
         return names
     return in_small_set_order(
         names

@@ -14,10 +14,11 @@ from msgspec import Struct, field
 
 from redraft.accel.sorted_sets import score_names
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NEGATIVE_LIMIT, SYNTAX
+from redraft.commands.gates import AGGREGATE_COUNT
 from redraft.commands.reply import bulk_array, integer
 from redraft.commands.sets import set_operations
 from redraft.commands.sets.members import find_set
@@ -193,7 +194,7 @@ def _take_option(ctx: Context, request: CombineRequest, option: bytes, words: li
         return len(request.sources)
     if option == b"aggregate" and words and words[0].lower() in _AGGREGATES:
         is_counted = words[0].lower() == b"count"
-        if is_counted and ctx.semantics < semantics.RELEASE_0_3:
+        if is_counted and ctx.semantics < AGGREGATE_COUNT:
             raise CommandError(SYNTAX)
         request.aggregate = _AGGREGATES[words[0].lower()]
         for source in request.sources:

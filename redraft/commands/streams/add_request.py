@@ -10,6 +10,7 @@ from msgspec import Struct
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.errors import wrong_arity
+from redraft.commands.gates import IDEMPOTENT_XADD
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.references import RULES
 from redraft.commands.streams.stream_trim import Trim, TrimOptions
@@ -44,7 +45,7 @@ def parse_add(args: list[bytes], version: int = semantics.NEWEST) -> AddRequest:
             at = following
         elif option == b"nomkstream":
             request.creates, at = False, at + 1
-        elif version >= semantics.RELEASE_0_3 and at + IDEMPOTENT.get(option, len(args)) < len(args):
+        elif version >= IDEMPOTENT_XADD and at + IDEMPOTENT.get(option, len(args)) < len(args):
             _take_producer(request, option, args[at + 1 : at + 1 + IDEMPOTENT[option]])
             at += 1 + IDEMPOTENT[option]
         else:

@@ -10,9 +10,10 @@ from typing import Final
 
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import subcommand_syntax
+from redraft.commands.gates import ENTRIES_READ_OVERFLOW, LAST_ENTRY_ID
 from redraft.commands.reply import NULL_ARRAY, OK, ONE, ZERO, array, help_text, integer
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.consumer_group import (
@@ -196,7 +197,7 @@ def _history_start(ctx: Context, text: bytes) -> bytes | None:
     """Parse an XREADGROUP ID into the first pending ID to read, or None for `>`.  Raises CommandError."""
     if text == b">":
         return None
-    if text == b"$" or (text == b"+" and ctx.semantics >= semantics.RELEASE_0_3):
+    if text == b"$" or (text == b"+" and ctx.semantics >= LAST_ENTRY_ID):
         raise CommandError(
             b"ERR The %b ID is meaningless in the context of XREADGROUP: you want to read the history of "
             b"this consumer by specifying a proper ID, or use the > ID to get new messages. The %b ID would "
@@ -219,7 +220,7 @@ def _read_for(
         group.advance_to(entry_id)
         if not request.no_ack:
             group.deliver(entry_id, consumer, ctx.now_ms)
-    if group.entries_read > arguments.INT64_MAX and ctx.semantics >= semantics.RELEASE_0_3:
+    if group.entries_read > arguments.INT64_MAX and ctx.semantics >= ENTRIES_READ_OVERFLOW:
         # Under older semantics, the overflow makes the command fail when it saves the group.
         group.entries_read = UNKNOWN
     if request.claim_idle_ms is None:

@@ -15,6 +15,7 @@ from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import SYNTAX
+from redraft.commands.gates import LAST_ENTRY_ID, XREADGROUP_CLAIM
 from redraft.commands.key_specs import keys_after
 from redraft.commands.reply import NULL_ARRAY, array, bulk, mapping
 
@@ -62,7 +63,7 @@ def parse_read(args: list[bytes], now_ms: int, version: int = semantics.NEWEST) 
             _only_xreadgroup(option, grouped=grouped)
             request.no_ack = True
             at += 1
-        elif option == b"claim" and left and version >= semantics.RELEASE_0_3:
+        elif option == b"claim" and left and version >= XREADGROUP_CLAIM:
             _only_xreadgroup(option, grouped=grouped)
             request.claim_idle_ms = _parse_idle(args[at + 1])
             at += 2
@@ -96,7 +97,7 @@ def _parse_streams(args: list[bytes], at: int, version: int, *, grouped: bool) -
     words = args[at + 1 :]
     half, odd = divmod(len(words), 2)
     if odd:
-        special = b", '+', or '$'" if version >= semantics.RELEASE_0_3 else b" or '$'"
+        special = b", '+', or '$'" if version >= LAST_ENTRY_ID else b" or '$'"
         raise CommandError(
             b"ERR Unbalanced '%b' list of streams: for each stream key an ID%b must be specified."
             % (args[0].lower(), b" or '>'" if grouped else special)

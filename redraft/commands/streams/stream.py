@@ -23,10 +23,10 @@ import struct
 from typing import Final, Self
 
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands import semantics
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NO_SUCH_KEY
+from redraft.commands.gates import REDIS_8_STREAMS
 from redraft.commands.streams.stream_id import MAX_ID, MIN_ID, unpack
 from redraft.commands.streams.stream_nodes import Nodes
 from redraft.storage.engine.value_record import STREAM, body_of, collection_of
@@ -99,7 +99,7 @@ class Stream:
     @property
     def follows_redis_8(self) -> bool:
         """Whether the stream tracks radix tree nodes and computes lag like Redis 8, not like Redis 7.2."""
-        return self._ctx.semantics >= semantics.RELEASE_0_3
+        return self._ctx.semantics >= REDIS_8_STREAMS
 
     def save(self) -> None:
         """Write the stream's record.  Changed consumer groups must be saved first."""

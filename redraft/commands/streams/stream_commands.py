@@ -10,11 +10,12 @@ from collections.abc import Iterable, Sequence
 from redraft.base.changes import KeyEvent
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.collections.long_read import is_long_range, long_read, read_slices
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.errors import wrong_arity
+from redraft.commands.gates import LAST_ENTRY_ID
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, integer
 from redraft.commands.streams import stream_id, stream_trim
 from redraft.commands.streams.add_request import IDEMPOTENT, AddRequest, options_of, parse_add
@@ -182,7 +183,7 @@ def xread(ctx: Context, args: list[bytes]) -> bytes:
     streams: list[tuple[bytes, Stream, bytes | None]] = []
     for key, text in request.streams:
         stream = Stream.find(ctx, key)
-        if text == b"+" and ctx.semantics >= semantics.RELEASE_0_3:
+        if text == b"+" and ctx.semantics >= LAST_ENTRY_ID:
             if stream is not None:
                 streams.append((key, stream, stream.highest_id()))
             continue

@@ -9,7 +9,7 @@ field names, which Redis does not repeat for later entries.  Every XADD changes 
 is kept in the stream's record.
 
 Nodes never overlap, and each covers at least one existing entry.  Entries that were added before
-`semantics.RELEASE_0_3` belong to no node.
+the gate `REDIS_8_STREAMS` belong to no node.
 """
 
 from __future__ import annotations

@@ -16,10 +16,10 @@ from msgspec import Struct
 from redraft.accel.words import split_request
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX, integer
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
+from redraft.commands.gates import DEFAULT_TRIM_LIMIT_CAP, STREAM_NODE_BYTES, TRIM_REFERENCE_RULES
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.references import RULES, References, Rule
 from redraft.commands.streams.stream import Stream
@@ -36,7 +36,7 @@ def _estimated_entries(ctx: Context, stream: Stream) -> int:
     """Estimate the number of entries per Redis stream node from the size of the oldest entry."""
     settings = ctx.keyspace.settings
     entries = settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
-    if ctx.semantics < semantics.RELEASE_0_2 or not settings.stream_node_max_bytes:
+    if ctx.semantics < STREAM_NODE_BYTES or not settings.stream_node_max_bytes:
         return entries
     if (oldest := stream.entry(stream.first_id)) is None:
         return entries
@@ -56,7 +56,7 @@ def node_count(ctx: Context, stream: Stream) -> int:
 def default_limit(version: int, settings: EntrySettings) -> int:
     """Return the default LIMIT on the entries that approximate trimming deletes."""
     limit = LIMIT_NODES * (settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries)
-    return min(limit, DEFAULT_LIMIT_MAX if version >= semantics.RELEASE_0_3 else INT64_MAX)
+    return min(limit, DEFAULT_LIMIT_MAX if version >= DEFAULT_TRIM_LIMIT_CAP else INT64_MAX)
 
 
 class Trim(Struct, frozen=True):
@@ -170,7 +170,7 @@ class TrimOptions(Struct):
             if self.limit < 0:
                 raise CommandError(b"ERR The LIMIT argument must be >= 0.")
             return at + 2
-        if name in RULES and self.rule is None and self.version >= semantics.RELEASE_0_3:
+        if name in RULES and self.rule is None and self.version >= TRIM_REFERENCE_RULES:
             self.rule = RULES[name]
             return at + 1
         return at

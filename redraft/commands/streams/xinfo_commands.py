@@ -10,9 +10,10 @@ from typing import Final
 
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import subcommand_syntax
+from redraft.commands.gates import NACKED_COUNT
 from redraft.commands.reply import NIL, array, bulk, help_text, integer, mapping
 from redraft.commands.streams.consumer_group import (
     NEVER,
@@ -127,7 +128,7 @@ def _full_group(ctx: Context, group: ConsumerGroup, limit: int | None) -> bytes:
         (b"last-delivered-id", id_reply(group.last_id)),
         *_progress(ctx, group),
         (b"pel-count", integer(group.pending)),
-        *([(b"nacked-count", integer(group.released))] if ctx.semantics >= semantics.RELEASE_0_3 else []),
+        *([(b"nacked-count", integer(group.released))] if ctx.semantics >= NACKED_COUNT else []),
         (b"pending", array(pending)),
         (b"consumers", array(consumers)),
     ])  # fmt: skip

@@ -10,9 +10,10 @@ from typing import Final
 
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
+from redraft.commands.gates import EARLY_BIT_RANGE_CHECK, NEWER_BITOPS
 from redraft.commands.reply import ONE, ZERO, integer
 from redraft.commands.strings import bits
 from redraft.commands.strings.string_value import FlatString, StringValue, find_value, overwrite, store_raw
@@ -24,7 +25,7 @@ _NOTHING: Final = memoryview(b"")
 _WITH_OTHERS: Final = (b"diff", b"diff1", b"andor")
 """The BITOP operations that compare the first source with the union of the other sources."""
 NEWER_OPERATIONS: Final = (*_WITH_OTHERS, b"one")
-"""The BITOP operations that require `semantics.RELEASE_0_3`."""
+"""The BITOP operations that require the gate `NEWER_BITOPS`."""
 
 
 def bit_offset(text: bytes) -> int:
@@ -93,7 +94,7 @@ def _older_count_range(words: list[bytes]) -> tuple[int, int, int]:
 def bitcount(ctx: Context, args: list[bytes]) -> bytes:
     """BITCOUNT key [start [end [BYTE|BIT]]]."""
     parsed = None
-    if ctx.semantics >= semantics.RELEASE_0_3:  # Older semantics look up the key before parsing the range.
+    if ctx.semantics >= EARLY_BIT_RANGE_CHECK:  # Older semantics look up the key before parsing the range.
         if len(args) == 5:
             _parse_range(args[2:4])  # Unlike BITPOS, BITCOUNT validates the end before the unit.
         parsed = _parse_range(args[2:])
@@ -127,7 +128,7 @@ def bitpos(ctx: Context, args: list[bytes]) -> bytes:
     if bit not in {0, 1}:
         raise CommandError(b"ERR The bit argument must be 1 or 0.")
     # Older semantics look up the key before parsing the range.
-    parsed = _parse_range(args[3:]) if ctx.semantics >= semantics.RELEASE_0_3 else None
+    parsed = _parse_range(args[3:]) if ctx.semantics >= EARLY_BIT_RANGE_CHECK else None
     found = find_value(ctx, args[1])
     if found is None:
         return integer(-bit)
@@ -147,7 +148,7 @@ def bitop(ctx: Context, args: list[bytes]) -> bytes:
     combination = bits.COMBINATIONS.get(operation)
     if combination is None and operation != b"not":
         raise CommandError(SYNTAX)
-    if operation in NEWER_OPERATIONS and ctx.semantics < semantics.RELEASE_0_3:
+    if operation in NEWER_OPERATIONS and ctx.semantics < NEWER_BITOPS:
         raise CommandError(SYNTAX)
     if operation in _WITH_OTHERS and len(args) < 5:
         raise CommandError(b"ERR BITOP %b must be called with at least two source keys." % operation.upper())

@@ -6,7 +6,7 @@ last is PIECE_BYTES long, and the string's length can be computed from its recor
 A string is converted to pieces when an edit makes it longer than FLAT_BYTES_MAX, or when it is uploaded in
 parts (`redraft.commands.strings.uploads`).  It is never converted back, because edits cannot shorten it.  A
 single record can still exceed FLAT_BYTES_MAX if SET stored it whole, or if it predates
-`semantics.RELEASE_0_2`.  The OBJECT ENCODING of a long string is always "raw".
+the gate `LONG_STRINGS`.  The OBJECT ENCODING of a long string is always "raw".
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ WITH_ARGUMENT: Final = EXPIRY | COMPARISONS
 OF_GETEX: Final = EXPIRY | {b"persist"}
 OF_MSETEX: Final = EXPIRY | {b"keepttl", b"nx", b"xx"}
 OF_OLDER_SET: Final = OF_MSETEX | {b"get"}
-"""The options that SET accepts before `semantics.RELEASE_0_3`."""
+"""The options that SET accepts before the gate `CONDITIONAL_SET`."""
 OF_SET: Final = OF_OLDER_SET | COMPARISONS
 
 

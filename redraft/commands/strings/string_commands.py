@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
-from redraft.commands import arguments, long_double, semantics
+from redraft.commands import arguments, long_double
 from redraft.commands.arguments import INT32_MAX, INT64_MAX, INT64_MIN
 from redraft.commands.collections.key_reader import has_many_keys, read_many_keys
 from redraft.commands.context import Context
@@ -18,6 +18,7 @@ from redraft.commands.errors import (
     TOO_LONG,
     wrong_arity,
 )
+from redraft.commands.gates import CONDITIONAL_SET, LONG_STRINGS
 from redraft.commands.reply import EMPTY_BULK, NIL, OK, ONE, ZERO, array, array_head, bulk, integer
 from redraft.commands.strings import comparisons, set_options
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
@@ -72,7 +73,7 @@ def set_(ctx: Context, args: list[bytes]) -> Reply:
     if len(args) == 5 and (unit := args[3].lower()) in set_options.EXPIRY:
         keyspace.put(slot, key, with_deadline(body, set_options.deadline_ms(ctx, b"set", unit, args[4])))
         return OK
-    is_newer = ctx.semantics >= semantics.RELEASE_0_3
+    is_newer = ctx.semantics >= CONDITIONAL_SET
     options = set_options.parse(args[3:], set_options.OF_SET if is_newer else set_options.OF_OLDER_SET)
     deadline_ms = options.deadline_ms(ctx, b"set")
     reply = get(ctx, args) if options.get else OK
@@ -145,7 +146,7 @@ def append(ctx: Context, args: list[bytes]) -> bytes:
     found = find_value(ctx, args[1])
     if type(args[2]) is UploadedValue:
         return _write_upload(ctx, args[1], found, len(found or b""), args[2].string)
-    if found is None and (len(args[2]) <= FLAT_BYTES_MAX or ctx.semantics < semantics.RELEASE_0_2):
+    if found is None and (len(args[2]) <= FLAT_BYTES_MAX or ctx.semantics < LONG_STRINGS):
         ctx.keyspace.put(ctx.slot_of(args[1]), args[1], string_body(args[2]))
         return integer(len(args[2]))
     size = len(found) if found is not None else 0

@@ -7,10 +7,10 @@ from typing import Final
 
 from redraft.base.limits import MIB
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
+from redraft.commands.gates import LONG_STRINGS
 from redraft.commands.reply import bulk
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
 from redraft.storage.engine.value_record import (
@@ -97,7 +97,7 @@ def find_value(ctx: Context, key: bytes) -> StringValue | None:
 def overwrite(ctx: Context, key: bytes, old: StringValue | None, at: int, patch: bytes | bytearray) -> None:
     """Write `patch` into a key's string at an offset, padding with zeros.  The encoding becomes "raw"."""
     size, end = len(old or b""), at + len(patch)
-    is_long = max(size, end) > FLAT_BYTES_MAX and ctx.semantics >= semantics.RELEASE_0_2
+    is_long = max(size, end) > FLAT_BYTES_MAX and ctx.semantics >= LONG_STRINGS
     if is_long or isinstance(old, LongString):
         overwrite_long(ctx, key, old, at, (patch,))
         return
@@ -129,7 +129,7 @@ def set_deadline(ctx: Context, key: bytes, record: bytes, deadline_ms: int | Non
     """
     value_type = record[BODY_AT if record[0] == EXPIRING else 0]
     is_long = len(record) > COPIED_BYTES_MAX and value_type in STRINGS
-    if is_long and ctx.semantics >= semantics.RELEASE_0_2:
+    if is_long and ctx.semantics >= LONG_STRINGS:
         string = LongString.new(ctx, key, LONG_STRING)
         string.write(0, payload_view(record))
         string.save()
@@ -140,7 +140,7 @@ def set_deadline(ctx: Context, key: bytes, record: bytes, deadline_ms: int | Non
 
 def store_raw(ctx: Context, key: bytes, pieces: Iterable[bytes], size: int) -> None:
     """Replace a key by a "raw" string of `size` bytes."""
-    if size <= FLAT_BYTES_MAX or ctx.semantics < semantics.RELEASE_0_2:
+    if size <= FLAT_BYTES_MAX or ctx.semantics < LONG_STRINGS:
         ctx.keyspace.put(ctx.slot_of(key), key, edited_body(*pieces))
         return
     string = LongString.new(ctx, key, LONG_STRING)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from redraft.commands.gates import REDIS_8_VERSION
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS
 
@@ -37,12 +38,16 @@ class Module(NamedTuple):
 
 
 LAST_BEFORE_8: Final = "7.4.0"
-_MODULES: Final = (Module("ReJSON", b"json."), Module("bf", b"bf."), Module("search", b"ft.", RELEASE_0_4))
+_MODULES: Final = (
+    Module("ReJSON", b"json."),
+    Module("bf", b"bf."),
+    Module("search", b"ft.", semantics=RELEASE_0_4),
+)
 
 
 def versions(semantics: int) -> Versions:
     """Return the Redis and Valkey versions that a cluster reports at a semantics version."""
-    return Versions("8.4.0", "9.1.0") if semantics >= RELEASE_0_3 else Versions("7.2.4", "7.2.4")
+    return Versions("8.4.0", "9.1.0") if semantics >= REDIS_8_VERSION else Versions("7.2.4", "7.2.4")
 
 
 def modules(semantics: int) -> tuple[Module, ...]:

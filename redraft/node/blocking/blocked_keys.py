@@ -28,9 +28,9 @@ from msgspec import Struct
 
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.blocking.wait_conditions import BlockingCommand
+from redraft.commands.gates import KEY_RESERVATIONS, WAITING_LISTS
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.group_gateway import GroupGateway
@@ -173,11 +173,7 @@ class BlockedKeys:
         """Resend this node's list of blocked requests to each leader, and their slots to all nodes."""
         self.reservations.restate(self._writers)
         for group, route in list(self._routes.items()):
-            if (
-                route is not None
-                and group in self._by_group
-                and self._context.semantics >= semantics.RELEASE_0_3
-            ):
+            if route is not None and group in self._by_group and self._context.semantics >= WAITING_LISTS:
                 self._send(route.leader, group, Waiting(list(self._by_group[group])), self.on_waiting)
 
     def on_wake(self, peer: int, group: int, message: Wake | Reserved, *, is_ahead: bool = False) -> None:
@@ -286,7 +282,7 @@ class BlockedKeys:
     def _send_wake(self, group: int, waiter: Waiter) -> None:
         (node_id, ticket), condition = waiter.ticket, waiter.woken_for
         assert condition is not None
-        is_reserved = waiter.has_claim and self._context.semantics >= semantics.RELEASE_0_2
+        is_reserved = waiter.has_claim and self._context.semantics >= KEY_RESERVATIONS
         message = Reserved(ticket, condition.key) if is_reserved else Wake(ticket)
         self._send(node_id, group, message, partial(self.on_wake, is_ahead=waiter.is_ahead))
 
@@ -305,7 +301,7 @@ class BlockedKeys:
         """Drop the blocked requests of nodes that have stopped refreshing them."""
         now_ms = self._context.now_ms()
         for (peer, group), heard_ms in list(self._heard_ms.items()):
-            if self._context.semantics < semantics.RELEASE_0_3:  # Nodes don't send Waiting yet.
+            if self._context.semantics < WAITING_LISTS:  # Nodes don't send Waiting yet.
                 self._heard_ms[peer, group] = now_ms
             elif now_ms - heard_ms > SILENT_MS_MAX:
                 del self._heard_ms[peer, group]

@@ -40,9 +40,9 @@ from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot, scan_args
 from redraft.base.databases import name_of
-from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
+from redraft.commands.gates import KEY_RESERVATIONS, WAITING_LISTS
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
@@ -168,7 +168,7 @@ class Reservations:
     def announce(self, keys: Iterable[bytes]) -> None:
         """Tell all nodes the slots of the keys that a local blocked client will write."""
         slots = set(map(key_slot, keys))
-        if not self._announced.issuperset(slots) and self._context.semantics >= semantics.RELEASE_0_2:
+        if not self._announced.issuperset(slots) and self._context.semantics >= KEY_RESERVATIONS:
             self._announced.update(slots)
             self._tell(WaitedSlots(sorted(slots)))
 
@@ -203,7 +203,7 @@ class Reservations:
 
         A request that is woken by an earlier BLMOVE's element also prolongs the hold of that BLMOVE.
         """
-        if self._context.semantics < semantics.RELEASE_0_2:
+        if self._context.semantics < KEY_RESERVATIONS:
             return
         for earlier in self._wakeups.values():
             if moved_to := {each.destination for each in earlier.requests.values()} - {None}:
@@ -215,7 +215,7 @@ class Reservations:
         hold = self._new_hold(1, keys, pushes.pop() if len(pushes) == 1 else b"")
         is_refused = all(each.destination is None and len(each.keys) == 1 for each in requests.values())
         # From release 0.3 on, a node with blocked clients contacts the group every second.
-        knows_callers = self._context.semantics >= semantics.RELEASE_0_3
+        knows_callers = self._context.semantics >= WAITING_LISTS
         peers = {*replicas, *self._callers(group)} if is_refused and knows_callers else None
         self._tell(hold, peers)
         self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)

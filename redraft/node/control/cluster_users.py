@@ -24,10 +24,10 @@ import msgspec
 
 from redraft.base.limits import ACL_CHANGE_WAIT_MS, ACL_LEASE_MS, LOGIN_WAIT_MS
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands import semantics
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import describe
 from redraft.commands.errors import not_upgraded
+from redraft.commands.gates import CLUSTER_USERS
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
@@ -66,8 +66,7 @@ class ClusterUsers:
         default = (startup.access.users or {}).get(DEFAULT_USER)
         self._hashes_to_set = default.password_hashes if default and context.config.container else ()
         self._has_lost_topology = (
-            startup.metadata.semantics >= semantics.RELEASE_0_2
-            and self._members.topology.epoch == INITIAL_EPOCH
+            startup.metadata.semantics >= CLUSTER_USERS and self._members.topology.epoch == INITIAL_EPOCH
         )
         self._lease_end_ms = -math.inf
         self._is_reading = False
@@ -120,7 +119,7 @@ class ClusterUsers:
 
     def report_to(self, peer: int) -> None:
         """Send a peer the version of the users that this node has saved."""
-        if self._saved.version and self._links.semantics(peer) >= semantics.RELEASE_0_2:
+        if self._saved.version and self._links.semantics(peer) >= CLUSTER_USERS:
             self._links.send(peer, NO_GROUP, AclVersion(self._saved.version))
 
     def on_version(self, peer: int, _group: int, message: AclVersion) -> None:
@@ -176,7 +175,7 @@ class ClusterUsers:
     def change(self, edit: Edit) -> None:
         """Change the users, and wait until the change is in force everywhere.  Raises CommandError."""
         context = self._context
-        if context.semantics < semantics.RELEASE_0_2:
+        if context.semantics < CLUSTER_USERS:
             raise CommandError(not_upgraded(b"acl"))
         deadline_ms = context.request_clock.patient_ms() + context.config.request_timeout_ms
         while context.request_clock.patient_ms() < deadline_ms:
@@ -244,7 +243,7 @@ class ClusterUsers:
             return
         while self.lacks_first_users:
             wait(self._news, 0)
-            if self._context.semantics >= semantics.RELEASE_0_2 and not self._context.stopping:
+            if self._context.semantics >= CLUSTER_USERS and not self._context.stopping:
                 with suppress(CommandError):
                     self._propose(_difference(0, {}, users))
                     wait_until(lambda: not self.lacks_first_users)
@@ -272,7 +271,7 @@ class ClusterUsers:
         context, reported = self._context, b""
         while self.lacks_password:
             wait(self._news, 0)
-            if context.stopping or context.semantics < semantics.RELEASE_0_2:
+            if context.stopping or context.semantics < CLUSTER_USERS:
                 continue
             try:
                 self.change(edit)

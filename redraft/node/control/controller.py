@@ -22,7 +22,14 @@ import msgspec
 from redraft.base.configuration.config import Config
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.base.wiring import unwired
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
+from redraft.commands.gates import (
+    ADAPTIVE_LAYOUT,
+    FREE_SPACE_REPORTS,
+    LEADERS_FOLLOW_CLIENTS,
+    RECORDED_PLACEMENTS,
+    SPLITS_AND_LARGE_CLUSTERS,
+    SPREAD_LAYOUT,
+)
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
 from redraft.node.balancer.layout import describe, why_not_spread, why_together
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
@@ -191,14 +198,14 @@ class Controller:
         Asks all nodes for load reports first, and waits briefly for them.
         """
         now_ms = self._context.now_ms
-        if self._context.semantics >= RELEASE_0_4:
+        if self._context.semantics >= FREE_SPACE_REPORTS:
             for peer in list(self._links.by_peer):
                 self._links.send(peer, NO_GROUP, LoadReport(b""))
             wait_until(
                 lambda: len(self._facts(now_ms()).nodes) == len(self._topology.current.nodes),
                 ROOM_CHECK_MS_MAX,
             )
-        facts, release_0_3 = self._facts(now_ms()), self._context.semantics >= RELEASE_0_3
+        facts, release_0_3 = self._facts(now_ms()), self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
         after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
         return ClusterState(facts, self._thresholds()).place_all(after.groups)
 
@@ -255,9 +262,9 @@ class Controller:
             keeps_spread=self._keeps_spread,
             leader_locality=config.leader_locality,
             may_gather=adapts and (config.controller_layout == "adaptive" or not self._startup.groups_chosen),
-            may_follow=adapts and self._context.semantics >= RELEASE_0_4,
+            may_follow=adapts and self._context.semantics >= LEADERS_FOLLOW_CLIENTS,
             wall_ms=self._context.clock.wall_ms(),
-            splits_in_place=self._context.semantics >= RELEASE_0_3,
+            splits_in_place=self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS,
             on_disk=config.engine != "hash",
             maxmemory=config.maxmemory if limits_data else math.inf,
         )
@@ -270,13 +277,15 @@ class Controller:
         above one, because that release did not record manual placements there.
         """
         layout, startup = self._context.config.controller_layout, self._startup
-        is_default = startup.founding_semantics >= (RELEASE_0_4 if startup.groups_chosen > 1 else RELEASE_0_3)
+        is_default = startup.founding_semantics >= (
+            RECORDED_PLACEMENTS if startup.groups_chosen > 1 else ADAPTIVE_LAYOUT
+        )
         is_wanted = layout == "adaptive" or (layout == "auto" and is_default)
-        return is_wanted and self._context.semantics >= RELEASE_0_3
+        return is_wanted and self._context.semantics >= ADAPTIVE_LAYOUT
 
     @property
     def _keeps_spread(self) -> bool:
-        return self._context.config.controller_layout == "spread" and self._context.semantics >= RELEASE_0_5
+        return self._context.config.controller_layout == "spread" and self._context.semantics >= SPREAD_LAYOUT
 
     def commands_to_fix_layout(self) -> list[Command]:
         """Return the commands that disable the adaptive layout, so that a manual placement is kept.
@@ -301,7 +310,7 @@ class Controller:
         of groups is therefore kept, as is a single group into which an operator has merged the others.
         """
         given = self._context.config.controller_groups_max
-        limit = GROUPS_MAX if self._context.semantics >= RELEASE_0_3 else GROUPS_MAX_0_2
+        limit = GROUPS_MAX if self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS else GROUPS_MAX_0_2
         if given:
             return min(given, limit)
         is_fixed = not (self.adapts or self._keeps_spread)

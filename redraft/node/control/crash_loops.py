@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from redraft.base.limits import MIB
 from redraft.base.plurals import listed
 from redraft.base.resp import CommandError, error
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.gates import CRASH_LOOP_RECOVERY
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
@@ -116,7 +116,7 @@ class CrashLoops:
             report = self._report(replica, incident)
             self.on_report(raft.node_id, group, report)
             for peer in self._links.by_peer:
-                if self._links.semantics(peer) >= RELEASE_0_4:
+                if self._links.semantics(peer) >= CRASH_LOOP_RECOVERY:
                     self._links.send(peer, group, report)
 
     def _find_decision(self, replica: Replica, incident: Incident) -> Decision | None:
@@ -147,7 +147,7 @@ class CrashLoops:
         is_witnessed = (
             header is not None
             # After a rollback, release 0.3 applies entries without updating the witness file.
-            and header.version >= RELEASE_0_4
+            and header.version >= CRASH_LOOP_RECOVERY
             and header.clock_ms - replica.applier.clock_offset_ms > incident.doubt_until_ms
         )
         return SetAside(

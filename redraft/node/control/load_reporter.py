@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.commands.gates import DETAILED_LOAD_REPORTS, FREE_SPACE_REPORTS
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.control.fills import Fills
@@ -93,7 +93,7 @@ class LoadReporter:
         memory = self._health.used_bytes() / limit if limit else 0.0
         is_full = memory > NEARLY_FULL or self._health.is_full
         head = round(self._cpu, 4), is_full, tuple(self._reports.values())
-        if self._context.semantics < RELEASE_0_3:
+        if self._context.semantics < DETAILED_LOAD_REPORTS:
             return NodeReport(*head)
         rates = (round(each * 1000 / passed_ms, 1) for each in (sent.commands, sent.compound, sent.cluster))
         stored = self._stored_bytes()
@@ -115,7 +115,12 @@ class LoadReporter:
         A node that evicts keys, or keeps them on disk, has enough memory for any replica.
         """
         context, limit = self._context, self._context.share.maxmemory
-        if not limit or context.evicts or context.config.engine != "hash" or context.semantics < RELEASE_0_4:
+        if (
+            not limit
+            or context.evicts
+            or context.config.engine != "hash"
+            or context.semantics < FREE_SPACE_REPORTS
+        ):
             return None
         return max(0, limit - self._health.used_bytes())
 
@@ -144,7 +149,9 @@ class LoadReporter:
         # For a group on disk, release 0.2 reports only the unflushed bytes.  Do the same until the upgrade,
         # so that sizes stay comparable.
         size = (
-            replica.stored_bytes if self._context.semantics >= RELEASE_0_3 else statistics.used_bytes(replica)
+            replica.stored_bytes
+            if self._context.semantics >= DETAILED_LOAD_REPORTS
+            else statistics.used_bytes(replica)
         )
         return GroupReport(
             group,

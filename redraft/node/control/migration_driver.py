@@ -35,7 +35,7 @@ import msgspec
 from redraft.base.plurals import counted
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import RESUMABLE_MIGRATIONS
 from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
@@ -310,7 +310,7 @@ class SlotMigration:
     @property
     def _may_resume(self) -> bool:
         """Whether all nodes support RESUME, and the source records the last change to every slot."""
-        return min(self._context.semantics, self.replica.applier.semantics) >= RELEASE_0_3
+        return min(self._context.semantics, self.replica.applier.semantics) >= RESUMABLE_MIGRATIONS
 
     def _send_or_wait(self, copy: SlotCopy, outrun_ms: float) -> None:
         """Send one batch of keys if the limits allow it, and otherwise wait.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from redraft.commands import semantics
+from redraft.commands.gates import LOCALITIES
 from redraft.node.control.crash_loops import CrashLoops
 from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
@@ -197,7 +197,7 @@ class Reconciler:
         if self._address is not None and own.address != self._address.client:
             self._client.put(SetAddress(own.node_id, self._address.host, self._address.port))
         locality = self._context.config.locality
-        if own.locality != locality and self._context.semantics >= semantics.RELEASE_0_2:
+        if own.locality != locality and self._context.semantics >= LOCALITIES:
             self._client.put(SetLocality(own.node_id, locality))
 
     def _reconcile(self, record: GroupRecord, replica: Replica) -> None:

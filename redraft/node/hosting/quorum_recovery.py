@@ -33,7 +33,8 @@ import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
-from redraft.commands.semantics import OLDEST, RELEASE_0_4
+from redraft.commands.gates import SLOT_RECOVERY
+from redraft.commands.semantics import OLDEST
 from redraft.node.hosting.engine_conversion import open_engine_at
 from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
 from redraft.node.hosting.replica_loader import align_log
@@ -336,11 +337,11 @@ def recover(survivors: Sequence[Survivor]) -> str:
         if having := [each for each in survivors if group in each.plan.present_groups]:
             _take_over(holder, group, having)
         if repair and (requests := repair.requests.get(group)):
-            _append(holder, group, requests, holder.plan.holdings[group].clock_ms, RELEASE_0_4)
+            _append(holder, group, requests, holder.plan.holdings[group].clock_ms, SLOT_RECOVERY)
     first = _furthest(survivors, TOPOLOGY_GROUP)
     commands = [topology_request(command) for command in _commands(survivors, first, holders, repair)]
     _take_over(first, TOPOLOGY_GROUP, survivors)
-    _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms, RELEASE_0_4 if repair else OLDEST)
+    _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms, SLOT_RECOVERY if repair else OLDEST)
     for each in survivors:
         each.log.flush()
         each.log.sync()

@@ -24,7 +24,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.gates import TIMELINES
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
 from redraft.raft.entry import HardState
@@ -256,7 +256,7 @@ class ReplicaLoader:
         )
 
     def _timeline_seed(self) -> bytes:
-        return self._timeline_rng.randbytes(8) if self._context.semantics >= RELEASE_0_5 else b""
+        return self._timeline_rng.randbytes(8) if self._context.semantics >= TIMELINES else b""
 
     # ---- split-off groups ----
 

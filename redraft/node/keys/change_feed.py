@@ -21,7 +21,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.changes import Author, KeyChange
-from redraft.commands import semantics
+from redraft.commands.gates import CHANGE_FEED, REQUESTED_EVENTS
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -102,7 +102,7 @@ class ChangeFeed:
     def refresh(self) -> None:
         """Start or stop listening for and recording key changes, according to the current settings."""
         context = self._context
-        is_upgraded = context.semantics >= semantics.RELEASE_0_2
+        is_upgraded = context.semantics >= CHANGE_FEED
         before, self._event_classes = (
             self._event_classes,
             context.config.entry_settings.event_classes * is_upgraded,
@@ -121,7 +121,7 @@ class ChangeFeed:
     @property
     def _must_ask(self) -> bool:
         """Whether nodes must ask for keyspace events.  Before release 0.3, all nodes expect to get them."""
-        return self._context.semantics >= semantics.RELEASE_0_3
+        return self._context.semantics >= REQUESTED_EVENTS
 
     def _ask(self) -> None:
         asks = self.is_listening and (self._is_tracking or self._is_subscribed or not self._must_ask)

@@ -20,7 +20,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from redraft.base.wiring import unwired
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SPARSE_HEARTBEATS
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.ping_schedule import PingSchedule
@@ -179,7 +179,7 @@ class Heartbeat:
     def _report_missed(self, now_ms: float) -> None:
         """If this node leads the topology, tell all peers which nodes have just stopped answering."""
         replica = self._leaders.led.get(TOPOLOGY_GROUP)
-        if replica is None or self._context.semantics < RELEASE_0_3:
+        if replica is None or self._context.semantics < SPARSE_HEARTBEATS:
             self._missed.clear()
             return
         state_of, since_ms = self._liveness.peer, now_ms - self._patience_ms()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from redraft.commands import semantics
+from redraft.commands.gates import PROGRESS_REQUESTS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import ProgressReply, ProgressRequest
@@ -52,7 +52,7 @@ class PeerProgress:
 
     def can_ask(self, peer: int) -> bool:
         """Return whether a peer is connected and the cluster's version supports ProgressRequest."""
-        return peer in self._links.by_peer and self._context.semantics >= semantics.RELEASE_0_2
+        return peer in self._links.by_peer and self._context.semantics >= PROGRESS_REQUESTS
 
     def nodes_at(self, group: int, index: int) -> set[int]:
         """Return the nodes that have synced and applied a group's log up to `index`."""

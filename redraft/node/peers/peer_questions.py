@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.base.wiring import unwired
-from redraft.commands import semantics
+from redraft.commands.gates import PEER_QUESTIONS
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.publisher import is_congested
@@ -56,12 +56,12 @@ class PeerQuestions:
 
     def link_ids(self) -> dict[int, int]:
         """Map each peer that supports questions to its link ID.  A new ID means possible message loss."""
-        if self._context.semantics < semantics.RELEASE_0_3:
+        if self._context.semantics < PEER_QUESTIONS:
             return {}
         return {
             peer: link.link_id
             for peer, link in self._links.by_peer.items()
-            if link.semantics >= semantics.RELEASE_0_3
+            if link.semantics >= PEER_QUESTIONS
         }
 
     def link_id(self, peer: int) -> int:

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SPARSE_HEARTBEATS
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
@@ -56,7 +56,7 @@ class PingSchedule:
         """Return the peers for the next heartbeat."""
         peers, self.watched = self.watched, set()
         has_news, self.has_news = self.has_news, False
-        if has_news or self._context.semantics < RELEASE_0_3:
+        if has_news or self._context.semantics < SPARSE_HEARTBEATS:
             return self._links.by_peer
         peers |= self._partners(now_ms)
         quiet = self._links.by_peer.keys() - peers

@@ -20,7 +20,7 @@ from typing import Final
 
 from redraft.base.limits import PROMPT_CLOSE_MS, SIGN_OF_LIFE_MS_MAX
 from redraft.base.wiring import unwired
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.gates import REACHABILITY_PROBES
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -134,7 +134,7 @@ class Reachability:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""
         self._beats += 1
         turn, rest = divmod(self._beats, REPEAT_HEARTBEATS)
-        if rest or self._context.semantics < RELEASE_0_5:
+        if rest or self._context.semantics < REACHABILITY_PROBES:
             return
         if silent := [each.node_id for each in members if self._is_silent(each.node_id)]:
             peers = sorted(self._links.by_peer.keys() - silent)

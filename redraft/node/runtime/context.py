@@ -7,6 +7,7 @@ from typing import Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.commands import semantics
+from redraft.commands.gates import EVICTION
 from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.machine_share import MachineShare
@@ -177,7 +178,7 @@ class NodeContext:
         """Whether this node currently evicts keys when it exceeds `maxmemory`."""
         return (
             self.config.maxmemory_policy != "noeviction"
-            and self.semantics >= semantics.RELEASE_0_2
+            and self.semantics >= EVICTION
             and not (self.role.is_standby or self.drains_writes)
         )
 

@@ -26,7 +26,7 @@ import msgspec
 import trio
 
 from redraft.base.limits import KIB, MIB, TICK_MS
-from redraft.commands import semantics
+from redraft.commands.gates import LAST_CHANGE_WATERMARKS, STORED_READS
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Answer, Question, Submit
 from redraft.raft.history import History, Position
@@ -140,12 +140,12 @@ class LogArchiver:
 
         The answers appear as watermarks in the next write.
         """
-        if self._context.semantics < semantics.RELEASE_0_2:
+        if self._context.semantics < STORED_READS:
             return
         for group in sorted({*self._replicas, *other_groups} - self._asked):
             self._asked.add(group)
             request = INDEX_REQUEST
-            if self._context.semantics >= semantics.RELEASE_0_5:
+            if self._context.semantics >= LAST_CHANGE_WATERMARKS:
                 known = self._written.answered.get(group)
                 request = encode_fetch(NOW, LastChange(known.last_index if known else 0))
             then = partial(self._answered, group, self._context.now_ms())
@@ -295,7 +295,7 @@ class LogArchiver:
         """Return whether all groups have recently archived watermarks that are newer than the last change."""
         now_ms = self._context.now_ms()
         # The watermarks of older releases count stamps, so these must be archived like other entries.
-        skips_stamps = self._context.semantics >= semantics.RELEASE_0_5 and not self._is_awaited
+        skips_stamps = self._context.semantics >= LAST_CHANGE_WATERMARKS and not self._is_awaited
         for replica in self._replicas.values():
             if self._lacks(replica, replica.changed_index if skips_stamps else replica.applier.applied_index):
                 self._entries_ms = now_ms

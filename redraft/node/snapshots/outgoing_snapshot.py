@@ -16,7 +16,7 @@ from typing import Final
 
 from redraft.base.limits import KIB, MIB
 from redraft.base.plurals import counted
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SNAPSHOT_OFFERS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.pacer import Budget
@@ -128,7 +128,7 @@ class OutgoingSnapshot:
                 return True
 
     def _offer(self, header: Header) -> None:
-        source, takes_offers = self.source, self._links.semantics(self.peer) >= RELEASE_0_3
+        source, takes_offers = self.source, self._links.semantics(self.peer) >= SNAPSHOT_OFFERS
         if source.index < source.index_min or (source.store and not takes_offers):
             raise StartOverError("the receiver needs a different snapshot")
         self._term, self._silent_since_ms = source.replica.raft.term, self._now_ms()

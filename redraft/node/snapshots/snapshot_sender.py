@@ -21,7 +21,7 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.base.limits import SNAPSHOT_SENDS_MAX, SNAPSHOT_STALLED_MS
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SNAPSHOT_OFFERS
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
@@ -121,7 +121,7 @@ class SnapshotSender:
 
     def _send(self, follower: _Follower) -> None:
         replica, peer, key = follower.replica, follower.peer, follower.key
-        knows_files = min(self._context.semantics, self._links.semantics(peer)) >= RELEASE_0_3
+        knows_files = min(self._context.semantics, self._links.semantics(peer)) >= SNAPSHOT_OFFERS
         index_min = replica.raft.progress[peer].snapshot_index
         source = self._sources.open(replica, index_min, prefers_files=knows_files and follower.takes_files)
         defer(source.close)
@@ -217,7 +217,7 @@ class SnapshotSender:
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
             floor = max(pacer.log_floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
             pacer.raise_floor(floor)
-            if self._links.semantics(peer) >= RELEASE_0_3:
+            if self._links.semantics(peer) >= SNAPSHOT_OFFERS:
                 self._links.send(peer, group, SnapshotFloor(floor))
 
     # ---- pins ----

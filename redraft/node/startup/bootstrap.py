@@ -24,6 +24,7 @@ from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
+from redraft.commands.gates import ADDRESS_CHANGES, GATHERED_FOUNDING, SIBLING_PROCESSES
 from redraft.node.startup.data_directory import (
     DUPLICATE,
     FORMAT,
@@ -354,7 +355,7 @@ class Bootstrap:
         member, new = (peer.stage, self.stage) if self.is_joining else (self.stage, peer.stage)
         if member != BootstrapStage.FORMED:
             return Refusal(RefusalKind.NOT_READY, "The cluster is not formed yet, so no node can join it.")
-        if self._directory.identity.format == GATHERED_FORMAT and peer.semantics < semantics.RELEASE_0_4:
+        if self._directory.identity.format == GATHERED_FORMAT and peer.semantics < GATHERED_FOUNDING:
             return Refusal(
                 RefusalKind.SETTINGS, f"{peer.address} runs an older release than the cluster: upgrade it."
             )
@@ -365,7 +366,7 @@ class Bootstrap:
             )
         names_machine = self._machine if self.is_joining else peer.machine
         version = peer.semantics if self.is_joining else self._directory.semantics
-        if names_machine and version < semantics.RELEASE_0_3:
+        if names_machine and version < SIBLING_PROCESSES:
             return Refusal(
                 RefusalKind.NOT_READY,
                 "Additional processes can join only after all nodes have run release 0.3 for "
@@ -381,7 +382,7 @@ class Bootstrap:
         The founders' original addresses are kept, because the initial topology is derived from them.
         """
         identity = self._directory.identity
-        if not self.is_formed or self._directory.semantics < semantics.RELEASE_0_2:
+        if not self.is_formed or self._directory.semantics < ADDRESS_CHANGES:
             raise DirectoryError(
                 "A node's address can change only after its cluster is formed and all nodes have run this "
                 f"release for upgrade_delay_ms: until then, start it at {identity.address}."

@@ -49,6 +49,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.files import fsync_path, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
+from redraft.commands.gates import INCREMENTAL_TOPOLOGY
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
 from redraft.replica.witness import Incident
 from redraft.topology.records import Topology
@@ -282,7 +283,7 @@ class DataDirectory:
 
     def save_topology(self, topology: Topology) -> None:
         """Durably save a topology for the next start."""
-        self._topology_file.save(topology, may_append=self.semantics >= semantics.RELEASE_0_3)
+        self._topology_file.save(topology, may_append=self.semantics >= INCREMENTAL_TOPOLOGY)
 
     @property
     def role(self) -> ClusterRole:

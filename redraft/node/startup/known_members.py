@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from operator import attrgetter
 
 from redraft.commands import semantics
+from redraft.commands.gates import ADDRESS_CHANGES
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 from redraft.topology.cluster_map import ClusterMap, Member
 from redraft.topology.map_builder import MappedTopology, build_map
@@ -135,7 +136,7 @@ class KnownMembers:
                 f"{self.cluster_id[:12]}: correct --cluster or --dir on the node that is wrong. {RESTART}",
             )
         member = self._by_id(peer.hex_id)
-        if member is not None and peer.address != member.address and peer.semantics < semantics.RELEASE_0_2:
+        if member is not None and peer.address != member.address and peer.semantics < ADDRESS_CHANGES:
             return Refusal(
                 RefusalKind.IDENTITY,
                 f"The node at {peer.address} is known as {member.address}: "

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.commands.gates import SILENT_NODES_IN_REMOVALS, SPLITS_AND_LARGE_CLUSTERS
 from redraft.node.transport.handshake import NodeDescriptor
 from redraft.topology.change_checks import objection
 from redraft.topology.machines import processes_of
@@ -40,8 +40,10 @@ def make_room(
     if not going:
         return Refused(being_removed(holder.node_id))
     silent = tuple(each.node_id for each in topology.nodes if each.node_id not in alive)
-    removal = Remove(going[0], silent if semantics >= RELEASE_0_2 else (), tuple(going[1:]))
-    refusal = objection(topology, removal, alive.__contains__, release_0_3=semantics >= RELEASE_0_3)
+    removal = Remove(going[0], silent if semantics >= SILENT_NODES_IN_REMOVALS else (), tuple(going[1:]))
+    refusal = objection(
+        topology, removal, alive.__contains__, release_0_3=semantics >= SPLITS_AND_LARGE_CLUSTERS
+    )
     if refusal is not None:
         return Refused(f"Node {holder.node_id} had this address, and can't be replaced yet. {refusal.reason}")
     return removal

@@ -50,7 +50,7 @@ from msgspec.structs import replace
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import NODES_MAX_0_2
-from redraft.commands import semantics
+from redraft.commands.gates import PROTECTED_MODE
 from redraft.node.startup.data_directory import (
     FORMAT,
     GATHERED_FORMAT,
@@ -351,7 +351,7 @@ class Stages:
             groups=wanted.groups,
             replication_factor=wanted.replication_factor,
             groups_given=wanted.groups_given,
-            protected=all(peer.semantics >= semantics.RELEASE_0_2 for peer in peers.values()),
+            protected=all(peer.semantics >= PROTECTED_MODE for peer in peers.values()),
             founded_with_users=wanted.has_users,
             founding_semantics=min(peer.semantics for peer in peers.values()),
             address=wanted.own.client,

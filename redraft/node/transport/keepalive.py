@@ -26,8 +26,6 @@ from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 
 RECEIVE_BYTES: Final = 4096
-SEMANTICS_MIN: Final = 5
-"""The oldest semantics version whose releases accept keepalive connections."""
 
 
 class _Receiver:

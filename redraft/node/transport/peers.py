@@ -37,6 +37,7 @@ from redraft.base.address import Address, TlsPorts
 from redraft.base.errors import PeerRefusedError, RemovedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
 from redraft.base.wiring import unwired
+from redraft.commands.gates import KEEPALIVE_CONNECTIONS
 from redraft.node.transport.contacts import Contact, Contacts
 from redraft.node.transport.frames import Message
 from redraft.node.transport.handshake import (
@@ -57,7 +58,7 @@ from redraft.node.transport.handshake_io import (
     send_join_reply,
     take_offer,
 )
-from redraft.node.transport.keepalive import SEMANTICS_MIN, KeepaliveConnections
+from redraft.node.transport.keepalive import KeepaliveConnections
 from redraft.node.transport.link import Link, limit_queues
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.node.transport.reactor import Reactor
@@ -331,13 +332,13 @@ class Peers:
         down = self._link_down_events[link.node_id]
         while not down.is_set():
             lost = self._keepalive_events[link.node_id] = trio.Event()
-            if link.semantics >= SEMANTICS_MIN and not self.has_keepalive(link.node_id):
+            if link.semantics >= KEEPALIVE_CONNECTIONS and not self.has_keepalive(link.node_id):
                 connection = await self._dial_member(member, host, Purpose.KEEPALIVE)
                 # After a failure, go back to the member's own host name, which may be correct by now.
                 host = member.host if connection is None else host
                 if connection is not None:
                     self._add_keepalive(*connection)
-            if link.semantics < SEMANTICS_MIN or self.has_keepalive(link.node_id):
+            if link.semantics < KEEPALIVE_CONNECTIONS or self.has_keepalive(link.node_id):
                 await lost.wait()
             with trio.move_on_after(KEEPALIVE_AGAIN_S):
                 await down.wait()

@@ -27,6 +27,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.costs import ESTIMATED_BYTES_PER_STEP, Edit, Estimate
+from redraft.commands.gates import EDIT_FORECASTS, REVISED_COSTS
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
@@ -59,7 +60,7 @@ def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
     numbers = [number for data in joined_runs(requests) for number in scan_args(data)[0][::3]]
     if _is_light(numbers):
         return
-    if ctx.semantics < semantics.RELEASE_0_5:
+    if ctx.semantics < REVISED_COSTS:
         fits = _fits_in_release_0_4(ctx.keyspace, requests)
     elif _ON_KEYS_AND_PLAIN.issuperset(numbers):
         fits = (
@@ -102,7 +103,7 @@ def _worst_commands(requests: Sequence[bytes], numbers: list[int], version: int)
 
     A forecast of one SETBIT takes longer than its execution in C, so a run of them is forecast by key.
     """
-    if version < semantics.RELEASE_0_6 or _WITH_OFFSET.isdisjoint(numbers):
+    if version < EDIT_FORECASTS or _WITH_OFFSET.isdisjoint(numbers):
         yield from _one_by_one(requests)
         return
     for data in joined_runs(requests):
@@ -170,7 +171,7 @@ class _Forecast:
 
         Only an edit may have a `count` above 1.
         """
-        if row.cost.edit and self._ctx.semantics >= semantics.RELEASE_0_6:
+        if row.cost.edit and self._ctx.semantics >= EDIT_FORECASTS:
             return self._add_edit(words, count, row.cost.estimate, row.cost.edit)
         if row.all_groups:
             self._steps += SLOTS_STEPS + visits_of(self._ctx, words)

@@ -26,7 +26,7 @@ from redraft.base.errors import CorruptionError
 from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
-from redraft.commands import semantics, transaction
+from redraft.commands import transaction
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
@@ -39,6 +39,13 @@ from redraft.commands.errors import (
     exec_aborted,
     unknown_command,
     unknown_subcommand,
+)
+from redraft.commands.gates import (
+    LAZY_EXPIRY_COUNT,
+    REQUEST_BUDGET,
+    REVISED_COSTS,
+    WATCH_BY_BUCKET,
+    WATCH_BY_KEY,
 )
 from redraft.commands.strings import uploads
 from redraft.commands.table.all_commands import (
@@ -155,7 +162,7 @@ def _open_keyspace(ctx: Context) -> None:
     if keyspace.changes is not None:
         keyspace.changes.expect_writes(keyspace.settings.event_classes)
     if ctx.write:
-        keyspace.counts_expired = ctx.semantics >= semantics.RELEASE_0_3
+        keyspace.counts_expired = ctx.semantics >= LAZY_EXPIRY_COUNT
         if keyspace.recent_writes.precision < (precision := _precision_of(ctx.semantics)):
             keyspace.raise_precision(precision)
         if keyspace.modified is None:
@@ -164,9 +171,9 @@ def _open_keyspace(ctx: Context) -> None:
 
 @cache
 def _precision_of(version: int) -> Precision:
-    if version >= semantics.RELEASE_0_3:
+    if version >= WATCH_BY_KEY:
         return Precision.KEY
-    return Precision.BUCKET if version >= semantics.RELEASE_0_2 else Precision.SLOT
+    return Precision.BUCKET if version >= WATCH_BY_BUCKET else Precision.SLOT
 
 
 def _is_open_for_writes(ctx: Context) -> bool:
@@ -191,7 +198,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
             return error(denied(ctx.deny_oom))
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
-        if ctx.semantics < semantics.RELEASE_0_5:
+        if ctx.semantics < REVISED_COSTS:
             budget.member_steps = command.cost.at(ctx.semantics).member_steps
             budget.counts_bytes |= isinstance(keyspace.engine, OverlayEngine)
         budget.is_final = False
@@ -304,7 +311,7 @@ def _as_transaction(
 
 
 def _admit(ctx: Context, requests: Sequence[bytes]) -> None:
-    if ctx.write and ctx.semantics >= semantics.RELEASE_0_4:
+    if ctx.write and ctx.semantics >= REQUEST_BUDGET:
         admission.admit(ctx, requests, execute_served)
 
 

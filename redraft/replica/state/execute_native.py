@@ -26,6 +26,15 @@ from redraft.commands import semantics
 from redraft.commands.collections import random_members
 from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
 from redraft.commands.context import Context
+from redraft.commands.gates import (
+    CROSS_GROUP_TRANSACTIONS,
+    PACKED_COLLECTIONS,
+    REDIS_8_STREAMS,
+    REQUEST_BUDGET,
+    REVISED_COSTS,
+    SHORTEST_DOUBLES,
+    STREAM_NODE_BYTES,
+)
 from redraft.commands.lists import elements
 from redraft.commands.streams import stream_trim
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
@@ -76,7 +85,6 @@ class Limits(NamedTuple):
 
     def adapted(self, version: int, settings: EntrySettings) -> Limits:
         """Return a copy of the limits, adjusted to a semantics version and an entry's settings."""
-        is_release_0_1 = version < semantics.RELEASE_0_2
         return self._replace(
             hash_fields=settings.hash_max_listpack_entries,
             hash_bytes=settings.hash_max_listpack_value,
@@ -87,14 +95,14 @@ class Limits(NamedTuple):
             zset_bytes=settings.zset_max_listpack_value,
             list_elements=elements.packed_elements_max(settings),
             stream_node_entries=settings.stream_node_max_entries,
-            stream_node_bytes=0 if is_release_0_1 else settings.stream_node_max_bytes,
+            stream_node_bytes=0 if version < STREAM_NODE_BYTES else settings.stream_node_max_bytes,
             stream_trim_entries=stream_trim.default_limit(version, settings),
-            streams_of_redis_8=version >= semantics.RELEASE_0_3,
+            streams_of_redis_8=version >= REDIS_8_STREAMS,
             sparse_sketch_bytes=settings.hll_sparse_max_bytes,
-            write_set_bytes=0 if is_release_0_1 else self.write_set_bytes,
-            packs=self.packs and not is_release_0_1,
-            shortest_doubles=version >= semantics.RELEASE_0_3,
-            runs_lpos=version != semantics.RELEASE_0_4,
+            write_set_bytes=0 if version < CROSS_GROUP_TRANSACTIONS else self.write_set_bytes,
+            packs=self.packs and version >= PACKED_COLLECTIONS,
+            shortest_doubles=version >= SHORTEST_DOUBLES,
+            runs_lpos=not REQUEST_BUDGET <= version < REVISED_COSTS,
         )
 
     def pack(self) -> bytes:

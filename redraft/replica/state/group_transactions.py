@@ -73,9 +73,10 @@ from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_STEPS_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
-from redraft.commands import semantics, transaction
+from redraft.commands import transaction
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
+from redraft.commands.gates import PREDICTED_REPLIES, RESERVED_VOTES, SHARED_LOCKS
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
@@ -274,7 +275,7 @@ def _prepare(
         is_guarded = ctx.keyspace.transactions.claims or (
             (guarded := ctx.keyspace.guarded) is not None and not guarded.isdisjoint(slots)
         )
-        shared = SharedLocks(ctx.keyspace) if is_guarded and ctx.semantics >= semantics.RELEASE_0_2 else None
+        shared = SharedLocks(ctx.keyspace) if is_guarded and ctx.semantics >= SHARED_LOCKS else None
         if is_guarded and (refusal := _refusal(ctx, transaction_id, branches, (slots, keys), shared)):
             if mode == ALL:
                 return refusal
@@ -291,7 +292,7 @@ def _prepare(
             return objection
         admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))))
     vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
-    if ctx.semantics >= semantics.RELEASE_0_4:
+    if ctx.semantics >= PREDICTED_REPLIES:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
         ctx.keyspace.transactions.new_votes[transaction_id.origin] = vote
     _keep_locked(ctx, transaction_id, vote)
@@ -386,7 +387,7 @@ def _refusal(
     """Return REFUSED or RESERVED if the branches can't lock their keys now, or None if they can."""
     if not _may_lock(ctx, transaction_id, *locks):
         slots, keys = locks
-        is_free = ctx.semantics >= semantics.RELEASE_0_3 and not ctx.keyspace.transactions.locks(slots, keys)
+        is_free = ctx.semantics >= RESERVED_VOTES and not ctx.keyspace.transactions.locks(slots, keys)
         if is_free and _is_reserved(ctx, keys or ()):
             # If the transaction queued for the key, it would keep the woken client from its element.
             return RESERVED

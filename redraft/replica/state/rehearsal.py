@@ -23,10 +23,10 @@ from redraft.base.limits import (
     REQUEST_MEMORY_BYTES_MIN,
 )
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands import semantics
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.costs import Cost
+from redraft.commands.gates import REVISED_COSTS
 from redraft.commands.generic import database_commands
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
@@ -125,7 +125,7 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
     """Raise CommandError if a transaction's requests exceed the budget when they are executed."""
     real, source = ctx.keyspace.budget, StoredKeys(ctx.keyspace.engine)
     # Release 0.4 measured an overlay in Python, and its entries must keep their results.
-    is_release_0_4 = ctx.semantics < semantics.RELEASE_0_5
+    is_release_0_4 = ctx.semantics < REVISED_COSTS
     overlay = (
         OverlayEngine(source, MEMBER_BYTES) if is_release_0_4 or NATIVE is None else NativeOverlay(source)
     )

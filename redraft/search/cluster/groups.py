@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import ABANDONED, KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
+from redraft.commands.gates import PAGED_SEARCH
 from redraft.commands.reply import bulk
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.runtime.questions import Answer, Question, Round, Status
 from redraft.node.runtime.scheduler import current_task, sleep, wait
 from redraft.replica.request import SEARCH_HEAD
@@ -100,7 +100,7 @@ class Groups:
             check_paths(selection.loads)
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
         ask = partial(self._founds, definition, until_ms, need)
-        may_page = (selection.loads or selection.loads_all) and self._node.semantics >= RELEASE_0_5
+        may_page = (selection.loads or selection.loads_all) and self._node.semantics >= PAGED_SEARCH
         if not may_page or selection.offset <= pages.SKIPPED_HITS_MAX:
             try:
                 return merge(selection, list(ask(selection).values()), self.pause)

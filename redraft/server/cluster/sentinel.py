@@ -20,8 +20,8 @@ from typing import Final
 
 from redraft.base.address import Audience
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.errors import subcommand_syntax, unknown_command, wrong_arity
+from redraft.commands.gates import SENTINEL_REPLICA_PORTS
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.commands.table.claims import versions
@@ -107,7 +107,7 @@ class SentinelPort(ClientPort):
     @property
     def names_client_ports(self) -> bool:
         """Whether a node without a Sentinel replica port is advertised with its client port instead."""
-        return self._node.founding_semantics < semantics.RELEASE_0_3
+        return self._node.founding_semantics < SENTINEL_REPLICA_PORTS
 
     def announce_changes(self) -> None:
         """Publish Sentinel events for nodes that have changed, and ask new nodes for their ports."""

@@ -22,7 +22,7 @@ from typing import Final
 
 from redraft.base.checks import Check, Verdict
 from redraft.base.plurals import listed
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.gates import PROGRESS_REQUESTS
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
@@ -235,7 +235,11 @@ class Checks:
                 return False
             raft, leader = replica.raft, route.leader
             if (
-                (leader == self._id or survey.has_answered(leader) or node.context.semantics < RELEASE_0_2)
+                (
+                    leader == self._id
+                    or survey.has_answered(leader)
+                    or node.context.semantics < PROGRESS_REQUESTS
+                )
                 # Until an entry of the current term commits, not even the leader knows what is committed
                 # (Raft §8).
                 and raft.log.term(raft.commit_index) == raft.term

@@ -15,7 +15,7 @@ import msgspec
 from redraft.base.recent_log import RECENT_LOG
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, not_upgraded
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
+from redraft.commands.gates import CRASH_LOOP_RECOVERY, SEVERAL_NODES_PER_CHANGE, SILENT_NODES_IN_REMOVALS
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value
@@ -50,7 +50,7 @@ def _remove_node(connection: Session, args: list[bytes]) -> Value:
     node_id, together = _parse_members(connection, args[:-1] if is_forced else args)
     node = connection.front.node
     silent = [each.node_id for each in node.members if not node.heartbeat.contact(each.node_id).answers]
-    removal = Remove(node_id, tuple(silent) if node.semantics >= RELEASE_0_2 else (), together)
+    removal = Remove(node_id, tuple(silent) if node.semantics >= SILENT_NODES_IN_REMOVALS else (), together)
     if not is_forced and node.objection(removal) is None:
         begin_wait(connection)
         if full_node := node.controller.find_full_node(removal):
@@ -70,7 +70,7 @@ def _parse_members(connection: Session, args: list[bytes]) -> tuple[int, tuple[i
     All the nodes are changed in one log entry, so that none of them receives another's replicas.
     """
     node_id, *together = dict.fromkeys(_parse_ids(args[2:]))
-    if together and connection.front.node.semantics < RELEASE_0_3:
+    if together and connection.front.node.semantics < SEVERAL_NODES_PER_CHANGE:
         raise CommandError(not_upgraded(b"redraft %b with several nodes" % args[1].lower()))
     return node_id, tuple(together)
 
@@ -138,7 +138,7 @@ def _resume_group(connection: Session, args: list[bytes]) -> Value:
     node, (group, index), how = connection.front.node, _parse_ids(args[2:4]), args[4].upper()
     if how not in {b"RETRY", b"SKIP", b"ACCEPT-LOSS"}:
         raise CommandError(SYNTAX)
-    require_semantics(connection, RELEASE_0_4, b"redraft resume-group")
+    require_semantics(connection, CRASH_LOOP_RECOVERY, b"redraft resume-group")
     node.crash_loops.decide(group, index, skips=how != b"RETRY", accepts_loss=how == b"ACCEPT-LOSS")
     return OK
 

@@ -9,6 +9,7 @@ import msgspec
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import LOADING
+from redraft.commands.gates import BACKUP_REQUESTS, BACKUP_VERIFICATIONS, STANDBY_CLUSTERS, TIMELINES
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep, wait_until
@@ -64,7 +65,7 @@ def _snapshot(connection: Session, args: list[bytes]) -> Value:
     or until a reply is empty.
     """
     node, (name, (group,)) = connection.front.node, _arguments(args)
-    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-snapshot")
+    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-snapshot")
     if not node.backups.has_new_stream(name, group):
         begin_wait(connection)
         node.backups.open_stream(name, group, _read_indexes(node, [group])[group])
@@ -154,13 +155,13 @@ def _checked_histories(node: NodeApi, firsts: dict[int, int], positions: _Positi
 
 def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, History] | None:
     """Return the groups' histories if the cluster has no timelines yet, or else None."""
-    if node.semantics >= semantics.RELEASE_0_5:
+    if node.semantics >= TIMELINES:
         return None
     histories = {group: History(index) for group, index in _read_indexes(node, groups).items()}
     index = _read_indexes(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP]
     if not wait_until(lambda: node.applied_index(TOPOLOGY_GROUP) >= index, node.config.request_timeout_ms):
         raise CommandError("TRYAGAIN This node has not caught up with the topology")
-    return histories if node.semantics < semantics.RELEASE_0_5 else None
+    return histories if node.semantics < TIMELINES else None
 
 
 def _note_old_follower(node: NodeApi, delay_ms: int) -> None:
@@ -187,9 +188,9 @@ def _news(connection: Session, args: list[bytes]) -> Value:
             known, words = arguments.non_negative(words[1]), words[2:]
     positions = _positions(words)
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
-    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
+    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-news")
     begin_wait(connection)
-    if stamps and node.semantics >= semantics.RELEASE_0_4 and max(known, node.semantics) < semantics.NEWEST:
+    if stamps and node.semantics >= STANDBY_CLUSTERS and max(known, node.semantics) < semantics.NEWEST:
         _note_old_follower(node, connection.front.config.upgrade_delay_ms)
     if stamps:
         send_all(node.submit, {each.group_id: STAMP_REQUEST for each in node.groups}, write=True).result()
@@ -211,7 +212,7 @@ def _instant(connection: Session, args: list[bytes]) -> Value:
     """
     positions = _positions(args[2:])
     node, role = connection.front.node, connection.front.node.role
-    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
+    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-instant")
     begin_wait(connection)
     indexes, unix_ms = _timed_cut(connection.front.coordinator)
     if positions is None:
@@ -274,7 +275,7 @@ def _verified(connection: Session, args: list[bytes]) -> Value:
     The last call wins, so a time from a wrong clock hides failures only until the next backup.
     """
     node = connection.front.node
-    require_semantics(connection, semantics.RELEASE_0_4, b"redraft backup-verified")
+    require_semantics(connection, BACKUP_VERIFICATIONS, b"redraft backup-verified")
     unix_ms = min(arguments.non_negative(args[2]), int(node.wall_ms()))
     version, _value = versioned(node.script_record(LAST_BACKUP))
     request = topology_request(StoreNewer(LAST_BACKUP, version + 1, b"%d" % unix_ms))

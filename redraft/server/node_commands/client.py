@@ -10,7 +10,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import SYNTAX, subcommand_syntax
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SIBLING_PROCESSES
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
@@ -183,10 +183,10 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"list": _list,
     b"no-evict": _no_evict,
     b"no-touch": _no_touch,
-    b"pause": MachineCommand(_pause, since=RELEASE_0_3),
+    b"pause": MachineCommand(_pause, since=SIBLING_PROCESSES),
     b"reply": _reply,
     b"setinfo": _setinfo,
     b"setname": _setname,
     b"unblock": _unblock,
-    b"unpause": MachineCommand(lambda front, _args: front.pause.end(), since=RELEASE_0_3),
+    b"unpause": MachineCommand(lambda front, _args: front.pause.end(), since=SIBLING_PROCESSES),
 }

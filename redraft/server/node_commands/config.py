@@ -27,9 +27,9 @@ from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError
 from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.acl.rules import with_password
 from redraft.commands.errors import not_upgraded, wrong_arity
+from redraft.commands.gates import CLUSTER_SETTINGS, NEWER_SEARCH_FEATURES, SIBLING_PROCESSES, SPREAD_LAYOUT
 from redraft.node.transport.client_messages import ChangedSettings
 from redraft.node.transport.security import RELOADABLE
 from redraft.replica.topology_applier import topology_request
@@ -132,17 +132,17 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
     config = _checked(front, changes, _quoted(args[2]))
     stored = {name: getattr(config, name) for name in changes if SETTING_BY_NAME[name].cluster_wide}
     own = {name: value for name, value in changes.items() if name not in stored}
-    if not stored or not connection.may_wait or front.node.semantics < semantics.RELEASE_0_2:
+    if not stored or not connection.may_wait or front.node.semantics < CLUSTER_SETTINGS:
         for name in (name for name, value in stored.items() if value != getattr(front.config, name)):
             if connection.may_wait:
                 raise CommandError(not_upgraded(b"config set " + _public(name).encode()))
             raise _failed(_public(name), "it changes the whole cluster, so it can't be part of a transaction")
         _change(connection, own, ignored)
         return OK
-    if stored.get("controller_layout") == "spread" and front.node.semantics < semantics.RELEASE_0_5:
+    if stored.get("controller_layout") == "spread" and front.node.semantics < SPREAD_LAYOUT:
         raise CommandError(not_upgraded(b"config set controller-layout spread"))
     for name in stored.keys() & {"search_default_dialect", "search_timeout"}:
-        require_semantics(connection, semantics.RELEASE_0_5, b"config set " + _public(name).encode())
+        require_semantics(connection, NEWER_SEARCH_FEATURES, b"config set " + _public(name).encode())
     command = ChangeSettings(
         tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
     )
@@ -317,7 +317,7 @@ def _rewrite(connection: Session, _args: list[bytes]) -> Value:
 
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"get": _get,
-    b"resetstat": MachineCommand(_resetstat, since=semantics.RELEASE_0_3),
+    b"resetstat": MachineCommand(_resetstat, since=SIBLING_PROCESSES),
     b"rewrite": _rewrite,
     b"set": _set,
 }

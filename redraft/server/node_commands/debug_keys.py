@@ -18,9 +18,9 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED
+from redraft.commands.gates import FIELD_EXPIRY, NUMBERED_DATABASES
 from redraft.commands.generic.keyspace_commands import parse_cursor, stored_cursor
 from redraft.commands.rdb.payload import add_footer
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.runtime.scheduler import Event
 from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.protocol.resp_encoder import Status, Value
@@ -77,7 +77,9 @@ class KeyInspector:
     def digest(self) -> Value:
         """DEBUG DIGEST: return a digest of all keys in all databases."""
         total = _NOTHING
-        for database in range(self._node.config.databases if self._node.semantics >= RELEASE_0_2 else 1):
+        for database in range(
+            self._node.config.databases if self._node.semantics >= NUMBERED_DATABASES else 1
+        ):
             for nth, digest in enumerate(self._digests_in(prefix_of(database))):
                 total = _add(total if nth else _mix(total, database.to_bytes(4)), digest)
         return Status(total.hex())
@@ -114,7 +116,7 @@ class KeyInspector:
         asked = {
             key: [b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields]
             for key, fields in hashes.items()
-            if fields and self._node.semantics >= RELEASE_0_3
+            if fields and self._node.semantics >= FIELD_EXPIRY
         }
         replies = self._read([(key_slot(key), words) for key, words in asked.items()])
         return {

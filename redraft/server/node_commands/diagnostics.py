@@ -11,7 +11,7 @@ from typing import Any, Final
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import subcommand_syntax
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SIBLING_PROCESSES
 from redraft.server.diagnostics.command_log import CommandLog
 from redraft.server.diagnostics.latency import History
 from redraft.server.diagnostics.shown_commands import short_requests
@@ -68,13 +68,13 @@ def _newest_entries(_connection: Session, args: list[bytes], parts: list[Any]) -
 
 
 COMMAND_LOG: dict[bytes, Handler] = {
-    b"get": MachineCommand(_entries, _newest_entries, RELEASE_0_3),
+    b"get": MachineCommand(_entries, _newest_entries, SIBLING_PROCESSES),
     b"len": MachineCommand(
         lambda front, args: len(_log(front, args).entries),
         lambda _connection, _args, counts: sum(counts),
-        RELEASE_0_3,
+        SIBLING_PROCESSES,
     ),
-    b"reset": MachineCommand(lambda front, args: _log(front, args).entries.clear(), since=RELEASE_0_3),
+    b"reset": MachineCommand(lambda front, args: _log(front, args).entries.clear(), since=SIBLING_PROCESSES),
 }
 """The subcommands of COMMANDLOG and of SLOWLOG."""
 

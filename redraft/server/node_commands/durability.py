@@ -12,9 +12,10 @@ from typing import Any
 import msgspec
 
 from redraft.base.resp import CommandError, error
-from redraft.commands import arguments, semantics
+from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX
+from redraft.commands.gates import PROGRESS_REQUESTS
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.server.clients.waiting import BlockedOn
@@ -41,7 +42,7 @@ def _wait_for_replicas(
     """
     front, node = connection.front, connection.front.node
     certain = node.quorum_size - 1
-    if wanted <= certain or not connection.may_wait or node.semantics < semantics.RELEASE_0_2:
+    if wanted <= certain or not connection.may_wait or node.semantics < PROGRESS_REQUESTS:
         return reply(certain)
     groups = [group.group_id for group in node.groups if group.slots]
     replies = call_groups(connection, [(group, INDEX_REQUEST) for group in groups], write=False)

@@ -21,6 +21,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
 from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
+from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.generic.keyspace_commands import (
     format_cursor,
     parse_cursor,
@@ -28,7 +29,6 @@ from redraft.commands.generic.keyspace_commands import (
     stored_cursor,
 )
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
@@ -89,7 +89,7 @@ def swapdb(connection: Session, args: list[bytes]) -> Value:
 @in_task
 def flush(connection: Session, args: list[bytes]) -> Value:
     """FLUSHALL and FLUSHDB.  As in Redis, the search indexes are dropped with the keys of database 0."""
-    if split_database(args)[0] or connection.front.node.semantics < RELEASE_0_4:
+    if split_database(args)[0] or connection.front.node.semantics < SEARCH_INDEXES:
         return Encoded(_write_all(connection, args))
     catalog = connection.front.index_catalog
     asked = catalog.ask_version()

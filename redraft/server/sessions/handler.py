@@ -18,9 +18,9 @@ import msgspec
 
 from redraft.base.address import Audience
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.command import Command
 from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_subcommand, wrong_arity
+from redraft.commands.gates import MORE_SIBLING_COMMANDS, SIBLING_PROCESSES
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
@@ -193,7 +193,7 @@ def reply_when(
     return Reply.LATER
 
 
-def siblings_for(connection: Session, since: int = semantics.RELEASE_0_3) -> list[int]:
+def siblings_for(connection: Session, since: int = SIBLING_PROCESSES) -> list[int]:
     """Return the ids of the other processes that share a client's port.
 
     The list is empty until the cluster has reached semantics version `since`.
@@ -214,7 +214,7 @@ class MachineCommand(msgspec.Struct, frozen=True):
     """
     join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK
     """The function that builds the reply from all processes' results.  The local result comes first."""
-    since: int = semantics.RELEASE_0_4
+    since: int = MORE_SIBLING_COMMANDS
     """The first semantics version in which other processes can execute their part of this command."""
 
     def __call__(self, connection: Session, args: list[bytes]) -> Value | Reply:

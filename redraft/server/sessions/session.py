@@ -16,8 +16,8 @@ from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ARGUMENT_TOO_LONG
+from redraft.commands.gates import NUMBERED_DATABASES
 from redraft.commands.generic.dialects import Dialect
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import Reactor
@@ -216,7 +216,7 @@ class Session(Connection):
         """The databases that the client may select."""
         clients = self.clients
         return Databases(
-            clients.config.databases, self.port.cluster_enabled, clients.node.semantics >= RELEASE_0_2
+            clients.config.databases, self.port.cluster_enabled, clients.node.semantics >= NUMBERED_DATABASES
         )
 
     def fan_out(

@@ -9,7 +9,7 @@ import random
 import re
 from collections import Counter, defaultdict
 
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.gates import BACKUP_REQUESTS
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -47,7 +47,7 @@ class Backups:
 
     def take_instant(self, process: Process) -> None:
         """Request a backup instant from a node, and check that it includes all committed entries."""
-        if process.node.context.semantics < RELEASE_0_2:
+        if process.node.context.semantics < BACKUP_REQUESTS:
             return
         committed = {group: len(terms) for group, terms in self._cluster.invariants.committed.items()}
 

@@ -16,8 +16,8 @@ from itertools import count
 from math import inf
 
 from redraft.accel.scan import key_slot
+from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.reply import ZERO
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.simulation.checkers.search_history import Document, Shelf, State
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import Scripts
@@ -73,7 +73,7 @@ class Writers:
         """After a delay, call `action` with a random node that supports search, unless stopped by then."""
 
         def act() -> None:
-            upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= RELEASE_0_4]
+            upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= SEARCH_INDEXES]
             if self._think_us and upgraded:
                 action(self._rng.choice(upgraded))
             elif self._think_us:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import FIELD_EXPIRY
 from redraft.simulation.checkers.field_lifetimes import FieldLifetimes, Span
 from redraft.simulation.workloads.clients import Pipeline, outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -76,7 +76,7 @@ class FieldClients:
             return
         rng = self._rng
         self._cluster.events.after(int(rng.expovariate(1 / self._mean_us)) + 1, self._act)
-        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= RELEASE_0_3]
+        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= FIELD_EXPIRY]
         if not upgraded:
             return
         process, of, draw = rng.choice(upgraded), rng.choice(self.hashes), rng.random()

@@ -22,7 +22,7 @@ from msgspec import UNSET
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import CONTROLLER_KINDS
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.commands.gates import ADAPTIVE_LAYOUT, LEADERS_FOLLOW_CLIENTS
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
@@ -109,7 +109,7 @@ class Layouts:
         node.controller.take_traffic = partial(self._traffic, process.number)
         topology = node.topology.current
         if topology.epoch > self._epoch and (state := topology.gathering) != self._state:
-            needed = RELEASE_0_3 if state.leader is UNSET else RELEASE_0_4
+            needed = ADAPTIVE_LAYOUT if state.leader is UNSET else LEADERS_FOLLOW_CLIENTS
             members = [each for each in self._cluster.processes if not topology.was_removed(each.number)]
             is_known = all(each.semantics >= needed for each in members)
             Checker.SEMANTICS.require(is_known, "the layout changes while a node of an older release runs")

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.server.clients.blocked_clients import FIRST_TRY_MS
 from redraft.simulation.checkers.queue_history import SERVED_MS, check_queues
 from redraft.simulation.workloads.clients import outcome_of
@@ -278,4 +278,4 @@ class Queues:
 
 
 def _knows_transactions(process: Process) -> bool:
-    return process.node.context.semantics >= RELEASE_0_2
+    return process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS

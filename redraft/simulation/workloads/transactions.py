@@ -21,8 +21,8 @@ from itertools import islice
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, WATCH_BY_KEY
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import Scripts
 from redraft.simulation.workloads.shared_collections import SharedCollections
@@ -106,7 +106,7 @@ class Transactions:
             if (alive := self._cluster.processes) and self.unanswered < open_max:
                 process = rng.choice(alive)
                 names = rng.sample(self.names, rng.choice((2, 2, 3, len(self.names))))
-                is_upgraded = process.node.context.semantics >= RELEASE_0_2
+                is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
                 rng.choice(kinds if is_upgraded else (self.append, self.read))(process, names)
 
         begin()
@@ -211,7 +211,7 @@ class Transactions:
     def watch_untouched(self, process: Process, names: Sequence[bytes]) -> None:
         """WATCH unwritten keys in the lists' slots, and check that EXEC succeeds unless slots migrate."""
         keys, before = [b"untouched" + name for name in names], process.node.topology.current
-        is_exact = process.node.context.semantics >= RELEASE_0_3 and not before.migrations
+        is_exact = process.node.context.semantics >= WATCH_BY_KEY and not before.migrations
 
         def unchanged() -> None:
             now = self._cluster.topology()
@@ -479,7 +479,7 @@ class Transactions:
         """
         number, start = len(self.history), self._now()
         self.history.append(ObservedTransaction(appends, start))
-        is_upgraded = process.node.context.semantics >= RELEASE_0_2
+        is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
         is_script = is_upgraded and self._rng.random() < self.scripts_share
         if is_script:
             commands, is_plain = [self._scripts.call(commands)], watching is None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.gates import CLUSTER_USERS
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import names_in_each_group
 from redraft.simulation.world.cluster import Cluster
@@ -53,7 +53,7 @@ class Users:
             return
         rng = self._rng
         self._cluster.events.after(int(rng.expovariate(1 / self._mean_us)) + 1, self._act)
-        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= RELEASE_0_2]
+        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= CLUSTER_USERS]
         if self.unanswered or not upgraded:
             return
         if not self._acknowledged or rng.random() < CHANGE_SHARE:

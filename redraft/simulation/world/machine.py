@@ -29,6 +29,7 @@ from redraft.base.errors import CorruptionError, DirectoryError, RedraftError
 from redraft.base.limits import TICK_MS
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
+from redraft.commands.gates import ANNOUNCED_TIMING
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
@@ -307,7 +308,7 @@ class Process:
 
     @property
     def timing(self) -> Timing:
-        return self.node.context.config.timing if self.semantics >= semantics.RELEASE_0_6 else UNKNOWN_TIMING
+        return self.node.context.config.timing if self.semantics >= ANNOUNCED_TIMING else UNKNOWN_TIMING
 
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""

@@ -23,9 +23,9 @@ from typing import Any, Protocol
 
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.base.timing import Timing
+from redraft.commands.gates import KEEPALIVE_CONNECTIONS
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.frames import URGENT
-from redraft.node.transport.keepalive import SEMANTICS_MIN
 from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.raft.messages import (
@@ -289,7 +289,7 @@ class Network:
         """Send a keepalive from a busy process to every connected peer that supports keepalives."""
         for link in self.links.values():
             both_up = link.here is here and link.is_up and self.links[link.there.number, here.number].is_up
-            if both_up and min(here.semantics, link.there.semantics) >= SEMANTICS_MIN:
+            if both_up and min(here.semantics, link.there.semantics) >= KEEPALIVE_CONNECTIONS:
                 self._send_keepalive(link, claims_version)
 
     def _send_keepalive(self, link: Link, claims_version: int) -> None:

@@ -31,7 +31,7 @@ from redraft.base.files import fsync_path
 from redraft.base.limits import KIB, MIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import SALTED_BACKUPS
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.raft.history import Position
 from redraft.storage.archive.buckets import TransientStoreError
@@ -231,7 +231,7 @@ def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None,
         if {each.name for each in directory.iterdir()} - {"lost+found", KEEP, "unfinished.new"}:
             raise BackupError(f"{directory} is not empty: choose a new directory.")
         # Use format 1, which has no salt, while the cluster can still roll back to release 0.2.
-        salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""
+        salt = secrets.token_bytes(16) if sources.semantics >= SALTED_BACKUPS else b""
         salt = (since.manifest.salt if since else None) or salt
         write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent, recipients=keys.labels))
     try:

@@ -21,7 +21,8 @@ from typing import Any, Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.commands.semantics import NEWEST, RELEASE_0_5
+from redraft.commands.gates import TIMELINES
+from redraft.commands.semantics import NEWEST
 from redraft.node.snapshots.backup_pins import PIN_MS
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import Position
@@ -187,7 +188,7 @@ class LogReader:
 
     def _note_arrival(self, group: int, entries: list[Entry]) -> list[Entry]:
         self.received[group] = entries[-1].index
-        if self._sources.semantics >= RELEASE_0_5:
+        if self._sources.semantics >= TIMELINES:
             self.checksums.pop(group, None)
         elif batch := next((each for each in reversed(entries) if each.kind == EntryKind.BATCHES), None):
             self.checksums[group] = max(

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.commands.semantics import RELEASE_0_5
+from redraft.commands.gates import TIMELINES
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.client import (
     Client,
@@ -110,7 +110,7 @@ class Sources:
     @property
     def has_timelines(self) -> bool:
         """Whether the cluster could check positions at the last `refresh`."""
-        return self.semantics >= RELEASE_0_5
+        return self.semantics >= TIMELINES
 
     @property
     def groups(self) -> list[int]:

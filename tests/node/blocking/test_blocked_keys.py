@@ -260,7 +260,7 @@ def test_leader_forgets_idle_requests_whose_cancel_was_lost(monkeypatch) -> None
 def test_requests_are_neither_named_nor_forgotten_while_a_node_is_older(monkeypatch) -> None:
     """It would not know the message, and does not send it."""
     cluster, leader, follower = with_follower()
-    monkeypatch.setattr(semantics, "RELEASE_0_3", semantics.NEWEST + 1)
+    monkeypatch.setattr("redraft.node.blocking.blocked_keys.WAITING_LISTS", semantics.NEWEST + 1)
     sent, send = set(), Link.send
     monkeypatch.setattr(Link, "send", lambda link, at, each: sent.add(type(each)) or send(link, at, each))
     Waiter(cluster, follower)

@@ -249,7 +249,7 @@ def test_store_of_an_older_release_is_weighed_while_it_is_written(
         return cluster.start(1).replicas[1].applier.keyspace
 
     with monkeypatch.context() as old:
-        old.setattr(snapshot_conversion, "RELEASE_0_3", NEWEST + 1)
+        old.setattr(snapshot_conversion, "SLOT_WEIGHTS", NEWEST + 1)
         keyspace = restart()
     assert not keyspace.weights.known
     cluster.elect()
@@ -336,7 +336,7 @@ def test_store_that_is_weighed_after_begin_is_divided_from_a_checkpoint_with_wei
     """The weigher's own checkpoint is after BEGIN too, and has none."""
     cluster = filled(made, "rocksdb", size=1)
     with monkeypatch.context() as old:
-        old.setattr(snapshot_conversion, "RELEASE_0_3", NEWEST + 1)
+        old.setattr(snapshot_conversion, "SLOT_WEIGHTS", NEWEST + 1)
         old.setattr(Divisions, "_is_ready", lambda *_: False)
         put(cluster, SplitGroup(1))
         assert cluster.catch(WITHIN_MS, step_reached(cluster, 1, "begun"))

@@ -62,7 +62,7 @@ async def test_link_delivers_what_the_tls_layer_holds(ca: Authority, monkeypatch
 
 async def test_links_follow_the_setting(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     """Plain links are replaced, new certificates cost no link, and a busy node is still heard."""
-    monkeypatch.setattr(peers, "SEMANTICS_MIN", 1)
+    monkeypatch.setattr(peers, "KEEPALIVE_CONNECTIONS", 1)
     async with two_nodes(**ca.settings()) as (one, two, nursery):
         nursery.start_soon(one.keep_linked, two)
         nursery.start_soon(two.keep_linked, one)

@@ -70,7 +70,7 @@ def test_slots_are_forgotten_once_nobody_waits(site):
 
 def test_nothing_is_announced_while_a_node_is_older(site, monkeypatch):
     """It would not know the message."""
-    monkeypatch.setattr(semantics, "RELEASE_0_2", semantics.NEWEST + 1)
+    monkeypatch.setattr("redraft.node.blocking.reservations.KEY_RESERVATIONS", semantics.NEWEST + 1)
     assert site.client(1).call("BLPOP", "nothing", 0.1) is None
     assert not site.cluster.nodes[3].api.reservations.waited_slots
 

@@ -109,7 +109,7 @@ def test_what_watch_needs_is_not_stored_again(site):
 
 def test_release_0_2_can_restore_what_is_taken_before_the_switch(site, monkeypatch):
     site.client().call("MSET", "a", 1, "b", 1)
-    monkeypatch.setattr(download, "RELEASE_0_3", NEWEST + 1)
+    monkeypatch.setattr(download, "SALTED_BACKUPS", NEWEST + 1)
     site.back_up()
     fields = json.loads((site.backup_dir / MANIFEST).read_text())
     assert (fields["format"], list(fields)[-1]) == (1, "checksum")

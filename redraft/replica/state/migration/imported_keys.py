@@ -28,7 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from redraft.base.databases import database_of
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import BULK_IMPORTS
 from redraft.storage.engine.value_record import (
     BODY_AT,
     EXPIRING,
@@ -60,7 +60,7 @@ def decode_operations(blob: bytes, slots: Iterable[int], version: int) -> list[l
             len(operation) < 2
             or _ARGUMENTS.get(operation[0]) != len(operation)
             or operation[1] not in allowed
-            or (operation[0] == "n" and (version < RELEASE_0_3 or len(operation[2]) != len(operation[3])))
+            or (operation[0] == "n" and (version < BULK_IMPORTS or len(operation[2]) != len(operation[3])))
         ):
             raise ValueError(operation)
     return operations

@@ -53,8 +53,8 @@ import msgspec
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.gates import RESUMABLE_MIGRATIONS, SLOT_RECOVERY
 from redraft.commands.reply import OK, bulk, integer, simple
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.replica.state.migration.imported_keys import (
     adopt_keys,
     apply_operations,
@@ -192,7 +192,7 @@ def _unfreeze(ctx: Context, number: int, _args: list[bytes]) -> bytes:
 def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     slots, attempt, count = list(decode_slots(args[0])), int(args[1]), int(args[2])
     operations, progress = decode_operations(args[3], slots, ctx.semantics), b"".join(args[4:])
-    if len(args) > 4 and ctx.semantics < RELEASE_0_3:
+    if len(args) > 4 and ctx.semantics < RESUMABLE_MIGRATIONS:
         raise CommandError(MALFORMED)
     # An empty import is allowed, because starting over frees memory.  Full indexes stop no migration.
     if ctx.deny_oom is True and operations:
@@ -227,7 +227,7 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
 
 def _resume(ctx: Context, number: int, args: list[bytes]) -> bytes:
     attempt = int(args[0])
-    if ctx.semantics < RELEASE_0_3:
+    if ctx.semantics < RESUMABLE_MIGRATIONS:
         raise CommandError(MALFORMED)
     known = _ownership(ctx.keyspace).incoming.get(number)
     if known is None or (attempt, 1) < (known.attempt, known.number):
@@ -319,7 +319,7 @@ def _take(ctx: Context, _number: int, args: list[bytes]) -> bytes:
 
 
 def _recovered_slots(ctx: Context, args: list[bytes]) -> set[int]:
-    if ctx.semantics < RELEASE_0_4:
+    if ctx.semantics < SLOT_RECOVERY:
         raise CommandError(MALFORMED)
     return set(decode_slots(args[0]))
 

@@ -18,7 +18,7 @@ import re
 from typing import Final, NamedTuple
 
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
+from redraft.commands.gates import CLIENT_DETECTION
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Services, Session
@@ -59,7 +59,7 @@ def client_port_mode(front: Services) -> str:
     """Return the `client_port_mode` setting, with `auto` resolved from the cluster's founding release."""
     if front.config.client_port_mode != "auto":
         return front.config.client_port_mode
-    return "detect" if front.node.founding_semantics >= semantics.RELEASE_0_3 else "cluster"
+    return "detect" if front.node.founding_semantics >= CLIENT_DETECTION else "cluster"
 
 
 def _has_no_address_for(connection: Session) -> bool:

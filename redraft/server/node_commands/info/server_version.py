@@ -8,7 +8,7 @@ still do, and report version 7.4.
 
 from __future__ import annotations
 
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import REDIS_8_VERSION
 from redraft.commands.table import claims
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Requester
@@ -19,7 +19,7 @@ def hello_version(front: Services) -> str:
     """Return the Redis version that HELLO reports: the `hello_version` setting, with `auto` resolved."""
     if front.config.hello_version != "auto":
         return front.config.hello_version
-    if front.node.founding_semantics < RELEASE_0_3 <= front.node.semantics:
+    if front.node.founding_semantics < REDIS_8_VERSION <= front.node.semantics:
         return claims.LAST_BEFORE_8
     return claims.versions(front.node.semantics).redis
 

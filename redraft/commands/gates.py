@@ -1,0 +1,288 @@
+"""The version gates: every change that a release makes to what nodes store, send or reply has a name here.
+
+A gate is the semantics version (`redraft.commands.semantics`) from which its behavior applies:
+
+    if ctx.semantics >= GEO_POLYGONS: ...
+
+Its annotation says who needs the code for older versions, and so whether that code can ever be deleted.  A
+new gate gets the version of the release under development.  A released gate never changes its version.
+
+Whole commands and their options need no gate, because their rows in the command table have a `semantics`.  C
+never sees a version.  It gets the outcome of these gates in `redraft.replica.state.execute_native.Limits`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
+
+Replay: TypeAlias = int
+"""A gate that apply reads.  Old entries in logs and archives need the old branch for ever."""
+Peers: TypeAlias = int
+"""A gate whose old branch is needed only beside nodes or tools of an older release, or for a rollback."""
+Founding: TypeAlias = int
+"""A gate for a default.  A cluster that an older release founded keeps the old default for ever."""
+
+# ---- release 0.2 ----
+
+PACKED_COLLECTIONS: Final[Replay] = RELEASE_0_2
+"""A new collection starts packed into its key's record."""
+LONG_STRINGS: Final[Replay] = RELEASE_0_2
+"""A long string is stored in pieces when it is edited or gets an expiry time."""
+MEMBER_VISIT_LIMIT: Final[Replay] = RELEASE_0_2
+"""The commands of an entry may visit only a limited number of members."""
+WRITE_REPLY_LIMITS: Final[Replay] = RELEASE_0_2
+"""The replies of logged commands are limited in size, and the rest of a batch is then postponed."""
+SCAN_COUNT_LIMIT: Final[Replay] = RELEASE_0_2
+"""The COUNT of the SCAN family is capped."""
+EARLIER_SHUFFLE: Final[Replay] = RELEASE_0_2
+"""A sample of random members is taken by shuffling from a smaller share of the collection on."""
+SAMPLED_RANDOMKEY: Final[Replay] = RELEASE_0_2
+"""In a large slot, RANDOMKEY chooses among the keys near a random position instead of counting."""
+SMALL_SET_ORDER: Final[Replay] = RELEASE_0_2
+"""A small union or difference of sets has the order that it has in Redis."""
+GEO_EDGE_CASES: Final[Replay] = RELEASE_0_2
+"""Geo commands accept any score and any size of shape, and sort the matches of ANY."""
+STREAM_NODE_BYTES: Final[Replay] = RELEASE_0_2
+"""Approximate trimming takes `stream-node-max-bytes` into account."""
+OBJECT_USAGE_HELP: Final[Replay] = RELEASE_0_2
+"""OBJECT HELP no longer says that idle times and frequencies aren't recorded."""
+RESTORE_EVENTS: Final[Replay] = RELEASE_0_2
+"""RESTORE has an internal option that emits the events of the commands that built the value."""
+WATCH_BY_BUCKET: Final[Replay] = RELEASE_0_2
+"""A group records its recent writes by buckets of keys instead of by slot."""
+CROSS_GROUP_TRANSACTIONS: Final[Replay] = RELEASE_0_2
+"""Groups apply transaction steps and write sets, so a transaction can lock and write several groups."""
+SHARED_LOCKS: Final[Replay] = RELEASE_0_2
+"""Transactions whose commands commute can lock a key together."""
+STORED_READS: Final[Peers] = RELEASE_0_2
+"""Groups answer internal requests for their log index and their stored records."""
+UPLOADS: Final[Peers] = RELEASE_0_2
+"""A long argument is uploaded in parts before its command is logged."""
+KEY_RESERVATIONS: Final[Peers] = RELEASE_0_2
+"""A key is reserved for the blocked client that it has woken."""
+POSTPONED_READS: Final[Peers] = RELEASE_0_2
+"""A node can tell a peer to send the rest of its forwarded reads again later."""
+CLOCK_OFFSETS: Final[Peers] = RELEASE_0_2
+"""A leader logs a new offset for its group's clock when the wall clocks step."""
+CLUSTER_SETTINGS: Final[Peers] = RELEASE_0_2
+"""CONFIG SET changes cluster-wide settings, and entries carry those that commands read."""
+CLUSTER_USERS: Final[Peers] = RELEASE_0_2
+"""The topology stores the ACL users, and nodes confirm the version that they have saved."""
+PROTECTED_MODE: Final[Peers] = RELEASE_0_2
+"""A new cluster is founded with protected mode."""
+NUMBERED_DATABASES: Final[Peers] = RELEASE_0_2
+"""Clients can use other databases than 0."""
+EVICTION: Final[Peers] = RELEASE_0_2
+"""Nodes tell each other which keys are used, and evict keys above `maxmemory`."""
+CHANGE_FEED: Final[Peers] = RELEASE_0_2
+"""Nodes pass on changed keys for keyspace events and CLIENT TRACKING."""
+BACKUP_REQUESTS: Final[Peers] = RELEASE_0_2
+"""Nodes serve snapshots and consistent cuts of the logs to the backup tools."""
+PROGRESS_REQUESTS: Final[Peers] = RELEASE_0_2
+"""A node can ask a peer how far its replicas have got, as WAIT and the readiness check do."""
+PEER_VITALS: Final[Peers] = RELEASE_0_2
+"""A node can ask a peer for its statistics."""
+KEEPALIVE_CONNECTIONS: Final[Peers] = RELEASE_0_2
+"""Nodes accept a second connection from each peer, which only shows that the peer is alive."""
+LOCALITIES: Final[Peers] = RELEASE_0_2
+"""The topology records each node's locality."""
+ADDRESS_CHANGES: Final[Peers] = RELEASE_0_2
+"""A member can come back at another address."""
+SILENT_NODES_IN_REMOVALS: Final[Peers] = RELEASE_0_2
+"""The command that removes a node lists the members that don't answer."""
+
+# ---- release 0.3 ----
+
+SHORTEST_DOUBLES: Final[Replay] = RELEASE_0_3
+"""Doubles are formatted in their shortest round-trip form instead of with 17 digits."""
+CONDITIONAL_SET: Final[Replay] = RELEASE_0_3
+"""SET accepts IFEQ, IFNE, IFDEQ and IFDNE."""
+NEWER_BITOPS: Final[Replay] = RELEASE_0_3
+"""BITOP accepts DIFF, DIFF1, ANDOR and ONE."""
+EARLY_BIT_RANGE_CHECK: Final[Replay] = RELEASE_0_3
+"""BITCOUNT and BITPOS parse their range before they look up the key."""
+SCAN_NAMES_ONLY: Final[Replay] = RELEASE_0_3
+"""HSCAN accepts NOVALUES, and ZSCAN accepts NOSCORES."""
+LONG_CURSOR_ERROR: Final[Replay] = RELEASE_0_3
+"""A cursor with too many digits is an invalid cursor instead of an internal error."""
+AGGREGATE_COUNT: Final[Replay] = RELEASE_0_3
+"""Unions and intersections of sorted sets accept AGGREGATE COUNT."""
+GEO_POLYGONS: Final[Replay] = RELEASE_0_3
+"""GEOSEARCH accepts BYPOLYGON."""
+NEWER_RDB_TYPES: Final[Replay] = RELEASE_0_3
+"""RESTORE accepts the payloads of Redis 8 and Valkey 9, and checks all payloads more strictly."""
+REDIS_8_STREAMS: Final[Replay] = RELEASE_0_3
+"""A stream tracks its nodes and computes a consumer group's lag as Redis 8 does."""
+IDEMPOTENT_XADD: Final[Replay] = RELEASE_0_3
+"""XADD accepts IDMP and IDMPAUTO."""
+LAST_ENTRY_ID: Final[Replay] = RELEASE_0_3
+"""XREAD takes the ID `+` for a stream's last entry, and XREADGROUP explains why it doesn't."""
+XREADGROUP_CLAIM: Final[Replay] = RELEASE_0_3
+"""XREADGROUP accepts CLAIM."""
+ENTRIES_READ_OVERFLOW: Final[Replay] = RELEASE_0_3
+"""A consumer group's count of read entries becomes unknown when it overflows."""
+TRIM_REFERENCE_RULES: Final[Replay] = RELEASE_0_3
+"""Trimming a stream accepts KEEPREF, DELREF and ACKED."""
+DEFAULT_TRIM_LIMIT_CAP: Final[Replay] = RELEASE_0_3
+"""The default LIMIT of approximate trimming is capped."""
+NACKED_COUNT: Final[Replay] = RELEASE_0_3
+"""XINFO STREAM FULL reports each consumer group's `nacked-count`."""
+LAZY_EXPIRY_COUNT: Final[Replay] = RELEASE_0_3
+"""The replicated count of expired keys includes those that a write removes."""
+WATCH_BY_KEY: Final[Replay] = RELEASE_0_3
+"""A group records its recent writes by key, so WATCH ignores writes to other keys."""
+RESERVED_VOTES: Final[Replay] = RELEASE_0_3
+"""PREPARE replies RESERVED instead of REFUSED if only a woken client's reservation is in its way."""
+BULK_IMPORTS: Final[Replay] = RELEASE_0_3
+"""A slot migration can import many new keys with one operation."""
+RESUMABLE_MIGRATIONS: Final[Replay] = RELEASE_0_3
+"""Imports record their progress, from which a new leader resumes a slot migration."""
+SPLITS_AND_LARGE_CLUSTERS: Final[Replay] = RELEASE_0_3
+"""A group can be split in place, and the topology allows more nodes and groups."""
+INCREMENTAL_TOPOLOGY: Final[Replay] = RELEASE_0_3
+"""A topology is stored as a full version followed by changes."""
+FIELD_EXPIRY: Final[Peers] = RELEASE_0_3
+"""Hash fields can have expiry times."""
+MORE_ENTRY_SETTINGS: Final[Peers] = RELEASE_0_3
+"""Entries carry the settings that were added after release 0.2."""
+SMALL_EXPIRY_ENTRIES: Final[Peers] = RELEASE_0_3
+"""A leader with a disk engine limits an expiry entry to fewer keys."""
+EXPIRY_OF_NAMED_KEYS: Final[Peers] = RELEASE_0_3
+"""A read that finds expired keys has just these keys removed."""
+EARLY_UNLOCK: Final[Peers] = RELEASE_0_3
+"""A transaction can release the keys that it has only read, with UNLOCK or with its vote."""
+LEADER_VIEWS: Final[Peers] = RELEASE_0_3
+"""A transaction views a group that its node leads without a linearizable read."""
+WAITING_LISTS: Final[Peers] = RELEASE_0_3
+"""A node repeats the list of its blocked requests to each leader, which drops those of silent nodes."""
+REQUESTED_EVENTS: Final[Peers] = RELEASE_0_3
+"""A node gets keyspace events only if it asks for them."""
+PEER_QUESTIONS: Final[Peers] = RELEASE_0_3
+"""A node can ask its peers questions on behalf of a client."""
+SPARSE_HEARTBEATS: Final[Peers] = RELEASE_0_3
+"""A heartbeat goes only to some peers, and the topology's leader reports the nodes that it misses."""
+SNAPSHOT_OFFERS: Final[Peers] = RELEASE_0_3
+"""A snapshot is offered first, can consist of a store's files, and comes with a minimum rate."""
+SLOT_WEIGHTS: Final[Peers] = RELEASE_0_3
+"""Checkpoints store the size of each slot."""
+DETAILED_LOAD_REPORTS: Final[Peers] = RELEASE_0_3
+"""Load reports include the clients' traffic and the bytes stored on disk."""
+SEVERAL_NODES_PER_CHANGE: Final[Peers] = RELEASE_0_3
+"""One topology command can remove or drain several nodes."""
+SIBLING_PROCESSES: Final[Peers] = RELEASE_0_3
+"""Several processes of a machine share a port, and commands about clients and logs reach them all."""
+OWN_STATUS: Final[Peers] = RELEASE_0_3
+"""REDRAFT STATUS OWN reports only on the node's own replicas."""
+SLOT_STATISTICS: Final[Peers] = RELEASE_0_3
+"""Groups report the statistics of their slots for CLUSTER SLOT-STATS."""
+SALTED_BACKUPS: Final[Peers] = RELEASE_0_3
+"""A new backup has a salt, which the first format lacks."""
+ADAPTIVE_LAYOUT: Final[Founding] = RELEASE_0_3
+"""The controller can arrange slots to suit the load, and does so by default."""
+REDIS_8_VERSION: Final[Founding] = RELEASE_0_3
+"""The cluster reports itself as Redis 8, but to HELLO only if it was also founded as such."""
+CLIENT_DETECTION: Final[Founding] = RELEASE_0_3
+"""By default the client port detects whether a client is a cluster client."""
+SENTINEL_REPLICA_PORTS: Final[Founding] = RELEASE_0_3
+"""Sentinel replies no longer give the client port of a node that has no Sentinel replica port."""
+
+# ---- release 0.4 ----
+
+REQUEST_BUDGET: Final[Replay] = RELEASE_0_4
+"""Each request has a budget of work and memory, and a transaction is admitted against it as a whole."""
+LARGE_PAYLOADS: Final[Replay] = RELEASE_0_4
+"""DUMP and RESTORE handle large values within the budget, and RESTORE says which limit a value exceeds."""
+RESTORE_IN_PARTS: Final[Replay] = RELEASE_0_4
+"""RESTORE has an internal option that adds to an existing value."""
+PREDICTED_REPLIES: Final[Replay] = RELEASE_0_4
+"""A vote fixes the version and settings of its COMMIT, so that a coordinator can predict the replies."""
+SLOT_RECOVERY: Final[Replay] = RELEASE_0_4
+"""Recovery from a lost quorum can repair which group owns which slots."""
+PREPARE_TIME_LIMITS: Final[Peers] = RELEASE_0_4
+"""PREPARE can name a time after which the group refuses it."""
+CONTENTION_NOTICES: Final[Peers] = RELEASE_0_4
+"""A CONTEND step tells all coordinators that a command is waiting for a group's locks."""
+SHARED_LOOKUPS: Final[Peers] = RELEASE_0_4
+"""Light reads of several groups share their requests to the groups."""
+REMOTE_KEY_USAGE: Final[Peers] = RELEASE_0_4
+"""A transaction can fetch a key's idle time and frequency from a group that its node doesn't host."""
+CRASH_LOOP_RECOVERY: Final[Peers] = RELEASE_0_4
+"""Nodes report an entry that keeps crashing them, and its requests can be skipped."""
+FREE_SPACE_REPORTS: Final[Peers] = RELEASE_0_4
+"""Load reports include a node's free memory, and the controller can ask for one at once."""
+LEADERS_FOLLOW_CLIENTS: Final[Peers] = RELEASE_0_4
+"""The controller can move all leaders to the node that receives the most commands."""
+GATHERED_FOUNDING: Final[Peers] = RELEASE_0_4
+"""A cluster can be founded with nearly all slots in one group."""
+SEARCH_INDEXES: Final[Peers] = RELEASE_0_4
+"""The topology group stores search indexes, which FLUSHALL and FLUSHDB drop."""
+STANDBY_CLUSTERS: Final[Peers] = RELEASE_0_4
+"""A cluster can be the standby of another."""
+BACKUP_VERIFICATIONS: Final[Peers] = RELEASE_0_4
+"""The topology group records when a backup was last verified."""
+MORE_SIBLING_COMMANDS: Final[Peers] = RELEASE_0_4
+"""Commands about saves, scripts, latency, memory and the ACL log reach all processes of a machine."""
+RECORDED_PLACEMENTS: Final[Founding] = RELEASE_0_4
+"""Manual placements are recorded, so the layout adapts by default even with a chosen number of groups."""
+
+# ---- release 0.5 ----
+
+SLICED_REMOVALS: Final[Replay] = RELEASE_0_5
+"""A command that removes or shifts many members works in slices, and needs memory only on disk."""
+REVISED_COSTS: Final[Replay] = RELEASE_0_5
+"""Commands and transactions are charged by closer estimates, with work and memory counted apart."""
+GEO_MATCH_COST: Final[Replay] = RELEASE_0_5
+"""A geo search is charged for each match that it stores or describes."""
+EXEMPT_JSON_REMOVALS: Final[Replay] = RELEASE_0_5
+"""Removing a single value from a JSON document needs no memory from the budget."""
+BLOOM_HEADER_UPDATES: Final[Replay] = RELEASE_0_5
+"""BF.LOADCHUNK can replace a filter's header, so that a standby needs only the changed pieces."""
+INDEX_MEMORY_DENIAL: Final[Replay] = RELEASE_0_5
+"""An entry can refuse writes to the key prefixes of search indexes that are full."""
+TIMELINES: Final[Replay] = RELEASE_0_5
+"""Each term begins a timeline with a random id, by which tools tell a group's histories apart."""
+DELEGATION: Final[Peers] = RELEASE_0_5
+"""A node can send transactions and scripts to a group's leader, which runs them."""
+CANCELLED_READS: Final[Peers] = RELEASE_0_5
+"""A node cancels a forwarded read that has timed out or lost its clients."""
+EXPIRY_BEFORE_EVICTION: Final[Peers] = RELEASE_0_5
+"""A node over its memory limit has leaders remove expired keys first."""
+REACHABILITY_PROBES: Final[Peers] = RELEASE_0_5
+"""Nodes probe silent members for each other, and report which peers they can't reach."""
+SICK_NODES: Final[Peers] = RELEASE_0_5
+"""A node that stalls steps aside, and a leader holds writes while its log is backed up."""
+SPREAD_LAYOUT: Final[Peers] = RELEASE_0_5
+"""The setting `controller_layout` can be `spread`."""
+LAST_CHANGE_WATERMARKS: Final[Peers] = RELEASE_0_5
+"""An archive's watermark names a group's last change, so stamps alone needn't be archived."""
+INDEX_HEALTH: Final[Peers] = RELEASE_0_5
+"""Nodes report on the state of their search indexes."""
+NEWER_SEARCH_FEATURES: Final[Peers] = RELEASE_0_5
+"""Search has GEO fields, index filters, SKIPINITIALSCAN, dialect 3 on JSON and cluster-wide settings."""
+PAGED_SEARCH: Final[Peers] = RELEASE_0_5
+"""A query whose results are too large to load at once fetches them in pages."""
+
+# ---- release 0.6 ----
+
+STRICT_CURSORS: Final[Replay] = RELEASE_0_6
+"""A cursor may have leading spaces, but can't be empty."""
+SHORT_CURSORS: Final[Replay] = RELEASE_0_6
+"""SCAN gives clients cursors with fewer bits for the position in a slot."""
+REDIS_8_OBJECT: Final[Replay] = RELEASE_0_6
+"""OBJECT reports a small list as a listpack, and no value as shared."""
+LREM_COUNT_RANGE: Final[Replay] = RELEASE_0_6
+"""LREM refuses a count that can't be negated."""
+EDIT_FORECASTS: Final[Replay] = RELEASE_0_6
+"""The forecast of a transaction counts its edits of a string by key."""
+DENIAL_BY_TYPE: Final[Peers] = RELEASE_0_6
+"""An entry that refuses writes to full indexes lists their prefixes by data type."""
+DEFERRED_READS: Final[Peers] = RELEASE_0_6
+"""A node can tell the peer that runs its forwarded read to defer it."""
+BLOCKING_IN_SCRIPTS: Final[Peers] = RELEASE_0_6
+"""Scripts can call blocking commands, which then don't wait."""
+STANDBY_RETIREMENT: Final[Peers] = RELEASE_0_6
+"""REDRAFT STANDBY RETIRE records the last index of each group, which STATE reports."""
+ANNOUNCED_TIMING: Final[Peers] = RELEASE_0_6
+"""A node tells its peers its timing settings in the handshake."""

@@ -1,0 +1,228 @@
+"""Every version gate has a name, a sentence and a true annotation, and a released one keeps its version."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+
+import pytest
+
+from redraft.commands import gates, semantics
+from tests.project.applied_code import MODULES, ROOT, applied_modules, tree_of
+
+TABLE = "redraft.commands.gates"
+KINDS = {
+    name: annotation.removeprefix("Final[").removesuffix("]")
+    for name, annotation in gates.__annotations__.items()
+    if name.isupper()
+}
+USERS = [module for module in MODULES if module not in {TABLE, "redraft.commands.semantics"}]
+# BEGIN NOT YET CONVERTED
+NOT_YET_CONVERTED = (
+    "redraft.node.requests.", "redraft.transactions.", "redraft.server.scripts.", "redraft.server.clients.",
+    "redraft.server.execution.",
+)  # fmt: skip
+USERS = [module for module in USERS if not module.startswith(NOT_YET_CONVERTED)]
+NOT_YET_READ = """
+    BLOCKING_IN_SCRIPTS CANCELLED_READS CONTENTION_NOTICES DEFERRED_READS DELEGATION EARLY_UNLOCK
+    EXPIRY_OF_NAMED_KEYS LEADER_VIEWS POSTPONED_READS PREPARE_TIME_LIMITS REMOTE_KEY_USAGE SHARED_LOOKUPS
+    UPLOADS
+"""
+KINDS = {name: kind for name, kind in KINDS.items() if name not in NOT_YET_READ.split()}
+# END NOT YET CONVERTED
+FIXED_RELEASES = {
+    ("redraft.replica.state.admission", "_fits_in_release_0_4"): "It uses the costs of that release.",
+    ("redraft.replica.state.request_slots", "_slot_of_cursor"): "All entries must get the same answer.",
+    ("redraft.server.node_commands.backup", "_news"): "A follower that names no version is of that release.",
+}
+"""The functions that may pass a release as a value, although not compare with it."""
+NOT_APPLIED = {
+    ("redraft.replica.request_batch", "encode_payload"),
+    ("redraft.replica.crash_guard", "as_applied"),
+}
+"""The functions that write entries, and only share a module with those that read them."""
+RELEASED = {
+    5: """
+        ADDRESS_CHANGES BACKUP_REQUESTS CHANGE_FEED CLOCK_OFFSETS CLUSTER_SETTINGS CLUSTER_USERS
+        CROSS_GROUP_TRANSACTIONS EARLIER_SHUFFLE EVICTION GEO_EDGE_CASES KEEPALIVE_CONNECTIONS
+        KEY_RESERVATIONS LOCALITIES LONG_STRINGS MEMBER_VISIT_LIMIT NUMBERED_DATABASES OBJECT_USAGE_HELP
+        PACKED_COLLECTIONS PEER_VITALS POSTPONED_READS PROGRESS_REQUESTS PROTECTED_MODE RESTORE_EVENTS
+        SAMPLED_RANDOMKEY SCAN_COUNT_LIMIT SHARED_LOCKS SILENT_NODES_IN_REMOVALS SMALL_SET_ORDER
+        STORED_READS STREAM_NODE_BYTES UPLOADS WATCH_BY_BUCKET WRITE_REPLY_LIMITS
+    """,
+    6: """
+        ADAPTIVE_LAYOUT AGGREGATE_COUNT BULK_IMPORTS CLIENT_DETECTION CONDITIONAL_SET DEFAULT_TRIM_LIMIT_CAP
+        DETAILED_LOAD_REPORTS EARLY_BIT_RANGE_CHECK EARLY_UNLOCK ENTRIES_READ_OVERFLOW EXPIRY_OF_NAMED_KEYS
+        FIELD_EXPIRY GEO_POLYGONS IDEMPOTENT_XADD INCREMENTAL_TOPOLOGY LAST_ENTRY_ID LAZY_EXPIRY_COUNT
+        LEADER_VIEWS LONG_CURSOR_ERROR MORE_ENTRY_SETTINGS NACKED_COUNT NEWER_BITOPS NEWER_RDB_TYPES
+        OWN_STATUS PEER_QUESTIONS REDIS_8_STREAMS REDIS_8_VERSION REQUESTED_EVENTS RESERVED_VOTES
+        RESUMABLE_MIGRATIONS SALTED_BACKUPS SCAN_NAMES_ONLY SENTINEL_REPLICA_PORTS SEVERAL_NODES_PER_CHANGE
+        SHORTEST_DOUBLES SIBLING_PROCESSES SLOT_STATISTICS SLOT_WEIGHTS SMALL_EXPIRY_ENTRIES SNAPSHOT_OFFERS
+        SPARSE_HEARTBEATS SPLITS_AND_LARGE_CLUSTERS TRIM_REFERENCE_RULES WAITING_LISTS WATCH_BY_KEY
+        XREADGROUP_CLAIM
+    """,
+    7: """
+        BACKUP_VERIFICATIONS CONTENTION_NOTICES CRASH_LOOP_RECOVERY FREE_SPACE_REPORTS GATHERED_FOUNDING
+        LARGE_PAYLOADS LEADERS_FOLLOW_CLIENTS MORE_SIBLING_COMMANDS PREDICTED_REPLIES PREPARE_TIME_LIMITS
+        RECORDED_PLACEMENTS REMOTE_KEY_USAGE REQUEST_BUDGET RESTORE_IN_PARTS SEARCH_INDEXES SHARED_LOOKUPS
+        SLOT_RECOVERY STANDBY_CLUSTERS
+    """,
+    8: """
+        BLOOM_HEADER_UPDATES CANCELLED_READS DELEGATION EXEMPT_JSON_REMOVALS EXPIRY_BEFORE_EVICTION
+        GEO_MATCH_COST INDEX_HEALTH INDEX_MEMORY_DENIAL LAST_CHANGE_WATERMARKS NEWER_SEARCH_FEATURES
+        PAGED_SEARCH REACHABILITY_PROBES REVISED_COSTS SICK_NODES SLICED_REMOVALS SPREAD_LAYOUT TIMELINES
+    """,
+}
+"""The gates of each released semantics version."""
+
+
+def name_in(node: ast.AST) -> str:
+    """Return the last name of a variable, an attribute or a call, or an empty string."""
+    if isinstance(node, ast.Call):
+        return name_in(node.func)
+    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""
+
+
+def nodes_in(tree: ast.AST) -> Iterator[tuple[str, ast.AST]]:
+    """Yield all nodes with the name of the function that they are in, except a row's `semantics`."""
+    pending = [("", tree)]
+    while pending:
+        function, node = pending.pop()
+        if (
+            isinstance(node, ast.keyword)
+            and (node.arg or "").endswith("semantics")
+            and is_release(node.value)
+        ):
+            continue
+        if isinstance(node, ast.AnnAssign) and ast.unparse(node).startswith("semantics: int = RELEASE_"):
+            continue
+        yield function, node
+        if not isinstance(node, ast.Name | ast.Constant):
+            function = node.name if isinstance(node, ast.FunctionDef) else function
+            pending += [(function, child) for child in ast.iter_child_nodes(node)]
+
+
+def is_release(node: ast.AST) -> bool:
+    """Return whether a node names a release."""
+    return name_in(node).startswith("RELEASE_0")
+
+
+def is_version(node: ast.AST) -> bool:
+    """Return whether an expression is a semantics version, as far as its names tell."""
+    if isinstance(node, ast.Call) and name_in(node) in {"min", "max"}:
+        return any(map(is_version, node.args))
+    return name_in(node).endswith("semantics")
+
+
+def is_bare(node: ast.AST) -> bool:
+    """Return whether a node compares with a release, or compares a version with a number other than 0."""
+    if not isinstance(node, ast.Compare):
+        return False
+    sides = [node.left, *node.comparators]
+    has_number = any(isinstance(side, ast.Constant) and side.value for side in sides)
+    return any(map(is_release, sides)) or (has_number and any(map(is_version, sides)))
+
+
+def unnamed_gates(module: str, tree: ast.AST) -> list[str]:
+    """Return the places that use a release or a number where a gate belongs."""
+    return [
+        f"{module}:{node.lineno}: {ast.unparse(node)}"
+        for function, node in nodes_in(tree)
+        if isinstance(node, ast.expr)
+        and (is_bare(node) or (is_release(node) and (module, function) not in FIXED_RELEASES))
+    ]
+
+
+@functools.cache
+def readers() -> dict[str, set[tuple[str, str]]]:
+    """Return the modules and functions that read each gate."""
+    found: dict[str, set[tuple[str, str]]] = {name: set() for name in KINDS}
+    for module in USERS:
+        if re.search(r"commands(\.| import .*)gates", MODULES[module].read_text(encoding="utf-8")):
+            for function, node in nodes_in(tree_of(module)):
+                if name_in(node) in found:
+                    found[name_in(node)].add((module, function))
+    return found
+
+
+def test_versions_are_compared_only_with_gates() -> None:
+    """A release says when something changed, but not what."""
+    found = [
+        place
+        for module in USERS
+        if re.search(
+            r"RELEASE_0|semantics.*[<>=] \d|\d [<>=!].*semantics", MODULES[module].read_text(encoding="utf-8")
+        )
+        for place in unnamed_gates(module, tree_of(module))
+    ]
+    assert not found, "Name the behavior in redraft/commands/gates.py, and use that gate here."
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "ctx.semantics >= RELEASE_0_3",
+        "semantics.RELEASE_0_3 > version",
+        "version == RELEASE_0_1",
+        "ctx.semantics >= 6",
+        "min(a, links.semantics(peer)) < 7",
+        "NEWER = RELEASE_0_6",
+        "require_semantics(connection, RELEASE_0_4, name)",
+        "Row(semantics=version >= RELEASE_0_4)",
+    ],
+)
+def test_a_gate_without_a_name_is_found(code: str) -> None:
+    """The check sees a comparison in its disguises too."""
+    assert unnamed_gates("example", ast.parse(code))
+
+
+def test_c_has_no_gates_of_its_own() -> None:
+    """C gets the outcome of a gate in its limits, so there is no second table to keep equal."""
+    for path in (ROOT / "native").rglob("*.[ch]"):
+        code = re.sub(r"/\*.*?\*/", "", path.read_text(encoding="utf-8"), flags=re.DOTALL)
+        assert not re.search(r"(?i)semantics|release_\d", code), f"{path} must get a flag in `Limits`"
+
+
+def test_gates_are_documented_and_in_the_order_of_releases() -> None:
+    """Each row is a release, with a kind and a sentence."""
+    versions = []
+    for row, following in pairwise([*tree_of(TABLE).body, None]):
+        if isinstance(row, ast.Assign | ast.AnnAssign) and ast.unparse(row).split()[0].isupper():
+            assert re.fullmatch(r"\w+: Final\[(Replay|Peers|Founding)\] = RELEASE_\w+", ast.unparse(row))
+            assert isinstance(following, ast.Expr), f"{ast.unparse(row)} needs a docstring"
+            assert ast.literal_eval(following.value).endswith(".")
+            versions.append(getattr(semantics, ast.unparse(row).split()[-1]))
+    assert versions == sorted(versions)
+    assert len(versions) == sum(map(str.isupper, gates.__annotations__)), "a gate is defined twice"
+
+
+def test_every_gate_is_read() -> None:
+    """A gate goes when its last branch goes."""
+    assert not [name for name, places in readers().items() if not places]
+
+
+def test_exactly_the_replay_gates_are_read_by_apply() -> None:
+    """The annotation tells whether the old branch can be deleted one day, so it must be true."""
+    applied = {
+        name
+        for name, places in readers().items()
+        if any(module in applied_modules() for module, _function in places - NOT_APPLIED)
+    }
+    assert applied == {name for name, kind in KINDS.items() if kind == "Replay"}
+
+
+def test_released_gates_keep_their_versions() -> None:
+    """Logs and nodes of a release exist, so its gates can neither move nor get company."""
+    actual = {
+        name: version
+        for name in gates.__annotations__
+        if name.isupper() and (version := getattr(gates, name)) != semantics.NEWEST
+    }
+    pinned = {name: version for version, names in RELEASED.items() for name in names.split()}
+    assert actual == pinned, (
+        "Entries and nodes of a released version must keep their behavior. Give a new gate the version of "
+        "the release under development. After a release, add its gates to RELEASED."
+    )
