@@ -172,7 +172,6 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     latch = Latch(node.latches, node.scheduler)
     latch.acquire(_keys_of(batch), follows_commit=not first.watched)
     if running is not None:
-        latch.settle(set[int]().union(*map(_BRANCHES, batch)), node.has_leader)
         if late := running.take_waiting():
             latch.take(_keys_of(late))
         _write(latch, steps, batch + late, running)

@@ -223,7 +223,10 @@ class Latch(Event[None]):
         self._latches.by_key.update(dict.fromkeys(free, self))
 
     def settle(self, groups: Collection[int], has_leader: Callable[[int], bool]) -> None:
-        """Wait until earlier writes to the latched keys are answered and their clients had time to resend."""
+        """Wait until earlier writes to the latched keys are answered and their clients had time to resend.
+
+        A workspace that read the keys any sooner would conflict with those writes.
+        """
         latches = self._latches
         # The transaction will stall, so don't make other requests wait behind it.
         if not all(map(has_leader, groups)):
