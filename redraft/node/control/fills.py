@@ -1,7 +1,7 @@
 """Limits how many new replicas a node sends at a time as the leader of their groups.
 
-Each responsive learner occupies one of a fixed number of *turns*.  A learner that makes no progress for
-`STALLED_MS`, for example because its disk is full, loses its turn.  Its transfer continues, but then delays
+Each responsive learner occupies one of a fixed number of *permits*.  A learner that makes no progress for
+`STALLED_MS`, for example because its disk is full, loses its permit.  Its transfer continues, but then delays
 only other replicas that are bound for the same node.
 
 Receiving the same data again doesn't count as progress.  Neither does following the log after catching up,
@@ -68,15 +68,15 @@ class Fills:
         arrived, _size = self._sender.progress(replica.group.group_id).get(node, (0, 0))
         return progress.match_index if progress is not None else 0, arrived
 
-    def take_turn(self, replica: Replica, new: Sequence[int], turns: int) -> bool:
-        """Return whether the limit of `turns` transfers lets a group add learners, and count them if so.
+    def take_permit(self, replica: Replica, new: Sequence[int], permits: int) -> bool:
+        """Return whether the limit of `permits` transfers lets a group add learners, and count them if so.
 
         A group that already has a responsive learner may always proceed.  A node can inherit more learners
         than its limit from other leaders, and groups that waited for each other would then deadlock.
         """
         answers = self._heartbeat.answers
         taken = self._taken + sum(self._stalled_on[node] for node in new)
-        if taken >= turns and not any(map(answers, replica.raft.configuration.learners)):
+        if taken >= permits and not any(map(answers, replica.raft.configuration.learners)):
             return False
         self._taken += sum(map(answers, new))
         return True

@@ -183,8 +183,8 @@ class Reconciler:
         stays = raft.node_id in record.voters or set(record.voters).isdisjoint(present.voters)
         if not stays and led_ms < HAND_OVER_MS:
             return False
-        turns = max(config.controller_sends_per_node, config.controller_restores_at_once)
-        return self._fills.take_turn(replica, new, turns)
+        permits = max(config.controller_sends_per_node, config.controller_restores_at_once)
+        return self._fills.take_permit(replica, new, permits)
 
     def _announce(self, topology: Topology) -> None:
         """Update this node's addresses and locality in the topology if they are out of date."""

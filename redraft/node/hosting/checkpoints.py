@@ -68,9 +68,9 @@ class Checkpoints:
         self.memtables = Memtables(replicas, context.awake, work)
         self.written: Event[None] = Event()
         """Wakes tasks after each checkpoint, before the next one can begin."""
-        self._turns: deque[Action] = deque()
+        self._queued: deque[Action] = deque()
         """The jobs that wait for the worker.  One task runs them all, to avoid a task for every group."""
-        self._writing = SingleTask(context.scheduler, self._take_turns)
+        self._writing = SingleTask(context.scheduler, self._run_queued)
         self._collecting = SingleTask(context.scheduler, self._collect_garbage)
         self._due: set[int] = set()
         context.awake.ask(_due_ms)
@@ -141,7 +141,7 @@ class Checkpoints:
         self._due.discard(group)
         self.memtables.checkpoint_begins(group, engine.dirty_bytes)
         replica.begin_checkpoint(engine)
-        self._turns.append(partial(self._write, replica, engine, then))
+        self._queued.append(partial(self._write, replica, engine, then))
         self._writing.start()
 
     def run_next(self, job: Job, done: Done) -> None:
@@ -152,12 +152,12 @@ class Checkpoints:
             self.worker.submit(job, ended.set)
             done(ended.result())
 
-        self._turns.appendleft(run)
+        self._queued.appendleft(run)
         self._writing.start()
 
-    def _take_turns(self) -> None:
-        while self._turns:
-            self._turns.popleft()()
+    def _run_queued(self) -> None:
+        while self._queued:
+            self._queued.popleft()()
 
     def _write(self, replica: Replica, engine: DiskEngine, then: Callable[[bool], None]) -> None:
         self._try_until_written(replica, engine)

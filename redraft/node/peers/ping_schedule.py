@@ -47,7 +47,7 @@ class PingSchedule:
         self._resting_as_of = (0, 0)
         self.has_news = False
         """Whether the next heartbeat must go to all peers, because this node's health flags changed."""
-        self._turns: list[int] = []
+        self._rotation: list[int] = []
         """The peers that haven't yet been pinged in the current rotation, in reverse order."""
         self._hurried = 0
         """The number of peers still to be pinged at the faster rate after a wall clock step."""
@@ -61,7 +61,7 @@ class PingSchedule:
         peers |= self._partners(now_ms)
         quiet = self._links.by_peer.keys() - peers
         if quiet:
-            peers.update(self._take_turns(quiet))
+            peers.update(self._next_in_rotation(quiet))
         return peers
 
     def _partners(self, now_ms: float) -> set[int]:
@@ -82,7 +82,7 @@ class PingSchedule:
             or (state.contact_ms == NEVER_MS and state.acked_round)
         }.union(self._resting_followers, *[replica.raft.progress for replica in awake.replicas.values()])
 
-    def _take_turns(self, quiet: set[int]) -> list[int]:
+    def _next_in_rotation(self, quiet: set[int]) -> list[int]:
         if self._leaders.liveness.take_clock_step():
             self._hurried = len(quiet)
         is_hurried = self._hurried > 0 or not self._leaders.leader_of(TOPOLOGY_GROUP)
@@ -91,10 +91,10 @@ class PingSchedule:
         taken: list[int] = []
         while len(taken) < count:
             # Each node starts after its own ID, so that the nodes don't all ping the same peer at once.
-            if not self._turns:
+            if not self._rotation:
                 own = self._context.node_id
-                self._turns = sorted(quiet, key=lambda peer: (peer > own, -peer))
-            peer = self._turns.pop()
+                self._rotation = sorted(quiet, key=lambda peer: (peer > own, -peer))
+            peer = self._rotation.pop()
             if peer in quiet:
                 taken.append(peer)
         return taken

@@ -133,13 +133,13 @@ class Reachability:
     def beat(self, members: Iterable[Member]) -> None:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""
         self._beats += 1
-        turn, rest = divmod(self._beats, REPEAT_HEARTBEATS)
+        rotation, rest = divmod(self._beats, REPEAT_HEARTBEATS)
         if rest or self._context.semantics < REACHABILITY_PROBES:
             return
         if silent := [each.node_id for each in members if self._is_silent(each.node_id)]:
             peers = sorted(self._links.by_peer.keys() - silent)
             stride = ceil(len(peers) / PROBERS_MAX) or 1
-            for peer in peers[(turn + self._context.node_id) % stride :: stride]:
+            for peer in peers[(rotation + self._context.node_id) % stride :: stride]:
                 self._links.send(peer, NO_GROUP, ProbeRequest(silent))
         now_ms, beat_ms = self._context.now_ms(), self._context.config.heartbeat_ms
         if gone := {peer for peer in self._up if now_ms - self._probed[peer][0] >= UP_HEARTBEATS * beat_ms}:

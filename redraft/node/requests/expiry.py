@@ -135,7 +135,7 @@ class Expiry:
                 self._load_and_propose(
                     replica, ceil(min(owed / replica.expired_keys_per_entry, BURST_ENTRIES_MAX))
                 )
-            elif self._keys_left > 0 and self._has_turn(replica) and (is_urgent or self._pay(replica)):
+            elif self._keys_left > 0 and self._may_go_next(replica) and (is_urgent or self._pay(replica)):
                 self._load_and_propose(replica, 1)
             wait(self.writes_proposed)
 
@@ -175,14 +175,14 @@ class Expiry:
     def propose(self, entries: int = 1) -> None:
         """Propose entries that remove expired keys, unless some are in flight or client writes go first."""
         replica = self._group.replica
-        if replica is not None and replica.can_propose and self._has_turn(replica):
+        if replica is not None and replica.can_propose and self._may_go_next(replica):
             self._cutoff_ms = self._clock_ms(replica)
             for _ in range(entries):
                 replica.propose_expiry(self._cutoff_ms)
             self._index = replica.raft.last_index
             self._node.work.touch(self._group)
 
-    def _has_turn(self, replica: Replica) -> bool:
+    def _may_go_next(self, replica: Replica) -> bool:
         """Return whether an expiry entry may be next in the log.
 
         A small write waits until no entry is in flight, so back-to-back expiry entries would starve it.

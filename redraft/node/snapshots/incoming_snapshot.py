@@ -52,7 +52,7 @@ class IncomingSnapshot:
         self.offset = 0
         """The offset of the next snapshot byte that the receiver needs."""
         self.writer: FileWriter | None = None
-        self.has_turn = False
+        self.is_admitted = False
         self.is_installing = False
         """Whether the snapshot is complete and being made durable, which must not be interrupted."""
         self._owes_reply = True

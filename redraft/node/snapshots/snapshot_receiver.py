@@ -7,7 +7,7 @@ Invariants:
 - Received store files are read back in full before they are moved into place, where a restart would open
   them.
 - A group receives one snapshot at a time, and at most `SNAPSHOT_RECEIVES_MAX` make progress at once.  The
-  topology group never waits for a turn, and stalled transfers don't count.
+  topology group never waits for that, and stalled transfers don't count.
 
 A corrupt chunk of a file is resent, whereas a corrupt stream starts over.  If the disk is full, the partial
 snapshot is discarded.
@@ -143,7 +143,7 @@ class SnapshotReceiver:
     def _has_room(self) -> bool:
         since_ms = self._context.now_ms() - SNAPSHOT_STALLED_MS
         moving = sum(
-            each.is_installing or (each.has_turn and each.heard_ms > since_ms)
+            each.is_installing or (each.is_admitted and each.heard_ms > since_ms)
             for each in self.incoming.values()
         )
         return moving < SNAPSHOT_RECEIVES_MAX
@@ -155,7 +155,7 @@ class SnapshotReceiver:
         self.incoming[group] = incoming
         defer(partial(self.incoming.pop, group))
         wait_until(lambda: group == TOPOLOGY_GROUP or self._has_room())
-        incoming.has_turn = True
+        incoming.is_admitted = True
         defer(partial(self._loader.storage.discard_staged, group))
         try:
             if incoming.offer.store is None:

@@ -211,7 +211,7 @@ class SnapshotScheduler:
         size = newest.size if newest is not None else 0
         if replica.disk is not None:
             size = self.checkpoints.log_bytes_allowed(replica.disk)
-        limit = int(max(self._context.config.snapshot_log_bytes, size) * (1 + STAGGER * _turn(replica)))
+        limit = int(max(self._context.config.snapshot_log_bytes, size) * (1 + STAGGER * _position(replica)))
         grown = (replica.raft.log.bytes - self._compactor.tail_bytes) / limit
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
 
@@ -334,7 +334,7 @@ class SnapshotScheduler:
         }
 
 
-def _turn(replica: Replica) -> float:
+def _position(replica: Replica) -> float:
     """Return a replica's position among its group's members, scaled to [0, 1), to stagger snapshots."""
     nodes = replica.raft.configuration.nodes
     return nodes.index(replica.raft.node_id) / len(nodes) if replica.raft.node_id in nodes else 0.0

@@ -173,7 +173,7 @@ class SnapshotSender:
         """Forget followers that are gone or have caught up, and start waiting transfers where possible."""
         for follower in list(self._followers.values()):
             self._review(follower, self._context.now_ms())
-            if follower.key in self._followers and self._has_turn(follower, self._context.now_ms()):
+            if follower.key in self._followers and self._may_start(follower, self._context.now_ms()):
                 follower.sending.start(follower)
 
     def _review(self, follower: _Follower, now_ms: float) -> None:
@@ -200,7 +200,7 @@ class SnapshotSender:
                 if follower.installed_index is None or progress.match_index >= tail_index:
                     self._forget(follower)
 
-    def _has_turn(self, follower: _Follower, now_ms: float) -> bool:
+    def _may_start(self, follower: _Follower, now_ms: float) -> bool:
         """Return whether a snapshot transfer to this follower may start now.
 
         No snapshot is started for a disconnected follower, because it would be stale by the time it was used.

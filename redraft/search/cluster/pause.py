@@ -58,13 +58,13 @@ class TimeSlices:
 
         Raises CommandError if the task runs a query whose client has gone.
         """
-        turn: Event[None] = Event()
+        resumed: Event[None] = Event()
         client = current_task().client
         if client is not None and client.is_deferred and not goes_first:
-            self._deferred.append(turn)
+            self._deferred.append(resumed)
         else:
-            self._line.insert(0 if goes_first else len(self._line), turn)
-        wait(turn)
+            self._line.insert(0 if goes_first else len(self._line), resumed)
+        wait(resumed)
         self._grace_ends_ms[current_task()] = 0
         if client is not None and client.is_abandoned:
             raise CommandError(ABANDONED)

@@ -46,7 +46,7 @@ class Worker:
         self._bug: Exception | None = None
         self._threaded = threaded
         self._threads: dict[Lane, threading.Thread] = {}
-        self._turn = 0
+        self._last_queue = 0
         """The lane whose job `step` ran last, for round-robin scheduling."""
         if threaded:
             self._start(Lane.MAIN)
@@ -83,9 +83,9 @@ class Worker:
     def step(self) -> bool:
         """Run one job in the calling thread, rotating among the lanes.  Return False if none is queued."""
         for _ in self._jobs:
-            self._turn = (self._turn + 1) % len(self._jobs)
-            if not self._jobs[self._turn].empty():
-                self._run_job(*self._jobs[self._turn].get())
+            self._last_queue = (self._last_queue + 1) % len(self._jobs)
+            if not self._jobs[self._last_queue].empty():
+                self._run_job(*self._jobs[self._last_queue].get())
                 return True
         return False
 

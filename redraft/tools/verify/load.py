@@ -1,6 +1,6 @@
 """The load generator of a verification run: a few client threads per address, with a shared rate limit.
 
-A client connects before it claims a turn, so addresses that are down or are replicas leave their share of the
+A client connects before it claims a call, so addresses that are down or are replicas leave their share of the
 rate to the others.  Calls come in bursts on one workload, so that they overlap even at a low rate.
 """
 
@@ -49,7 +49,7 @@ class Load:
         self._stopped = threading.Event()
         self._lock = threading.Lock()
         self._chance = Random()
-        self._turns = itertools.count()
+        self._numbers = itertools.count()
         self._burst_at = self._discover_at = 0.0
 
     def start(self, servers: list[Server]) -> None:
@@ -102,7 +102,7 @@ class Load:
             self.start(self._servers.discover(server, connection))
 
     def _call(self, server: Server, connection: Connection) -> None:
-        workload, due = self._take_turn()
+        workload, due = self._next_call()
         if self._stopped.wait(max(0.0, due - self._clock())):
             return
         # If no more calls can be recorded, send an unchecked read to keep measuring availability.
@@ -116,10 +116,10 @@ class Load:
             server.unanswered_at = call.end
         self._timeline.add_call(call)
 
-    def _take_turn(self) -> tuple[str, float]:
-        """Return the next call's workload and scheduled time.  Missed turns are not made up later."""
+    def _next_call(self) -> tuple[str, float]:
+        """Return the next call's workload and scheduled time.  Missed calls are not made up later."""
         with self._lock:
-            burst, place = divmod(next(self._turns), BURST_CALLS)
+            burst, place = divmod(next(self._numbers), BURST_CALLS)
             if place == 0:
                 pause_s = self._chance.uniform(0.5, 1.5) * BURST_CALLS / self._rate
                 self._burst_at = max(self._burst_at + pause_s, self._clock())
