@@ -278,8 +278,7 @@ class Batch:
             attempt.until_ms = self._patient_until_ms
         attempt.has_turn = has_turn
         self._running.allow_for(node.latches.round_ms if has_turn else 0)
-        # The next batch must queue for its turn before this one ends.  Without turns, long rounds overlap.
-        if has_turn or (node.latches.round_ms >= LONG_ROUND_MS and not self._retries.conflicts):
+        if node.latches.round_ms >= LONG_ROUND_MS and not self._retries.conflicts:  # Long rounds overlap.
             attempt.on_sent = partial(self._running, 0)
         return attempt
 
@@ -446,10 +445,7 @@ class Batch:
         del self._jobs[first : first + len(outcomes)]
         decided = None if self._jobs else self._decided
         self._delays_commit = decided is not None and decided.may_be_delayed
-        if decided and not self._delays_commit:
-            # The next batch waits for COMMIT, and may also wait briefly for these clients' next writes.
-            self._node.latches.delay.answered(len(jobs))
-        elif not self._jobs:
+        if not self._jobs and (decided is None or self._delays_commit):  # Otherwise it waits for COMMIT.
             self._running(len(jobs))
         self._deliver(jobs, outcomes)
 
