@@ -37,7 +37,7 @@ from redraft.transactions.step_results import Result, result_of
 from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
 
-_IS_LISTENING: Final = attrgetter("parcel.is_listening")
+_IS_LISTENING: Final = attrgetter("payload.is_listening")
 
 Homes = dict[int, list[Delegation]]
 """Maps each group to the delegations whose receipts it stores."""
@@ -197,6 +197,6 @@ def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], ho
             requests = [encode_write_set(0, (), written, events, expired_fields=expired, carried=carried)]
         if keys or requests:
             # A vote must have a slot, or its group could be merged away.
-            slots = slots_of_keys(keys) or [each.parcel.home_slot for each in delegations]
+            slots = slots_of_keys(keys) or [each.payload.home_slot for each in delegations]
             branches.setdefault(group, []).append(Branch(slots, keys, requests, watched=watched))
     return branches

@@ -496,7 +496,7 @@ class Commit:
         until_ms = self.until_ms
         for group in sorted(steps):
             answers |= self._ask({group: steps[group]})
-            while answers[group].result in _WORTH_WAITING and self._wait_for_turn(group, until_ms):
+            while answers[group].result in _WORTH_WAITING and self._wait_in_queue(group, until_ms):
                 answers |= self._ask({group: steps[group]})
             if answers[group].result not in (Result.REPLIES, Result.YES):
                 break
@@ -508,7 +508,7 @@ class Commit:
                 until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
         return answers
 
-    def _wait_for_turn(self, group: int, until_ms: float) -> bool:
+    def _wait_in_queue(self, group: int, until_ms: float) -> bool:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
         waits, branches = self._steps.lock_waits, self._branches[group]
         slots, keys = locks_of(branches)
@@ -522,7 +522,7 @@ class Commit:
             # refused.
             shares = self._is_voting and group not in self._claimed and all(map(may_share, branches))
             self._claimed.add(group)
-            if waits.wait_for_turn(group, self._id, slots, keys, shares=shares):
+            if waits.wait_in_queue(group, self._id, slots, keys, shares=shares):
                 return True
         return False
 

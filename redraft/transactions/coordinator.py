@@ -255,18 +255,20 @@ class Coordinator:
     def on_delegate(self, peer: int, group: int, message: Delegate) -> None:
         """Queue the jobs that a peer has sent to this node as the leader of a group, or decline them."""
         delegation = Delegation(self.node, peer, group, message)
-        parcel = delegation.parcel
+        payload = delegation.payload
         if self.node.semantics < RELEASE_0_5 or not self.node.gateways[group].writes.admits_jobs_of(peer):
             delegation.decline()
             return
-        self.steps.contended.add(parcel.contended)
-        if parcel.jobs[0].caller:
+        self.steps.contended.add(payload.contended)
+        if payload.jobs[0].caller:
             self.run_scripts(delegation)
             return
         jobs = []
-        for sent in parcel.jobs:
+        for sent in payload.jobs:
             commands = [ClientCommand(request, proto) for request, proto, _database in sent.commands]
-            job = Transaction(self.node, self.start, commands, _in_receipt, sent.watched, parcel.has_priority)
+            job = Transaction(
+                self.node, self.start, commands, _in_receipt, sent.watched, payload.has_priority
+            )
             job.delegation = delegation
             if sent.is_blocked_try:
                 until_ms = self.node.now_ms() + self.node.latches.patience_ms()
@@ -276,7 +278,7 @@ class Coordinator:
 
     def _wants_try(self, delegation: Delegation, keys: list[bytes], until_ms: float) -> bool:
         """Return whether to run the try of a peer's blocked client, which may leave if the try waits long."""
-        may_take = delegation.parcel.has_priority or self.node.reservations.is_released(keys)
+        may_take = delegation.payload.has_priority or self.node.reservations.is_released(keys)
         return may_take and self.node.now_ms() <= until_ms and delegation.is_wanted
 
     # ---- batches ----

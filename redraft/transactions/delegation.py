@@ -3,9 +3,9 @@
 The client's node is the *origin*.  It picks one of the jobs' groups as their *home*, and that group's leader
 is the *delegate*.  These rules keep the promises of a job that runs at its origin:
 
-1. A *parcel* of jobs is sent once.  If the route to the leader changes, the origin recalls it through the
-   home's log, and so gets its results or knows that it will never run (`redraft.replica.state.receipts`).
-2. The delegate commits a parcel at most once, and the home takes part in that commit.  The commit may
+1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the home's log,
+   and so gets their results or knows that they will never run (`redraft.replica.state.receipts`).
+2. The delegate commits the jobs of a message at most once, and the home takes part in that commit.  It may
    have only the first jobs.  The origin then sends the others anew, which keeps a connection's order.
 3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
@@ -65,7 +65,7 @@ class SentJob(Struct, array_like=True, gc=False):
         return size
 
 
-class Parcel(Struct, array_like=True, gc=False):
+class Payload(Struct, array_like=True, gc=False):
     """The jobs of a `Delegate` message."""
 
     jobs: list[SentJob]
@@ -89,13 +89,13 @@ class Effect(Struct, array_like=True, gc=False):
 
 
 class Results(Struct, array_like=True, gc=False):
-    """The outcomes of a parcel's first jobs.  The other jobs have not run, and never will."""
+    """The outcomes of a payload's first jobs.  The other jobs have not run, and never will."""
 
     outcomes: Sequence[Executed | Refused | Failed | WatchedKeyChanged] = ()
     effects: Sequence[Effect] = ()
 
 
-_decode_parcel: Final = msgpack.Decoder(Parcel).decode
+_decode_payload: Final = msgpack.Decoder(Payload).decode
 _decode_results: Final = msgpack.Decoder(Results).decode
 
 
@@ -126,21 +126,21 @@ def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes
     return slot if len(groups) == 1 or len(set(map(node.leader_of, groups))) == 1 else None
 
 
-class SentParcel:
-    """A parcel on its way to the leader of its home, which `home_slot_of` has just returned."""
+class PendingDelegation:
+    """Jobs on their way to the leader of their home, which `home_slot_of` has just returned."""
 
-    def __init__(self, node: NodeApi, parcel: Parcel) -> None:
-        self._node, self._parcel, self._answered = node, parcel, Event[Answer]()
-        self._gateway = gateway = node.gateways[node.group_of_slot[parcel.home_slot]]
+    def __init__(self, node: NodeApi, payload: Payload) -> None:
+        self._node, self._payload, self._answered = node, payload, Event[Answer]()
+        self._gateway = gateway = node.gateways[node.group_of_slot[payload.home_slot]]
         self._route, self._sent_ms = gateway.route, node.now_ms()
         recall = Question(gateway.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
-        gateway.writes.delegate(msgpack.encode(parcel), recall)
+        gateway.writes.delegate(msgpack.encode(payload), recall)
 
     def results(self) -> Results:
         """Wait for the answer.  If even the recall has timed out, that is every job's outcome."""
         answer = self._answered.result()
         if not answer.is_done:
-            return Results([Failed(answer.reply)] * len(self._parcel.jobs))
+            return Results([Failed(answer.reply)] * len(self._payload.jobs))
         return Results() if answer.reply == OK else _decode_results(answer.bulk)
 
     def suspects(self) -> list[int]:
@@ -148,7 +148,7 @@ class SentParcel:
 
         The jobs must have come back.  If the route is still the same, the delegate itself has answered.
         """
-        scripts = [at for at, job in enumerate(self._parcel.jobs) if job.has_script]
+        scripts = [at for at, job in enumerate(self._payload.jobs) if job.has_script]
         route = self._route
         if not scripts or route is None or route == self._gateway.route:
             return []
@@ -159,14 +159,14 @@ class SentParcel:
 
 
 class Delegation:
-    """A parcel that this node has received, and answers once."""
+    """A `Delegate` message that this node has received, and answers once."""
 
     def __init__(self, node: NodeApi, origin: int, home: int, message: Delegate) -> None:
         self._node = node
         self._writes = node.gateways[home].writes
         self._link_id = node.questions.link_id(origin)
-        self.home, self.size = home, len(message.parcel)
-        self.parcel = _decode_parcel(message.parcel)
+        self.home, self.size = home, len(message.payload)
+        self.payload = _decode_payload(message.payload)
         self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
         self.effects: list[Effect] = []
         """What the jobs have published or shown in the current attempt."""
@@ -179,7 +179,7 @@ class Delegation:
         if (
             replica is None
             or not replica.can_propose
-            or node.group_of_slot[self.parcel.home_slot] != self.home
+            or node.group_of_slot[self.payload.home_slot] != self.home
             or node.questions.link_id(receipt.origin) != self._link_id
         ):
             return False

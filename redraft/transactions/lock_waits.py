@@ -1,7 +1,7 @@
 """Lets a node's transactions wait for locked keys, and tracks which keys and groups are contended.
 
 A waiting transaction holds a place in the group's lock queue (CLAIM), which expires unless it is renewed.
-The local replica shows when its turn has come.  A node without a replica polls the group instead.
+The local replica shows when it may lock the keys.  A node without a replica polls the group instead.
 
 A coordinator may keep keys locked a little longer to save log entries, by delaying COMMIT or by sending its
 next PREPARE directly behind it.  It does neither while a group is *contended* (`are_contended`), or while it
@@ -32,7 +32,7 @@ LOCK_WAIT_MS_MAX: Final = 400.0
 RENEW_MS: Final = 300.0
 """The interval at which a transaction renews its lock leases, or its place in a lock queue."""
 ASK_MS: Final = 40.0
-"""The interval at which a node without a replica polls a group's lock queue for a transaction's turn."""
+"""The interval at which a node without a replica polls a group's lock queue for a transaction."""
 CONTENDED_MS: Final = 200
 """How long a group counts as contended after a command or blocked stream reader has hit one of its locks."""
 BREAK_EVERY_MS: Final = 500
@@ -53,7 +53,7 @@ class LockWaits:
         self._node = node
         self._send_step = send_step
         self._released: defaultdict[int, Event[None]] = defaultdict(Event)
-        """Maps each group to an event that is notified when a waiting transaction's turn may have come."""
+        """Maps each group to an event that is notified when a waiting transaction may be able to lock."""
         self._releases: dict[int, int] = {}
         """Maps each group to its count of lock releases when its waiters were last notified."""
         self._contends_at_ms: dict[int, float] = {}
@@ -127,16 +127,16 @@ class LockWaits:
                 end = [b"UNCLAIM", TransactionId(NOBODY, min(wanted), len(wanted)).encode()]
                 self._node.scheduler.call_later(lambda: self._send_step(group, end), KEPT_FREE_MS)
 
-    def wait_for_turn(
+    def wait_in_queue(
         self, group: int, transaction_id: TransactionId, slots: Collection[int], keys: Keys, *, shares: bool
     ) -> bool:
-        """Wait in a group's lock queue.  Return True at the transaction's turn, or False to renew its place.
+        """Wait in a group's lock queue.  Return True once locking may succeed, or False to renew the place.
 
         A transaction that `shares` its locks only has to be next in the queue, even if the keys are still
         locked.
         """
         node, released, is_granted = self._node, self._released[group], False
-        # Without a replica, only CLAIM's reply reveals the turn, and it may take longer than ASK_MS.
+        # Without a replica, only CLAIM's reply reveals the grant, and it may take longer than ASK_MS.
         needs_answer = group not in node.replicas
 
         def claimed(answer: Answer) -> None:

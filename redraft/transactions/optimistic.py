@@ -48,7 +48,7 @@ from redraft.transactions import delegation
 from redraft.transactions.attempt import Attempt, UnconfirmedError
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.commit import Commit, Steps
-from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, Parcel, SentJob
+from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, Payload, SentJob
 from redraft.transactions.job_host import UNWANTED, Host, is_unwanted
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
@@ -152,7 +152,7 @@ class Batch:
                 self._commit_first_jobs()
         self._running(0)
 
-    def _parcel(self) -> Parcel | None:
+    def _payload(self) -> Payload | None:
         """Return the leading jobs that should go to another node, or None if they should run here."""
         if self._stays or self._jobs[0].delegation is not None:
             return None
@@ -164,26 +164,29 @@ class Batch:
         self._prepare_to_send()
         if slot != delegation.home_slot_of(self._node, keys, contended):  # The route changed during a wait.
             return None
-        parcel, size = Parcel([], slot, contended, self.has_priority, self._node.change_feed.is_listening), 0
+        payload, size = (
+            Payload([], slot, contended, self.has_priority, self._node.change_feed.is_listening),
+            0,
+        )
         for job in self._jobs:
             sent = self._to_send(job) if job.delegation is None else None
             if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
-            parcel.jobs.append(sent)
-        return parcel if parcel.jobs else None
+            payload.jobs.append(sent)
+        return payload if payload.jobs else None
 
     def _delegate_first_jobs(self) -> bool:
         """Have the leader run as many of the leading jobs as it can.  Return False if they must run here."""
-        if (parcel := self._parcel()) is None:
+        if (payload := self._payload()) is None:
             return False
-        sent = delegation.SentParcel(self._node, parcel)
-        self._running(0)  # The leader forms the batches, and may in turn have sent jobs to this queue.
+        sent = delegation.PendingDelegation(self._node, payload)
+        self._running(0)  # The leader forms the batches, and may itself have sent jobs to this queue.
         results = sent.results()
         for effect in results.effects:
             self._take_effect(effect)
         self._stays = not results.outcomes
         self._steps.delegated_jobs += len(results.outcomes)
-        self._steps.returned_jobs += len(parcel.jobs) if self._stays else 0
+        self._steps.returned_jobs += len(payload.jobs) if self._stays else 0
         self._answer(0, results.outcomes)
         for answered, position in enumerate(sent.suspects() if self._stays else ()):
             self._answer(position - answered, [outcome_of_error(error(LEADER_WENT_SILENT))])
@@ -258,7 +261,7 @@ class Batch:
                 attempt.release()
                 read = reads.wanted
                 self._conflict(conflict, read)
-                has_ended = not self._jobs or (retries.conflicts == 1 and self._parcel() is not None)
+                has_ended = not self._jobs or (retries.conflicts == 1 and self._payload() is not None)
             except AbortError as failure:
                 self._hand_back(self._delegations(), Delegation.decline)
                 self._answer(0, [outcome_of_error(failure.reply)] * len(self._jobs))
@@ -361,7 +364,7 @@ class Batch:
             for job, outcome in zip(self._jobs, outcomes, strict=False):
                 by_origin[job.delegation].append(outcome)
         for each in delegations:
-            if each.parcel.is_listening and not self._leads(workspace.reads.views):
+            if each.payload.is_listening and not self._leads(workspace.reads.views):
                 self._hand_back([each], Delegation.decline)
                 return False
             each.fill_receipt(by_origin[each])
@@ -434,7 +437,7 @@ class Batch:
         return list(dict.fromkeys(filter(None, map(_DELEGATION, self._jobs if jobs is None else jobs))))
 
     def _hand_back(self, delegations: Sequence[Delegation], reply: Callable[[Delegation], None]) -> None:
-        """Answer other nodes' parcels, and drop all their jobs, whether these have run or not."""
+        """Answer other nodes' delegations, and drop all their jobs, whether these have run or not."""
         if delegations:
             self._jobs = [job for job in self._jobs if job.delegation not in delegations]
         for each in delegations:

@@ -52,7 +52,7 @@ from redraft.transactions.plan import WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
 
 GAPS_MAX: Final = 4
-"""The number of empty member ranges of streams to cache.  A consumer group writes to two ranges in turn."""
+"""The number of empty member ranges of streams to cache.  A consumer group writes to two ranges alternately."""
 
 
 class GroupView(Struct):

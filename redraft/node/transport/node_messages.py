@@ -57,7 +57,7 @@ class Delegate(msgspec.Struct, array_like=True, gc=False):
     incarnation: int
     sequence: int
     acknowledged_below: int
-    parcel: bytes
+    payload: bytes
 
 
 class BatchReply(msgspec.Struct, frozen=True, gc=False):

@@ -36,10 +36,10 @@ from redraft.search.model.schema import Definition
 from redraft.search.model.selection import Figures, Found, Hit, Selection, add_statistics, merge
 from redraft.topology.slots import SLOTS, slot_count
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.lulls import Lulls
+from redraft.transactions.pauses import TransactionPauses
 
 OPTIMISTIC_TRIES: Final = 3
-LULL_MS: Final = 5
+TRANSACTION_PAUSE_MS: Final = 5
 """How long a query that keeps conflicting holds back new transactions.
 
 The time doubles with each further conflict, and is checked only at ticks.
@@ -80,7 +80,7 @@ class Groups:
         self.indexes = ReplicaIndexes(self._node, stored)
         self.answer = partial(answer, self.indexes)
         self.pause = self.indexes.slices.pause
-        self._lulls = Lulls(coordinator)
+        self._pauses = TransactionPauses(coordinator)
         self._known: dict[int, int] = {}
         """Maps each group to the applied index that it last reported."""
 
@@ -161,7 +161,8 @@ class Groups:
                 answers: Round | None = self._send(definition, selection, until_ms, need, {})
             else:
                 send = partial(self._send, definition, selection, until_ms, need)
-                answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)
+                needs_ms = TRANSACTION_PAUSE_MS << conflicts - OPTIMISTIC_TRIES
+                answers = self._pauses.send(send, needs_ms, until_ms)
             if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
                 break
             for each in answers.value.values():

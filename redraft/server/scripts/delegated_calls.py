@@ -96,7 +96,7 @@ def to_send(job: Job) -> SentJob | None:
 def received_jobs(delegation: Delegation, count_receivers: CountReceivers) -> list[Job]:
     """Rebuild the jobs that another node has described with `to_send`."""
     jobs: list[Job] = []
-    for position, sent in enumerate(delegation.parcel.jobs):
+    for position, sent in enumerate(delegation.payload.jobs):
         caller = _RemoteCaller(sent.caller, delegation, position, count_receivers)
         commands = [
             ClientCommand(request, proto) if database == NO_SCRIPT else Call(caller, request, proto, database)

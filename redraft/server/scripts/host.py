@@ -372,7 +372,7 @@ class RunningScript:
         resumed_ms = self._task.slice_end_ms - SCRIPT_SLICE_MS
         return inf if self.must_stay else self._now_ms() - max(self._since_ms, resumed_ms)
 
-    def turn_slow(self) -> None:
+    def mark_slow(self) -> None:
         """Mark the call as too slow for a leader to run for others.  May raise DeclinedError."""
         self.must_stay = True
         if self.must_be_short:
@@ -397,7 +397,7 @@ class RunningScript:
         if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
             return  # Only a long script can have been killed.
         if self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX:
-            self.turn_slow()
+            self.mark_slow()
         if self.must_be_short:
             return  # Yielding would lose the batch's turn.
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:

@@ -96,8 +96,8 @@ def returned_jobs_overtaken() -> Iterator[None]:
     delegate = Batch._delegate_first_jobs
 
     def delegate_and_requeue(self: Batch) -> bool:
-        parcel = self._parcel()
-        sent = self._jobs[: len(parcel.jobs)] if parcel else []
+        payload = self._payload()
+        sent = self._jobs[: len(payload.jobs)] if payload else []
         has_run = delegate(self)
         self._jobs.sort(key=sent.__contains__)
         return has_run
@@ -114,7 +114,7 @@ def delegate_ignores_permissions() -> Iterator[None]:
 
 @mutation("a delegate declines a script that runs for long")
 def long_script_not_declined() -> Iterator[None]:
-    with replaced(RunningScript, turn_slow=_nothing):
+    with replaced(RunningScript, mark_slow=_nothing):
         yield
 
 

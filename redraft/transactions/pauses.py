@@ -1,7 +1,7 @@
 """Briefly pauses cross-group transactions, for reads of all groups that keep conflicting with them.
 
-To create such a *lull*, the node joins each group's lock queue for all slots, but never takes the locks.
-Earlier transactions finish, later ones queue behind the node, and ordinary commands are unaffected.  A lull
+To begin a pause, the node joins each group's lock queue for all slots, but never takes the locks.
+Earlier transactions finish, later ones queue behind the node, and ordinary commands are unaffected.  A pause
 is only best effort, so the reads must still check for conflicts.  If the node dies, its places in the queues
 expire.
 """
@@ -27,12 +27,12 @@ class _Reader(Struct):
     answers: Round | None = None
 
 
-class Lulls:
+class TransactionPauses:
     """Pauses cross-group transactions for a node's reads.  Concurrent reads share one pause."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._node, self._steps = coordinator.node, coordinator.steps
-        self._batches = coordinator.new_batches(self._make_lull)
+        self._batches = coordinator.new_batches(self._pause)
 
     def send(self, send: Callable[[dict[int, int]], Round], needs_ms: float, until_ms: float) -> Round | None:
         """Call `send` with each group's log index while cross-group transactions are paused.
@@ -46,12 +46,12 @@ class Lulls:
             reader.answers = send(reader.begun.value)
         return reader.answers
 
-    def _make_lull(self, readers: list[_Reader], done: Done) -> None:
+    def _pause(self, readers: list[_Reader], done: Done) -> None:
         node, steps = self._node, self._steps
         name = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
         groups = {group.group_id: group.slots for group in node.groups if group.slots}
         for group in sorted(groups):  # Transactions also queue in order of group id, so there is no deadlock.
-            steps.lock_waits.wait_for_turn(group, name, slots_in(groups[group]), None, shares=False)
+            steps.lock_waits.wait_in_queue(group, name, slots_in(groups[group]), None, shares=False)
         asked_ms = node.now_ms()
         answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
         indexes = {group: decode_answer(each.reply).index for group, each in answers.items() if each.is_bulk}
