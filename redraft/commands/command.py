@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of
@@ -199,6 +199,8 @@ class Command:
     """The position of a long argument that can be written into a string chunk by chunk, or 0."""
 
     # ---- arguments and access ----
+    program_by: Literal["source", "digest", "function"] | None = None
+    """How the first argument names the Lua program that the command runs, if it runs one."""
     databases: KeyFinder | None = None
     """A function that returns the positions of the arguments that are database numbers."""
     channels: slice | None = None

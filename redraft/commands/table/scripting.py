@@ -18,6 +18,9 @@ _read_only = partial(
     categories="scripting slow",  # The ACL rule +@read must not allow scripts.
 )  # fmt: skip
 _ARGUMENTS = "numkeys [key [key ...]] [arg [arg ...]]"
+_BY_SOURCE = {"program_by": "source", "usage": f"script {_ARGUMENTS}"}
+_BY_DIGEST = {"program_by": "digest", "usage": f"sha1 {_ARGUMENTS}"}
+_BY_FUNCTION = {"program_by": "function", "usage": f"function {_ARGUMENTS}"}
 _ALL_NODES = "request_policy:all_nodes response_policy:all_succeeded"
 _ALL_SHARDS = "request_policy:all_shards response_policy:all_succeeded"
 _ANY_SHARD = "request_policy:all_shards response_policy:one_succeeded"
@@ -64,12 +67,12 @@ _FUNCTION = (
 )  # fmt: skip
 
 SCRIPT_CALLS: tuple[Command, ...] = (
-    _read_write("eval", since="2.6.0", summary="Runs a Lua script", usage=f"script {_ARGUMENTS}"),
-    _read_only("eval_ro", summary="Runs a Lua script that only reads", usage=f"script {_ARGUMENTS}"),
-    _read_write("evalsha", since="2.6.0", summary="Runs a stored script", usage=f"sha1 {_ARGUMENTS}"),
-    _read_only("evalsha_ro", summary="Runs a stored script that only reads", usage=f"sha1 {_ARGUMENTS}"),
-    _read_write("fcall", since="7.0.0", summary="Runs a function", usage=f"function {_ARGUMENTS}"),
-    _read_only("fcall_ro", summary="Runs a function that only reads", usage=f"function {_ARGUMENTS}"),
+    _read_write("eval", since="2.6.0", summary="Runs a Lua script", **_BY_SOURCE),
+    _read_only("eval_ro", summary="Runs a Lua script that only reads", **_BY_SOURCE),
+    _read_write("evalsha", since="2.6.0", summary="Runs a stored script", **_BY_DIGEST),
+    _read_only("evalsha_ro", summary="Runs a stored script that only reads", **_BY_DIGEST),
+    _read_write("fcall", since="7.0.0", summary="Runs a function", **_BY_FUNCTION),
+    _read_only("fcall_ro", summary="Runs a function that only reads", **_BY_FUNCTION),
 )
 
 SCRIPTING: tuple[Command, ...] = (

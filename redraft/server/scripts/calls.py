@@ -21,6 +21,7 @@ from redraft.transactions.scripting.programs import NO_WRITES, Program
 FIRST_KEY: Final = 3
 """The position of the first key in EVAL or FCALL: after the command, the script and the key count."""
 READ_ONLY_CALLS: Final = frozenset(call.name for call in SCRIPT_CALLS if "readonly" in call.flags)
+FUNCTION_CALLS: Final = frozenset(call.name for call in SCRIPT_CALLS if call.program_by == "function")
 _FEW_KEYS: Final = {b"%d" % count: count for count in range(1, 33)}
 
 Answer = Callable[[Sequence["Job"], Sequence[Outcome]], None]
@@ -134,7 +135,7 @@ class Call(_Job):
     @property
     def is_function(self) -> bool:
         """Whether the command is FCALL or FCALL_RO."""
-        return self.name.startswith(b"f")
+        return self.name in FUNCTION_CALLS
 
     @property
     def is_read_only(self) -> bool:

@@ -31,7 +31,7 @@ from redraft.transactions.versioned_hash import GroupError, VersionedHash, read,
 Edit = Callable[[dict[bytes, LibraryRecord]], None]
 """A function that edits the libraries in place or raises CommandError.  It is rerun after a conflict."""
 
-_BY_DIGEST: Final = [call.name for call in SCRIPT_CALLS if call.name.startswith(b"evalsha")]
+_BY_DIGEST: Final = [call.name for call in SCRIPT_CALLS if call.program_by == "digest"]
 
 
 class Libraries(NamedTuple):
@@ -95,7 +95,7 @@ class Catalog:
             if program is None:
                 raise CommandError("ERR Function not found")
             return program
-        if call.name.startswith(b"evalsha"):
+        if call.name in _BY_DIGEST:
             return self._scripts.get(name.lower()) or self._fetch_script(name.lower())
         return self._scripts.get(sha1hex(name)) or self.store_script(name, is_loaded=False)
 

@@ -15,10 +15,9 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
-from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.diagnostics.audit_log import AuditLog
-from redraft.server.scripts.calls import Answer, Call, Job
+from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, received_jobs, to_send
 from redraft.server.scripts.host import LongScripts, ScriptHost
@@ -33,7 +32,6 @@ from redraft.transactions.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
 _FAILURE: Final = attrgetter("failure")
-_FUNCTION_CALLS: Final = frozenset(row.name for row in SCRIPT_CALLS if row.name.startswith(b"f"))
 _THEN: Final = attrgetter("then")
 
 
@@ -111,7 +109,7 @@ class _ScriptBatch(Batch):
     def _prepare_to_send(self) -> None:
         """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
         calls = _calls_of(self._jobs)
-        self._runner.catalog.resolve([call for call in calls if call.name not in _FUNCTION_CALLS])
+        self._runner.catalog.resolve([call for call in calls if call.name not in FUNCTION_CALLS])
 
     def _prepare(self, jobs: list[Job]) -> None:
         self._runner.catalog.resolve(calls := _calls_of(jobs))
