@@ -51,13 +51,15 @@ class Attempt:
     """One attempt to commit a workspace.  The caller must always call `release`, even after `commit`."""
 
     def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
-        self._steps = steps
-        self._latch = latch or Latch(steps.node.latches, steps.node.scheduler)
+        self._steps, node = steps, steps.node
+        self._latch = latch or Latch(node.latches, node.scheduler)
         self._retries = retries
         self._locks: Commit | None = None
         self.decided: Commit | None = None
         """A transaction that has all its yes votes and that `release` must still commit, or None."""
-        self.slot_map = steps.node.group_of_slot
+        self.delays_commit = False
+        """Whether that transaction's COMMIT may wait for the node's next write."""
+        self.slot_map, self.denial = node.group_of_slot, node.denial
         self.until_ms = inf
         """The time on the request clock at which the attempt stops waiting for locks and leaders."""
         self.has_turn = False
@@ -76,10 +78,10 @@ class Attempt:
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
-    def release(self, *, may_delay: bool = False) -> None:
+    def release(self) -> None:
         """Finish any decided commit and release all locks.  Later attempts see this attempt's writes."""
         if self.decided is not None:
-            self.decided.finish(delays=may_delay)
+            self.decided.finish(delays=self.delays_commit)
         elif self._locks is not None:
             self._locks.release()
         self._latch.release()

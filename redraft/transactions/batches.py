@@ -26,22 +26,22 @@ With a much shorter limit, contended keys would produce ever smaller batches.
 """
 ROUND_SHARE: Final = 0.25
 
-_Item = TypeVar("_Item")
+Item = TypeVar("Item")
 Done = Callable[[int], None]
 """A callback that lets a queue start its next batch, given the number of clients about to be answered."""
 
 
-class RunningBatch(Generic[_Item]):
+class RunningBatch(Generic[Item]):
     """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
     __slots__ = ("_clients", "_queue", "undeclared")
 
-    def __init__(self, queue: _Queue[_Item]) -> None:
+    def __init__(self, queue: _Queue[Item]) -> None:
         self._queue = queue
         self._clients = 0
         self.undeclared = queue.undeclared
 
-    def take_waiting(self) -> list[_Item]:
+    def take_waiting(self) -> list[Item]:
         """Move the commands that are waiting in the queue into this batch, and return them."""
         queue = self._queue
         items, self._clients = queue.items, self._clients + queue.clients
@@ -68,16 +68,16 @@ class RunningBatch(Generic[_Item]):
         return not self._queue.window.expects_clients(self._queue.window.now_ms())
 
 
-Execute = Callable[[list[_Item], RunningBatch[_Item]], object]
+Execute = Callable[[list[Item], RunningBatch[Item]], object]
 
 
-class _Queue(Generic[_Item]):
-    def __init__(self, window: BatchWindow, execute: Execute[_Item]) -> None:
+class _Queue(Generic[Item]):
+    def __init__(self, window: BatchWindow, execute: Execute[Item]) -> None:
         self._execute = execute
         self.window = window
-        self.running: RunningBatch[_Item] | None = None
+        self.running: RunningBatch[Item] | None = None
         self.size = self.clients = 0
-        self.items: list[_Item] = []
+        self.items: list[Item] = []
         self.undeclared: list[bytes] = []
         """Contended keys that the last batch used without naming them, as the next one probably will."""
         self.delay = BatchDelay(window, self._start_if_due)
@@ -93,17 +93,17 @@ class _Queue(Generic[_Item]):
         self._execute(batch.take_waiting(), batch)
 
 
-class Batches(Generic[_Item]):
+class Batches(Generic[Item]):
     """A set of named queues whose batches are all executed by the same function."""
 
-    def __init__(self, node: NodeApi, execute: Execute[_Item]) -> None:
+    def __init__(self, node: NodeApi, execute: Execute[Item]) -> None:
         """Create the queues.  `execute` will run in a new task for each batch."""
         self._scheduler = node.scheduler
         self._execute = partial(node.scheduler.spawn, execute, may_write=True)
         self._window = BatchWindow(node.timers, node.now_ms, WRITE_CLIENTS_MAX)
-        self.queues: dict[Hashable, _Queue[_Item]] = {}
+        self.queues: dict[Hashable, _Queue[Item]] = {}
 
-    def add(self, name: Hashable, items: Sequence[_Item], clients: int = 1, size: int = 0) -> None:
+    def add(self, name: Hashable, items: Sequence[Item], clients: int = 1, size: int = 0) -> None:
         """Add the commands of some clients, of `size` bytes together, to a queue's next batch."""
         queue = self.queues.get(name)
         if queue is None:

@@ -24,11 +24,13 @@ from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import optimistic, reads, writes
-from redraft.transactions.batches import Batches, Execute
+from redraft.transactions import reads, writes
+from redraft.transactions.batches import Batches, Execute, Item, RunningBatch
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
 from redraft.transactions.delegation import Delegation
+from redraft.transactions.jobs import TransactionKind
+from redraft.transactions.optimistic import Batch, CountWorkspace
 from redraft.transactions.outcomes import (
     Failed,
     Outcome,
@@ -41,7 +43,13 @@ from redraft.transactions.outcomes import (
 from redraft.transactions.plan import LIGHT_READS, ClientCommand, WatchedKey
 from redraft.transactions.recovery import Recovery
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction
+from redraft.transactions.transaction import (
+    READ_TRIES,
+    WORKSPACE_READ_TRIES,
+    WORKSPACE_WRITE_TRIES,
+    WRITE_TRIES,
+    Transaction,
+)
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
 """The most groups that a cluster may have for commands on different sets of groups to share a batch.
@@ -64,16 +72,15 @@ class Coordinator:
         self.applied = self.lock_waits.applied
         self.recovery = Recovery(self.steps)
         self.count_lookups: reads.CountLookups = unwired
-        self.count_workspace: optimistic.CountWorkspace = unwired
+        self.count_workspace: CountWorkspace = unwired
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
-        self._lookups = self.new_batches(
+        self._lookups: Batches[Transaction] = self.new_batches(
             lambda batch, done: reads.look_up(node, self.count_lookups, batch, done)
         )
         self._writes = self.new_batches(partial(writes.execute, self.steps))
-        self._on_workspace = self.new_batches(
-            lambda jobs, running: optimistic.Batch(self.steps, self.count_workspace, jobs, running).run()
-        )
+        self._on_workspace = self.new_batches(self._run_on_workspace)
+        self._kind = TransactionKind()
         self._has_one_quorum = False
         node.transactions = self
 
@@ -173,7 +180,7 @@ class Coordinator:
 
         def ended(outcome: Outcome) -> None:
             has_met_limit = isinstance(outcome, Failed) and (
-                lacks_room(outcome.reply) or outcome.reply == optimistic.Batch.too_large
+                lacks_room(outcome.reply) or outcome.reply == TransactionKind.too_large
             )
             if has_met_limit or isinstance(outcome, Refused):
                 write.stays_divided = True
@@ -234,6 +241,11 @@ class Coordinator:
             (self._shared_by(first), first.writes, first.has_priority), jobs, clients, size
         )
 
+    def _run_on_workspace(self, jobs: list[Transaction], running: RunningBatch[Transaction]) -> None:
+        first = jobs[0]
+        tries = WORKSPACE_WRITE_TRIES if first.writes else WORKSPACE_READ_TRIES
+        Batch(self.steps, self.count_workspace, self._kind, jobs, running, tries, first.has_priority).run()
+
     def _shared_by(self, job: Transaction) -> frozenset[int] | int | None:
         """Return what the jobs of one batch have in common: their quorums, or else their home.
 
@@ -283,10 +295,11 @@ class Coordinator:
 
     # ---- batches ----
 
-    def new_batches(self, execute: Execute[Any]) -> Batches[Any]:
+    def new_batches(self, execute: Execute[Item]) -> Batches[Item]:
         """Create and register a set of batch queues, whose batches `execute` runs in tasks."""
-        self.batches.append(Batches(self.node, execute))
-        return self.batches[-1]
+        batches = Batches(self.node, execute)
+        self.batches.append(batches)
+        return batches
 
     def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return the queue key for commands on `groups`.  Commands with equal keys may share a batch.

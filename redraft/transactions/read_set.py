@@ -52,7 +52,7 @@ from redraft.transactions.plan import WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
 
 GAPS_MAX: Final = 4
-"""The number of empty member ranges of streams to cache.  A consumer group writes to two ranges alternately."""
+"""The number of empty member ranges of streams to cache.  A consumer group alternates between two."""
 
 
 class GroupView(Struct):
@@ -107,6 +107,11 @@ class ReadSet:
         """The total bytes of the keys and records that the attempt has read."""
         self.clock_offset_ms = 0
         """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
+
+    @property
+    def is_at_leader(self) -> bool:
+        """Whether this node leads all groups that the attempt has accessed."""
+        return set(map(self._node.leader_of, self.views)) <= {self._node.node_id}
 
     def unlocked(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that this attempt has not locked."""

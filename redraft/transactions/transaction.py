@@ -35,6 +35,11 @@ WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
 TURN_TRIES: Final = 3
 """The number of optimistic attempts on a workspace at the leader of all its groups."""
+EXTRA_TRIES: Final = 1
+"""The optimistic attempts that a workspace gains if its first conflict is unlikely to recur.
+
+That is so if its keys have only now become contended, or if it met a local transaction that is about to end.
+"""
 QUICK_TRIES_MAX: Final = 3
 """The number of locking attempts that are retried immediately.  Later retries wait for the next tick."""
 _KIND: Final = attrgetter("row.kind")

@@ -30,7 +30,7 @@ from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Calle
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.transactions.delegation import DeclinedError
-from redraft.transactions.job_host import Host
+from redraft.transactions.jobs import Host
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import Executed, Failed, Outcome
 from redraft.transactions.plan import ClientCommand
@@ -77,7 +77,7 @@ def _plain(version: int, may_write: bool) -> _Rules:
     return {row.name: row for row in known}, unchecked(rows)
 
 
-class ScriptHost(Host):
+class ScriptHost(Host[Job]):
     """Implements `redraft.transactions.scripting.interpreter.Host`.
 
     It holds an interpreter until `close`.
@@ -124,13 +124,13 @@ class ScriptHost(Host):
             if call.is_unavailable:  # A transaction must not run without a script that couldn't be fetched.
                 return Failed(call.failure)
         self._caller = job.caller
-        return self._run_commands(job.commands, job.watched)
+        return self._run_commands(self._run_queued, job.commands, job.watched)
 
-    def _run_command(self, command: Call | ClientCommand) -> bytes:
+    def _run_queued(self, command: Call | ClientCommand) -> bytes:
         if isinstance(command, Call):
             return command.failure or self.run_call(command, self._node.now_ms())
         self._count_uses(command.row.resolve(command.words), command.words)
-        return super()._run_command(command)
+        return self._run_command(command)
 
     def _count_uses(self, command: Command, words: list[bytes]) -> None:
         if command.always_touches or not (command.no_touch or self._caller.no_touch):

@@ -12,10 +12,10 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.accel.words import slots_of_keys
+from redraft.base.denial import Denial
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
-from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
@@ -23,7 +23,7 @@ from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, 
 from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
-from redraft.transactions.batches import RunningBatch
+from redraft.transactions.batches import Batches
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.delegation import Delegation, Effect, SentJob
 from redraft.transactions.optimistic import Batch
@@ -32,10 +32,16 @@ from redraft.transactions.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
 _FAILURE: Final = attrgetter("failure")
+_DELEGATION: Final = attrgetter("delegation")
 _THEN: Final = attrgetter("then")
 
 
 class ScriptRunner:
+    """Queues a node's scripts, and is their `redraft.transactions.jobs.JobKind`."""
+
+    too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
+    member_bytes = WRITE_BYTES
+
     def __init__(
         self,
         coordinator: Coordinator,
@@ -53,8 +59,10 @@ class ScriptRunner:
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """The number of times that a batch of scripts was rerun because of a conflict."""
-        self._batches = coordinator.new_batches(
-            lambda jobs, running: _ScriptBatch(self, coordinator, jobs, running).run()
+        self._batches: Batches[Job] = coordinator.new_batches(
+            lambda jobs, running: Batch(
+                coordinator.steps, coordinator.count_workspace, self, jobs, running
+            ).run()
         )
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
@@ -90,69 +98,50 @@ class ScriptRunner:
         groups = frozenset(map(self.node.group_of_slot.__getitem__, slots_of_keys(keys)))
         return groups if len(groups) <= 1 else self._quorums_of(groups)
 
+    # ---- for the batches ----
 
-def _calls_of(jobs: Sequence[Job]) -> list[Call]:
-    return [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
+    def prepare(self, jobs: list[Job]) -> bool:
+        self.catalog.resolve(calls := _calls_of(jobs))
+        return any(map(_MAY_WRITE, calls))
 
-
-class _ScriptBatch(Batch):
-    too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
-    member_bytes = WRITE_BYTES
-    _has_conflicted = False
-
-    def __init__(
-        self, runner: ScriptRunner, coordinator: Coordinator, jobs: list[Job], running: RunningBatch[Job]
-    ) -> None:
-        super().__init__(coordinator.steps, coordinator.count_workspace, jobs, running)
-        self._runner = runner
-
-    def _prepare_to_send(self) -> None:
-        """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
-        calls = _calls_of(self._jobs)
-        self._runner.catalog.resolve([call for call in calls if call.name not in FUNCTION_CALLS])
-
-    def _prepare(self, jobs: list[Job]) -> None:
-        self._runner.catalog.resolve(calls := _calls_of(jobs))
-        self.expects_writes |= any(map(_MAY_WRITE, calls))
-
-    def _favors_leader(self, *, is_contended: bool) -> bool:
-        return self._runner.costs.favor_leader(
-            _calls_of(self._jobs), is_contended=is_contended, has_conflicted=self._has_conflicted
-        )
-
-    def _to_send(self, job: Job) -> SentJob | None:
-        self._runner.audit.pending.pop(job.caller, None)
-        return to_send(job)
-
-    def _take_effect(self, effect: Effect) -> None:
-        caller = self._jobs[effect.position].caller
-        if effect.is_message:
-            caller.publish(effect.words)
-        else:
-            caller.executed(effect.words, effect.database)
-
-    def _new_host(self, workspace: Workspace) -> ScriptHost:
-        for job in self._jobs if self._runner.audit.pending else ():
+    def new_host(self, jobs: list[Job], workspace: Workspace, denial: Denial) -> ScriptHost:
+        for job in jobs if self.audit.pending else ():
             # Discard the audit entries of an earlier attempt, which had no effect.
-            self._runner.audit.pending.pop(job.caller, None)
-        runner = self._runner
-        host = ScriptHost(runner.interpreters, runner.long_scripts, workspace, self._denial)
-        host.script.must_be_short = bool(self._delegations())
-        if not (workspace.reads.views and self._leads(workspace.reads.views)):
-            host.costs = runner.costs
+            self.audit.pending.pop(job.caller, None)
+        host = ScriptHost(self.interpreters, self.long_scripts, workspace, denial)
+        host.script.must_be_short = any(map(_DELEGATION, jobs))
+        if not (workspace.reads.views and workspace.reads.is_at_leader):
+            host.costs = self.costs
         return host
 
-    def _conflict(self, conflict: ConflictError, read: list[bytes]) -> None:
-        self._runner.conflicts += 1
-        self._has_conflicted = True
-        super()._conflict(conflict, read)
-
-    def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
-        for job, outcome in zip(jobs, outcomes, strict=True) if self._runner.audit.pending else ():
+    def deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
+        for job, outcome in zip(jobs, outcomes, strict=True) if self.audit.pending else ():
             reply = OK if isinstance(outcome, Executed) else reply_to_failed_exec(outcome, 2)
-            self._runner.audit.finish(job.caller, reply)
+            self.audit.finish(job.caller, reply)
         end = 0
         for then, together in groupby(jobs, _THEN):
             own = list(together)
             end += len(own)
             then(own, outcomes[end - len(own) : end])
+
+    def favors_leader(self, jobs: list[Job], is_contended: bool, has_conflicted: bool) -> bool:
+        calls = _calls_of(jobs)
+        return self.costs.favor_leader(calls, is_contended=is_contended, has_conflicted=has_conflicted)
+
+    def prepare_to_send(self, jobs: list[Job]) -> None:
+        """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
+        self.catalog.resolve([call for call in _calls_of(jobs) if call.name not in FUNCTION_CALLS])
+
+    def to_send(self, job: Job) -> SentJob | None:
+        self.audit.pending.pop(job.caller, None)
+        return to_send(job)
+
+    def take_effect(self, job: Job, effect: Effect) -> None:
+        if effect.is_message:
+            job.caller.publish(effect.words)
+        else:
+            job.caller.executed(effect.words, effect.database)
+
+
+def _calls_of(jobs: Sequence[Job]) -> list[Call]:
+    return [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]

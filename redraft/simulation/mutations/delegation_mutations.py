@@ -20,6 +20,7 @@ from redraft.server.scripts.host import RunningScript
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.transactions import attempt
+from redraft.transactions.delegation import Payload
 from redraft.transactions.optimistic import Batch
 from redraft.transactions.workspace import Workspace
 
@@ -93,16 +94,14 @@ def home_left_out_of_commit() -> Iterator[None]:
 
 @mutation("jobs that come back from a delegate stay ahead of later jobs")
 def returned_jobs_overtaken() -> Iterator[None]:
-    delegate = Batch._delegate_first_jobs
+    delegate = Batch._delegate
 
-    def delegate_and_requeue(self: Batch) -> bool:
-        payload = self._payload()
-        sent = self._jobs[: len(payload.jobs)] if payload else []
-        has_run = delegate(self)
+    def delegate_and_requeue(self: Batch[Any], payload: Payload) -> None:
+        sent = self._jobs[: len(payload.jobs)]
+        delegate(self, payload)
         self._jobs.sort(key=sent.__contains__)
-        return has_run
 
-    with replaced(Batch, _delegate_first_jobs=delegate_and_requeue):
+    with replaced(Batch, _delegate=delegate_and_requeue):
         yield
 
 
@@ -134,7 +133,7 @@ def late_close_trusted() -> Iterator[None]:
 def returned_jobs_sent_again() -> Iterator[None]:
     conflict = Batch._conflict
 
-    def conflict_and_forget(self: Batch, *arguments: Any) -> None:
+    def conflict_and_forget(self: Batch[Any], *arguments: Any) -> None:
         self._stays = False
         conflict(self, *arguments)
 

@@ -1,0 +1,178 @@
+"""What a batch (`redraft.transactions.optimistic`) needs of its jobs, and how transactions provide it.
+
+All jobs of a batch are of one kind: transactions, or scripts (`redraft.server.scripts.runner`).  A kind knows
+how to run, send and answer its jobs, but not when or where they run.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, Protocol, TypeVar
+
+from redraft.base.denial import Denial
+from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.resp import error
+from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
+from redraft.node.runtime.scheduler import pause_if_due
+from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
+from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
+from redraft.transactions.plan import ClientCommand, WatchedKey
+from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.transaction import Transaction
+from redraft.transactions.workspace import Workspace
+
+UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
+
+
+class Job(Protocol):
+    """A script call or a transaction, which runs atomically on a workspace."""
+
+    delegation: Delegation | None
+    """The delegation with which another node has sent the job, or None if the client is local."""
+    has_fallback: bool
+    """Whether the job stands for a divided write, which runs instead if the job is refused."""
+
+    @property
+    def is_wanted(self) -> Callable[[], bool] | None:
+        """For the try of a blocked client, a function that returns whether the client still wants it."""
+
+    @property
+    def author(self) -> int:
+        """The connection id with which CLIENT TRACKING recognizes a client's own writes, or 0."""
+
+    @property
+    def keys(self) -> list[bytes]:
+        """The keys that are known before the job runs."""
+
+
+JobT = TypeVar("JobT", bound=Job)
+_Command = TypeVar("_Command")
+
+
+class JobKind(Protocol[JobT]):
+    """The parts of a batch's work that differ between transactions and scripts.
+
+    One object serves all batches of a node.  A method that takes `jobs` gets at least one.
+    """
+
+    too_large: bytes
+    """The error for a job that exceeds the transaction size limit."""
+    member_bytes: int
+    """The overhead that each written collection member counts toward that limit."""
+    conflicts: int
+    """The number of times that a batch has met a conflict."""
+
+    def prepare(self, jobs: list[JobT], /) -> bool:
+        """Get jobs ready to run here, and return whether any is likely to write.  This may wait."""
+
+    def new_host(self, jobs: list[JobT], workspace: Workspace, denial: Denial, /) -> Host[JobT]:
+        """Return the host for one attempt to run the jobs."""
+
+    def deliver(self, jobs: list[JobT], outcomes: Sequence[Outcome], /) -> None:
+        """Pass the outcomes to the jobs' local clients."""
+
+    def favors_leader(self, jobs: list[JobT], is_contended: bool, has_conflicted: bool, /) -> bool:
+        """Return whether the jobs should run at the leader of their keys."""
+
+    def prepare_to_send(self, jobs: list[JobT], /) -> None:
+        """Get jobs ready to go to the leader.  This may wait."""
+
+    def to_send(self, job: JobT, /) -> SentJob | None:
+        """Describe a job for the delegate, or return None if only this node can run it."""
+
+    def take_effect(self, job: JobT, effect: Effect, /) -> None:
+        """Publish or show what a job has done at the delegate."""
+
+
+class Host(ABC, Generic[JobT]):
+    """Runs a batch's jobs on a workspace, one at a time."""
+
+    def __init__(self, workspace: Workspace, denial: Denial) -> None:
+        self._workspace = workspace
+        self._denial = denial
+        self.reply_bytes = 0
+
+    @abstractmethod
+    def run(self, job: JobT, now_ms: float, /) -> Outcome:
+        """Run a job, and return the outcome that it will have if the workspace commits.
+
+        The workspace's exceptions propagate.
+        """
+
+    def _run_commands(
+        self, run: Callable[[_Command], bytes], commands: Sequence[_Command], watched: Sequence[WatchedKey]
+    ) -> Outcome:
+        if self._denial and any(_is_denied(self._denial, each) for each in commands):
+            return Failed(error(denied(self._denial)))
+        if watched and self._workspace.has_changed(watched):
+            return WatchedKeyChanged()
+        replies = []
+        for command in commands:
+            replies.append(self._counted(run(command)))
+            pause_if_due()
+        return Executed(replies)
+
+    def _run_command(self, command: ClientCommand) -> bytes:
+        row = command.row.resolve(command.words)
+        return self._workspace.execute(row, command.words, command.proto, in_script=False)
+
+    def _counted(self, reply: bytes) -> bytes:
+        self.reply_bytes += len(reply)
+        if self.reply_bytes > TRANSACTION_REPLIES_BYTES_MAX:
+            raise AbortError(self._workspace.reads.too_large)
+        return reply
+
+    def close(self) -> None:
+        """Release any resources after the last job has run."""
+
+
+class _TransactionHost(Host[Transaction]):
+    def run(self, job: Transaction, _now_ms: float) -> Outcome:
+        if is_unwanted(job):
+            if job.delegation is not None:
+                raise DeclinedError
+            return UNWANTED
+        return self._run_commands(self._run_command, job.commands, job.watched)
+
+
+class TransactionKind:
+    """The `JobKind` of transactions.  Those of one batch either all write or all only read."""
+
+    too_large = error(KEYS_TOO_LARGE)
+    member_bytes = 4
+    conflicts = 0
+
+    def prepare(self, jobs: list[Transaction]) -> bool:
+        return jobs[0].writes
+
+    def new_host(self, _jobs: list[Transaction], workspace: Workspace, denial: Denial) -> Host[Transaction]:
+        return _TransactionHost(workspace, denial)
+
+    def deliver(self, jobs: list[Transaction], outcomes: Sequence[Outcome]) -> None:
+        for job, outcome in zip(jobs, outcomes, strict=True):
+            job.then(outcome)
+
+    def favors_leader(self, jobs: list[Transaction], _is_contended: bool, _has_conflicted: bool) -> bool:
+        return jobs[0].writes
+
+    def prepare_to_send(self, _jobs: list[Transaction]) -> None:
+        """Do nothing, because a transaction is sent as it is."""
+
+    def to_send(self, job: Transaction) -> SentJob | None:
+        commands = [(each.request, each.proto, NO_SCRIPT) for each in job.commands]
+        return None if is_unwanted(job) else SentJob(commands, job.watched, job.is_wanted is not None)
+
+    def take_effect(self, _job: Transaction, effect: Effect) -> None:
+        raise AssertionError(f"only scripts have effects such as {effect}")
+
+
+def is_unwanted(job: Job) -> bool:
+    """Return whether a blocked client no longer wants its try."""
+    return job.is_wanted is not None and not job.is_wanted()
+
+
+def _is_denied(denial: Denial, command: object) -> bool:
+    return isinstance(command, ClientCommand) and command.row.resolve(command.words).is_denied(
+        denial, command.words
+    )
