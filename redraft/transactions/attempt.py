@@ -74,6 +74,7 @@ class Attempt:
 
     def lock(self, keys: Collection[bytes] | None) -> None:
         """Lock `keys`, or the whole keyspace if `keys` is None, waiting for other holders if necessary."""
+        assert self._locks is None, "an attempt takes all its locks at once"
         commit = self._new_commit()
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
@@ -92,7 +93,12 @@ class Attempt:
         `author` is the connection id for CLIENT TRACKING, or 0.  The call may return before the groups have
         executed COMMIT.
         """
+        assert self.decided is None, "an attempt commits once"
+        assert workspace.reads.slot_map is self.slot_map
         reads, writes, locks = workspace.reads, workspace.write_sets(), self._locks
+        if locks is None:
+            assert reads.locked is not None, "only locks protect a read of all keys"
+            assert not reads.locked, "keys that count as locked are not checked"
         workspace.close()  # Stop sharing the replica's trees, or applying the writes would have to copy them.
         views = {group: view for group, view in reads.views.items() if view.records}
         is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))
@@ -106,6 +112,7 @@ class Attempt:
             if latest_ms and not writes:
                 _confirm(reads)
             keys = {group: list(views[group].records) for group in writes}
+            assert len(writes) <= 1, "write sets without votes are not atomic together"
             self._store(workspace, writes, keys, author, homes)
         elif is_read:
             reads.validate()
@@ -136,6 +143,7 @@ class Attempt:
         homes: Homes,
     ) -> None:
         """Send each group its write set independently, conditional on its `checked` keys being unchanged."""
+        assert homes.keys() <= writes.keys(), "every receipt must be stored"
         reads, requests = workspace.reads, {}
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())

@@ -88,6 +88,7 @@ class _Queue(Generic[Item]):
             self.start()
 
     def start(self) -> None:
+        assert self.items
         batch = self.running = RunningBatch(self)
         self.started_ms = self.window.now_ms()
         self._execute(batch.take_waiting(), batch)

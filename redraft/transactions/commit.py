@@ -329,6 +329,7 @@ class Commit:
             self._keeper.cancel()
         if other_than(votes, Result.YES):
             self._settle(votes)
+        assert len(votes) == len(branches), "every group must have voted"
         self._enter(CommitPhase.DECIDED)
         self._left_out = left_out_by([vote.reply for vote in votes.values()])
         self._latch.is_uncontended = self.may_answer_early and not (
@@ -408,6 +409,7 @@ class Commit:
 
     def finish(self, *, delays: bool = True) -> None:
         """Commit a transaction whose clients have already been answered."""
+        assert self._phase is CommitPhase.DECIDED
         if delays and self._latch.keys and self.may_be_delayed:
             self._node.latches.wait_for_write()
         with suppress(AbortError):  # The groups' leaders will finish the transaction.
@@ -416,6 +418,7 @@ class Commit:
     def commit(self) -> Replies:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
         self._enter(CommitPhase.COMMITTING)
+        assert self._id in self._steps.active, "recovery must leave a running attempt alone"
         step = (b"COMMIT", self._word, *self._left_out)
         sent = self._steps.send_all(dict.fromkeys(self._branches, step))
         self._latch.end()
@@ -466,6 +469,7 @@ class Commit:
             answers = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
             if failed := other_than(decode_steps(answers), Result.REPLIES):
                 self._raise(failed)
+        assert not self._leased, "an attempt holds nothing while it waits for leaders"
         self._steps.active.add(self._id)
 
     def _latch_keys(self, branches: Branches) -> None:
@@ -495,6 +499,7 @@ class Commit:
         answers: dict[int, StepAnswer] = {}
         until_ms = self.until_ms
         for group in sorted(steps):
+            assert group > max(self.locked, default=0), "waiting for locks out of order could deadlock"
             answers |= self._ask({group: steps[group]})
             while answers[group].result in _WORTH_WAITING and self._wait_in_queue(group, until_ms):
                 answers |= self._ask({group: steps[group]})
@@ -510,6 +515,7 @@ class Commit:
 
     def _wait_in_queue(self, group: int, until_ms: float) -> bool:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
+        assert self._phase in (CommitPhase.LOCKING, CommitPhase.VOTING)
         waits, branches = self._steps.lock_waits, self._branches[group]
         slots, keys = locks_of(branches)
         while (
@@ -527,6 +533,7 @@ class Commit:
         return False
 
     def _abort(self, groups: Iterable[int]) -> None:
+        assert self._phase in (CommitPhase.LOCKING, CommitPhase.LOCKED, CommitPhase.ABORTED)
         for group in sorted(groups):
             self._steps.send(group, [b"ABORT", self._word])
 

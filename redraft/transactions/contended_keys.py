@@ -31,6 +31,7 @@ class ContendedKeys:
         was_empty = not self.keys
         added = list(islice((key for key in keys if len(key) <= KEY_BYTES_MAX), KEYS_MAX - len(self.keys)))
         self.keys.update(added)
+        assert len(self.keys) <= KEYS_MAX
         self._used.update(added)
         if was_empty and added:
             self._scheduler.call_later(partial(self._end_period, 1), PERIOD_MS)
@@ -44,6 +45,7 @@ class ContendedKeys:
         return sorted(found)
 
     def _end_period(self, number: int) -> None:
+        assert self._used <= self.keys
         self.keys, self._used = self._used, set()
         if number == PERIODS_MAX:
             self.keys.clear()

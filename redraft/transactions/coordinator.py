@@ -138,6 +138,7 @@ class Coordinator:
 
     def start(self, transaction: Transaction) -> None:
         """Start a transaction's next attempt, using the current slot map."""
+        assert transaction.delegation is None, "only a workspace stores a receipt"
         if transaction.writes and transaction.size > TRANSACTION_BYTES_MAX:
             transaction.then(Failed(error(TRANSACTION_TOO_LARGE)))
         elif transaction.writes:
@@ -163,6 +164,7 @@ class Coordinator:
             self._start_divided(write)
 
     def _start_divided(self, write: Transaction) -> None:
+        assert write.slot_map is self.node.group_of_slot
         queue = writes.queue_of(self.steps, write, self.quorums_of(write.branches))
         is_batched = queue is not None and write.is_batched
         if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
@@ -176,6 +178,8 @@ class Coordinator:
 
     def _start_contended(self, write: Transaction) -> None:
         """Try a divisible write on a workspace, where it shares a commit with those of all other nodes."""
+        assert not write.absent, "a workspace can't check that condition"
+        assert not write.stays_divided, "a write is tried on a workspace once"
         commands, then = write.as_commands()
 
         def ended(outcome: Outcome) -> None:

@@ -130,6 +130,7 @@ class PendingDelegation:
     """Jobs on their way to the leader of their home, which `home_slot_of` has just returned."""
 
     def __init__(self, node: NodeApi, payload: Payload) -> None:
+        assert payload.jobs
         self._node, self._payload, self._answered = node, payload, Event[Answer]()
         self._gateway = gateway = node.gateways[node.group_of_slot[payload.home_slot]]
         self._route, self._sent_ms = gateway.route, node.now_ms()
@@ -161,6 +162,8 @@ class PendingDelegation:
 class Delegation:
     """A `Delegate` message that this node has received, and answers once."""
 
+    _is_answered = False
+
     def __init__(self, node: NodeApi, origin: int, home: int, message: Delegate) -> None:
         self._node = node
         self._writes = node.gateways[home].writes
@@ -188,10 +191,12 @@ class Delegation:
 
     def fill_receipt(self, outcomes: Sequence[Outcome]) -> None:
         """Put the outcomes of the first jobs into the receipt, before they are committed."""
+        assert 0 < len(outcomes) <= len(self.payload.jobs)
         self.receipt.reply = bulk(msgpack.encode(Results(outcomes, self.effects)))
 
     def confirm(self) -> None:
         """Tell the origin that the jobs in the receipt are committed."""
+        assert self.receipt.reply
         self._reply([self.receipt.reply])
 
     def decline(self) -> None:
@@ -203,6 +208,8 @@ class Delegation:
         self._reply(UNDECIDED)
 
     def _reply(self, replies: list[bytes]) -> None:
+        assert not self._is_answered, "the origin acts on the first answer"
+        self._is_answered = True
         receipt = self.receipt
         self._writes.reply(
             receipt.origin, receipt.incarnation, receipt.sequence, ForwardStatus.DONE, [*replies]

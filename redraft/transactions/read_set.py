@@ -175,6 +175,8 @@ class ReadSet:
     def _add_view(
         self, group: int, index: int, clock_ms: int, offset_ms: int, taken_ms: float | None = None
     ) -> None:
+        assert group not in self.views, "an attempt sees each group at one index"
+        assert taken_ms is None or self._may_skip_round
         if not self.views:
             self.clock_offset_ms = offset_ms
         view = self.views[group] = GroupView(index, clock_ms, self.clock_offset_ms - offset_ms, taken_ms)

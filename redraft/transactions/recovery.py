@@ -104,6 +104,7 @@ class Recovery:
         return self.kept_ms if vote.phase is Phase.COMMITTED else self.slow_ms
 
     def _finish(self, group: int, transaction_id: TransactionId, vote: Vote) -> None:
+        assert transaction_id in self.active
         steps, word = self._steps, transaction_id.encode()
         if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
             steps.ask_all([group], b"ASK", word)

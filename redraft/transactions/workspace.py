@@ -174,6 +174,7 @@ class Workspace:
 
         `size` is the bytes that it holds.
         """
+        assert not self._is_closed
         self.deferred.append(action)
         self._deferred_bytes += size + DEFERRED_BYTES
         if self.size > TRANSACTION_BYTES_MAX:
@@ -198,6 +199,7 @@ class Workspace:
 
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
         """Execute a data command on the workspace and return its reply.  The caller must check its arity."""
+        assert not self._is_closed
         if self.waited_slots:
             self._note_waited_keys(command, words)
         self._has_written |= command.kind is CommandKind.WRITE
@@ -299,6 +301,7 @@ class Workspace:
 
     def write_sets(self) -> dict[int, list[KeyWrite]]:
         """Return the workspace's buffered writes, as a list of changed keys for each group."""
+        assert not self._is_closed, "closing has discarded the writes"
         engine, size, slot_map, views = self.engine, 0, self.reads.slot_map, self.reads.views
         # Even a failed command may have left events for expired fields.
         if self._keyspace.changes is not None:

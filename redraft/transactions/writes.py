@@ -169,6 +169,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     A `running` batch also picks up the writes that arrive during that wait.
     """
     node, first = steps.node, batch[0]
+    assert len(batch) == 1 if running is None else not first.watched, "a write that watches keys runs alone"
     latch = Latch(node.latches, node.scheduler)
     latch.acquire(_keys_of(batch), follows_commit=not first.watched)
     if running is not None:

@@ -23,7 +23,7 @@ from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, 
 from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
-from redraft.transactions.batches import Batches
+from redraft.transactions.batches import RunningBatch
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.delegation import Delegation, Effect, SentJob
 from redraft.transactions.optimistic import Batch
@@ -54,16 +54,12 @@ class ScriptRunner:
         self.catalog = Catalog(node, self.interpreters)
         self.long_scripts = LongScripts(node, busy_changed)
         self.costs = ScriptCosts()
-        self._quorums_of = coordinator.quorums_of
+        self._coordinator = coordinator
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """The number of times that a batch of scripts was rerun because of a conflict."""
-        self._batches: Batches[Job] = coordinator.new_batches(
-            lambda jobs, running: Batch(
-                coordinator.steps, coordinator.count_workspace, self, jobs, running
-            ).run()
-        )
+        self._batches = coordinator.new_batches(self._run_batch)
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run one client's script jobs in the order given."""
@@ -96,7 +92,11 @@ class ScriptRunner:
 
     def _queue_of(self, keys: list[bytes]) -> Hashable:
         groups = frozenset(map(self.node.group_of_slot.__getitem__, slots_of_keys(keys)))
-        return groups if len(groups) <= 1 else self._quorums_of(groups)
+        return groups if len(groups) <= 1 else self._coordinator.quorums_of(groups)
+
+    def _run_batch(self, jobs: list[Job], running: RunningBatch[Job]) -> None:
+        coordinator = self._coordinator
+        Batch(coordinator.steps, coordinator.count_workspace, self, jobs, running).run()
 
     # ---- for the batches ----
 
