@@ -1,0 +1,290 @@
+"""Each heuristic of transactions, scripts and the write path lowers a counted cost under some load.
+
+A heuristic affects only speed or fairness.  Its row measures a load with it and without it.  If a change
+makes a row fail, find a load on which the heuristic still gains, or delete the heuristic.
+`pytest -n0 -s tests/simulation/test_heuristics.py` prints the figures.
+
+Two mutations show that transactions or queries would starve without the order of the lock queues and without
+pauses of transactions (`test_mutations.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import cache, partial
+from math import inf
+from typing import NamedTuple
+
+import pytest
+
+from redraft.accel.multiplexer import Role
+from redraft.node.node_api import NodeApi
+from redraft.node.requests import batch_delay, holds, latches
+from redraft.node.requests.batch_delay import BatchDelay
+from redraft.node.requests.latches import Latch, Latches
+from redraft.node.requests.thrifty import Thrifty
+from redraft.node.requests.turns import Turn
+from redraft.replica.replica import Replica
+from redraft.replica.state import shared_locks
+from redraft.server.execution import fast_path
+from redraft.server.scripts.delegated_calls import ScriptCosts
+from redraft.simulation.world.patching import replaced
+from redraft.transactions import batches, commit, coordinator, delegation, optimistic, read_set, reads, writes
+from redraft.transactions.batches import RunningBatch
+from redraft.transactions.bundles import BundleTransaction
+from redraft.transactions.commit import Commit
+from redraft.transactions.contended_keys import ContendedKeys
+from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.lock_waits import LockWaits
+from redraft.transactions.read_set import ReadSet
+from redraft.transactions.transaction import Transaction
+from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Costs, Load, measure
+
+Switch = Callable[[], AbstractContextManager[object]]
+
+
+class Heuristic(NamedTuple):
+    """How to switch a heuristic off, and what that must cost."""
+
+    off: Switch
+    load: Load
+    cost: str
+    """The field of `Costs` that the heuristic lowers."""
+    gain_min: float
+    """The least ratio of that cost without the heuristic to the cost with it."""
+    given: Switch = nullcontext
+    """A condition that holds in both runs."""
+
+
+def setting(owner: object, **attributes: object) -> Switch:
+    return partial(replaced, owner, **attributes)
+
+
+def returning(owner: object, name: str, result: object = None) -> Switch:
+    return setting(owner, **{name: lambda *_arguments, **_options: result})
+
+
+def fixed(owner: type, name: str, value: object) -> Switch:
+    """Make an attribute of a class's objects ignore assignments."""
+    return setting(owner, **{name: property(lambda _self: value, lambda _self, _value: None)})
+
+
+def no_late_arrivals() -> AbstractContextManager[object]:
+    take, started = RunningBatch.take_waiting, set()
+
+    def take_once(batch):
+        is_late = batch in started
+        started.add(batch)
+        return [] if is_late else take(batch)
+
+    return replaced(RunningBatch, take_waiting=take_once)
+
+
+def no_prepare_behind_commit() -> AbstractContextManager[object]:
+    acquire = Latch.acquire
+    return replaced(Latch, acquire=lambda latch, keys, **_options: acquire(latch, keys))
+
+
+def no_prompt_commit_index() -> AbstractContextManager[object]:
+    applied = LockWaits.applied
+    return replaced(LockWaits, applied=lambda waits, replica: applied(waits, replica)[:0])
+
+
+def no_bundles() -> AbstractContextManager[object]:
+    def submit(self, request):
+        for each in BundleTransaction(self.node, self.start, request).by_client():
+            self.start(each)
+
+    return replaced(Coordinator, submit=submit)
+
+
+def no_folding() -> AbstractContextManager[object]:
+    roles = bytes(Role.OTHER if role in {Role.MULTI, Role.EXEC} else role for role in fast_path.ROLES)
+    return replaced(fast_path, ROLES=roles)
+
+
+def no_queue_per_home() -> AbstractContextManager[object]:
+    return replaced(Coordinator, _shared_by=lambda _self, job: frozenset(job.keys))
+
+
+NO_DELEGATION = returning(delegation, "is_possible", False)
+QUEUE_PER_GROUPS = setting(coordinator, SHARED_QUEUE_GROUPS_MAX=0)
+
+INCR_2 = "INCR count{2}"
+MULTI_2 = "MULTI; INCR count{1}; INCR count{2}; EXEC"
+OWN_MULTI = "MULTI; INCR a{own}{1}; INCR a{own}{2}; EXEC"
+OWN_MSET = "MSET a{own}{1} 1 a{own}{2} 1"
+OWN_SCRIPT = "EVAL return(redis.call('INCR',KEYS[1])) 1 a{own}{1}"
+UNDECLARED_WRITE = "EVAL return(redis.call('INCR','count{1}')) 0"
+UNDECLARED_READ = "EVAL_RO return(redis.call('GET','count{1}')) 0"
+MOVE = "RPUSH a{1} x | LMOVE a{1} b{2} LEFT LEFT | LREM b{2} 1 x"
+BLOCKING_MOVE = "BLMOVE a{1} b{2} LEFT LEFT 1 | LREM b{2} 1 x"
+CELERY = "MULTI; HSET jobs{1} job{own} 1; ZADD times{2} 1 job{own}; EXEC"
+STALE_WATCH = f"WATCH count{{1}} | {INCR} | {MULTI_2}; PING"
+CONSUME = (
+    "XGROUP CREATE s{1} g 0 MKSTREAM; "
+    + "XADD s{1} * f v; " * 8
+    + "EVAL return(redis.call('XREADGROUP','GROUP','g','c','STREAMS',KEYS[1],'>')) 1 s{1}"
+)
+OVERLAPPING = tuple(
+    f"MULTI; {INCR}; {each}; EXEC" for each in ("INCR a{2}", "INCR b{3}", "INCR c{2}; INCR c{3}")
+)
+
+at_one_node = partial(Load, nodes=(1,))
+nearby = partial(at_one_node, hop_us=100, sync_us=300)
+profiled = partial(at_one_node, profiled=(1, 2, 3), warm_up_rounds=5, measured_rounds=10)
+
+SHARED_SCRIPTS = Load((SCRIPT,) * 3, (1,))
+SCRIPTS_AND_WRITES = Load((SCRIPT, SCRIPT, INCR), (1,))
+QUEUE = Load((MOVE,) * 5, (1, 2), nodes=(3,))
+LONE_MULTI = at_one_node((OWN_MULTI,), (1, 2), pause_us=600)
+MANY_MULTIS = profiled((OWN_MULTI,) * 16, (1, 2))
+REMOTE_WRITER = at_one_node((MULTI_2, "@2 " + INCR), (1, 2))
+MANY_WRITERS = nearby((INCR,) * 16, (1,), pause_us=300, warm_up_rounds=8, measured_rounds=12)
+LARGE_WRITES = nearby(("SET a{own}{1} " + "x" * 6000,) * 12, (1,), entry_bytes_max=1 << 14)
+
+HEURISTICS = {
+    # Where jobs run
+    "delegation": Heuristic(NO_DELEGATION, Load((MULTI,) * 3, (1, 1, 1)), "rounds", 5),
+    "contended-keys": Heuristic(returning(ContendedKeys, "add"), SCRIPTS_AND_WRITES, "rounds", 2),
+    "undeclared-contended-keys": Heuristic(
+        setting(optimistic, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
+    ),
+    "reading-scripts-stay": Heuristic(
+        returning(ScriptCosts, "favor_leader", True),
+        profiled((OWN_SCRIPT.replace("INCR", "GET"), INCR), (1,), nodes=(2,), profiled=(1,)),
+        "calls",
+        1.2,
+    ),
+    "extra-try-on-contended-keys": Heuristic(
+        setting(optimistic, EXTRA_TRIES=0),
+        at_one_node((SCRIPT, "@2 " + INCR), (1,), warm_up_rounds=0, measured_rounds=8),
+        "rounds",
+        1.3,
+    ),
+    "extra-try-after-local-lock": Heuristic(
+        setting(optimistic, EXTRA_TRIES=0),
+        at_one_node((UNDECLARED_READ, MULTI_2), (1, 2), pause_us=6000),
+        "rounds",
+        1.5,
+    ),
+    # Turns
+    "turns": Heuristic(returning(NodeApi, "turn_in"), SCRIPTS_AND_WRITES, "rounds", 1.5),
+    "turn-waits-for-clients": Heuristic(
+        returning(RunningBatch, "is_gathered", True), SHARED_SCRIPTS, "entries", 1.15
+    ),
+    "turn-waits-longer-in-long-rounds": Heuristic(
+        setting(batches, ROUND_SHARE=0), SHARED_SCRIPTS._replace(pause_us=700), "entries", 1.1
+    ),
+    "turn-gives-way": Heuristic(
+        fixed(Turn, "give_way", None),
+        Load((BLOCKING_MOVE, BLOCKING_MOVE, "RPUSH a{1} x"), (1, 1), pause_us=600),
+        "rounds",
+        1.5,
+    ),
+    # Latches
+    "latches": Heuristic(returning(Latch, "take"), QUEUE, "rounds", 2),
+    "latch-waits-for-earlier-writes": Heuristic(returning(Latch, "settle"), QUEUE, "rounds", 2),
+    "latch-delays-peers": Heuristic(
+        returning(Latches, "after_commit", False), Load((MULTI_2, INCR, INCR_2), (1, 1)), "rounds", 1.5
+    ),
+    "read-waits-for-commit": Heuristic(
+        returning(Latches, "wait_for_commit"),
+        at_one_node((OWN_MSET + " | MGET a{own}{1} a{own}{2}",), (1, 2), pause_us=600),
+        "messages",
+        1.1,
+    ),
+    # Batches of transactions and scripts
+    "batches-of-jobs": Heuristic(
+        setting(batches, BATCH_CLIENTS_MAX=1), at_one_node((SCRIPT,) * 6, (1,), pause_us=600), "rounds", 3
+    ),
+    "late-jobs-join": Heuristic(no_late_arrivals, SHARED_SCRIPTS, "rounds", 1.25),
+    "late-writes-join": Heuristic(
+        no_late_arrivals,
+        at_one_node((MULTI_2,) * 6 + ("GET count{1}",), (1, 2), pause_us=3000),
+        "rounds",
+        1.4,
+    ),
+    "overlapping-batches": Heuristic(
+        setting(optimistic, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
+    ),
+    "queue-for-all-groups": Heuristic(QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2),
+    "queue-per-home": Heuristic(
+        no_queue_per_home, Load(OVERLAPPING, (1, 1, 1)), "rounds", 1.5, given=QUEUE_PER_GROUPS
+    ),
+    "batches-of-reads": Heuristic(
+        setting(reads, LOOKUP_TRIES=0),
+        profiled(("MGET a{1} a{2}",) * 8, (1, 2), measured_rounds=3),
+        "calls",
+        2,
+    ),
+    "bundles": Heuristic(no_bundles, MANY_MULTIS, "calls", 1.2),
+    "folded-transactions": Heuristic(no_folding, MANY_MULTIS, "calls", 1.5),
+    # The steps of a transaction
+    "predicted-replies": Heuristic(returning(Commit, "predict"), LONE_MULTI, "rounds", 1.5),
+    "ok-without-prediction": Heuristic(
+        fixed(Transaction, "is_early", False), profiled((OWN_MSET,), (1, 2)), "calls", 1.03
+    ),
+    "delayed-commit": Heuristic(setting(Commit, may_be_delayed=False), LONE_MULTI, "entries", 1.5),
+    "backoff-of-delayed-commit": Heuristic(
+        setting(latches, PAUSE_MS_MAX=0),
+        nearby((OWN_MSET + " | GET a{own}{1}",), (1, 2), pause_us=2000, measured_rounds=150),
+        "rounds",
+        1.1,
+    ),
+    "prepare-behind-commit": Heuristic(no_prepare_behind_commit, LONE_MULTI, "rounds", 1.5),
+    "prompt-commit-index": Heuristic(no_prompt_commit_index, LONE_MULTI._replace(nodes=(3,)), "rounds", 1.5),
+    "batched-forget": Heuristic(
+        setting(commit, FORGET_MS=0), LONE_MULTI._replace(pause_us=20_000, measured_rounds=60), "entries", 1.1
+    ),
+    "shared-locks": Heuristic(
+        setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5
+    ),
+    "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2),
+    "keep-free": Heuristic(
+        returning(LockWaits, "keep_free"),
+        at_one_node((CELERY, "@2 " + CELERY, "@3 " + CELERY, "@3 HLEN jobs{1}"), (1, 2), pause_us=1500),
+        "slowest_rounds",
+        1.1,
+    ),
+    "local-check-of-watched-keys": Heuristic(
+        returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "entries", 2
+    ),
+    "leader-skips-read": Heuristic(
+        returning(ReadSet, "_view_as_leader", False), SCRIPTS_AND_WRITES, "rounds", 2
+    ),
+    "cached-gaps-of-streams": Heuristic(
+        setting(read_set, GAPS_MAX=0),
+        Load((CONSUME,), (1,), nodes=(4,), size=4),
+        "rounds",
+        1.2,
+        NO_DELEGATION,
+    ),
+    # The write path
+    "batch-delay": Heuristic(returning(BatchDelay, "is_over", True), MANY_WRITERS, "entries", 1.5),
+    "overlapping-entries": Heuristic(
+        setting(batch_delay, LONG_ROUND_MS=inf), Load((INCR,), (1,), pause_us=600), "rounds", 1.15
+    ),
+    "eager-entries": Heuristic(setting(holds, EAGER_DIVISOR=1e-6), LARGE_WRITES, "rounds", 1.3),
+    "thrifty-replication": Heuristic(returning(Thrifty, "spare", ()), nearby((INCR,), (1,)), "messages", 1.4),
+    "wake-ahead": Heuristic(
+        returning(Replica, "wake_ahead"), at_one_node((POP, POP, "@2 " + PUSH), (1,)), "entries", 1.5
+    ),
+}
+
+
+@cache
+def costs_with_all(load: Load, given: Switch) -> Costs:
+    with given():
+        return measure(load)
+
+
+@pytest.mark.parametrize("name", HEURISTICS)
+def test_heuristic_lowers_a_cost(name: str) -> None:
+    off, load, cost, gain_min, given = HEURISTICS[name]
+    with_it = getattr(costs_with_all(load, given), cost)
+    with given(), off():
+        without_it = getattr(measure(load), cost)
+    print(f"{name}: {with_it:.2f} {cost} with it, and {without_it:.2f} without")
+    assert without_it >= gain_min * with_it
