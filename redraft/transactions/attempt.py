@@ -39,7 +39,7 @@ from redraft.transactions.workspace import Workspace
 
 _IS_LISTENING: Final = attrgetter("payload.is_listening")
 
-Homes = dict[int, list[Delegation]]
+Delegated = dict[int, list[Delegation]]
 """Maps each group to the delegations whose receipts it stores."""
 
 
@@ -105,22 +105,22 @@ class Attempt:
         latest_ms = {
             group: ms for group, view in views.items() if (ms := reads.latest_clock_ms(view)) is not None
         }
-        homes: Homes = {}
+        delegated: Delegated = {}
         for each in () if is_read else delegations:
-            homes.setdefault(each.home, []).append(each)
-        if locks is None and len(views.keys() | homes.keys()) <= 1:
+            delegated.setdefault(each.session_group, []).append(each)
+        if locks is None and len(views.keys() | delegated.keys()) <= 1:
             if latest_ms and not writes:
                 _confirm(reads)
             keys = {group: list(views[group].records) for group in writes}
             assert len(writes) <= 1, "write sets without votes are not atomic together"
-            self._store(workspace, writes, keys, author, homes)
+            self._store(workspace, writes, keys, author, delegated)
         elif is_read:
             reads.validate()
             if locks is not None:
                 locks.unlock()
             # Even reads can remove expired keys and produce events, but those effects needn't be atomic.
             keys = {group: [write.key for write in own] for group, own in writes.items()}
-            self._store(workspace, writes, keys, author, homes)
+            self._store(workspace, writes, keys, author, delegated)
         else:
             # Before release 0.4, PREPARE can't check the time.
             if latest_ms and self._steps.node.semantics < RELEASE_0_4:
@@ -128,7 +128,9 @@ class Attempt:
                 latest_ms = {}
             commit = locks or self._new_commit()
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
-            commit.vote(_branches(workspace, writes, homes), frees_reads=has_all_locks, latest_ms=latest_ms)
+            commit.vote(
+                _branches(workspace, writes, delegated), frees_reads=has_all_locks, latest_ms=latest_ms
+            )
             if commit.may_answer_early and not any(map(_IS_LISTENING, delegations)):
                 self.decided = commit
             else:
@@ -140,15 +142,15 @@ class Attempt:
         writes: Mapping[int, Sequence[KeyWrite]],
         checked: Mapping[int, Sequence[bytes]],
         author: int,
-        homes: Homes,
+        delegated: Delegated,
     ) -> None:
         """Send each group its write set independently, conditional on its `checked` keys being unchanged."""
-        assert homes.keys() <= writes.keys(), "every receipt must be stored"
+        assert delegated.keys() <= writes.keys(), "every receipt must be stored"
         reads, requests = workspace.reads, {}
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
             latest_ms, expired = reads.latest_clock_ms(view), workspace.take_expired_fields()
-            carried = [each.receipt for each in homes.get(group, ())]
+            carried = [each.receipt for each in delegated.get(group, ())]
             requests[group] = encode_write_set(
                 view.index, checked[group], own, events, latest_ms, expired_fields=expired, carried=carried
             )
@@ -186,7 +188,9 @@ def _locks(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
     return dict(branches)
 
 
-def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], homes: Homes) -> Branches:
+def _branches(
+    workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], delegated: Delegated
+) -> Branches:
     """Build each group's branches, which store the writes and watch the keys read without a lock."""
     reads = workspace.reads
     branches: dict[int, list[Branch]] = {}
@@ -196,8 +200,8 @@ def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], ho
             group: [Branch(own.slots, [], flush, whole_slots=True)]
             for group, (own,) in _locks(None, reads.slot_map).items()
         }
-    for group in dict.fromkeys([*reads.views, *homes]):
-        view, written, delegations = reads.views.get(group), writes.get(group, ()), homes.get(group, ())
+    for group in dict.fromkeys([*reads.views, *delegated]):
+        view, written, delegations = reads.views.get(group), writes.get(group, ()), delegated.get(group, ())
         watched = tuple([(key, view.index) for key in reads.unlocked(view.records)]) if view else ()
         keys, requests = [key for key, _ in watched], []
         if group in writes or delegations:
@@ -207,6 +211,6 @@ def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], ho
             requests = [encode_write_set(0, (), written, events, expired_fields=expired, carried=carried)]
         if keys or requests:
             # A vote must have a slot, or its group could be merged away.
-            slots = slots_of_keys(keys) or [each.payload.home_slot for each in delegations]
+            slots = slots_of_keys(keys) or [each.payload.session_slot for each in delegations]
             branches.setdefault(group, []).append(Branch(slots, keys, requests, watched=watched))
     return branches

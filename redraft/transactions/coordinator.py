@@ -251,7 +251,7 @@ class Coordinator:
         Batch(self.steps, self.count_workspace, self._kind, jobs, running, tries, first.has_priority).run()
 
     def _shared_by(self, job: Transaction) -> frozenset[int] | int | None:
-        """Return what the jobs of one batch have in common: their quorums, or else their home.
+        """Return what the jobs of one batch have in common: their quorums, or else their session group.
 
         Jobs on a contended key should commit together even if their other groups differ.  That is allowed for
         those that leave a stuck batch, and then run in another way.

@@ -1,12 +1,14 @@
 """Sends jobs to the leader of their keys, which runs them in one batch with those of all other nodes.
 
-The client's node is the *origin*.  It picks one of the jobs' groups as their *home*, and that group's leader
-is the *delegate*.  These rules keep the promises of a job that runs at its origin:
+The client's node is the *origin*.  It picks one of the jobs' groups as their *session group*, and that group's
+leader is the *delegate*.  These rules keep the promises of a job that runs at its origin:
 
-1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the home's log,
-   and so gets their results or knows that they will never run (`redraft.replica.state.receipts`).
-2. The delegate commits the jobs of a message at most once, and the home takes part in that commit.  It may
-   have only the first jobs.  The origin then sends the others anew, which keeps a connection's order.
+1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the session
+   group's log, and so gets their results or knows that they will never run
+   (`redraft.replica.state.receipts`).
+2. The delegate commits the jobs of a message at most once, and the session group takes part in that commit.
+   The commit may have only the first jobs.  The origin then sends the others anew, which keeps a
+   connection's order.
 3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
    reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
@@ -69,7 +71,7 @@ class Payload(Struct, array_like=True, gc=False):
     """The jobs of a `Delegate` message."""
 
     jobs: list[SentJob]
-    home_slot: int
+    session_slot: int
     contended: list[bytes]
     has_priority: bool
     is_listening: bool
@@ -107,10 +109,10 @@ def is_possible(node: NodeApi) -> bool:
     return node.semantics >= RELEASE_0_5 and not (node.role.is_standby or node.drains_writes)
 
 
-def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:
-    """Return a slot of the jobs' home, or None unless another node leads it and should take the jobs.
+def session_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:
+    """Return a slot of the jobs' session group, or None unless another node leads it and should take them.
 
-    The home is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
+    It is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
     hop pays only if one node leads all groups.
     """
     slots, slot_map = slots_of_keys(contended or keys), node.group_of_slot
@@ -127,12 +129,12 @@ def home_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes
 
 
 class PendingDelegation:
-    """Jobs on their way to the leader of their home, which `home_slot_of` has just returned."""
+    """Jobs on their way to the leader of their session group, which `session_slot_of` has just returned."""
 
     def __init__(self, node: NodeApi, payload: Payload) -> None:
         assert payload.jobs
         self._node, self._payload, self._answered = node, payload, Event[Answer]()
-        self._gateway = gateway = node.gateways[node.group_of_slot[payload.home_slot]]
+        self._gateway = gateway = node.gateways[node.group_of_slot[payload.session_slot]]
         self._route, self._sent_ms = gateway.route, node.now_ms()
         recall = Question(gateway.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
         gateway.writes.delegate(msgpack.encode(payload), recall)
@@ -164,11 +166,11 @@ class Delegation:
 
     _is_answered = False
 
-    def __init__(self, node: NodeApi, origin: int, home: int, message: Delegate) -> None:
+    def __init__(self, node: NodeApi, origin: int, session_group: int, message: Delegate) -> None:
         self._node = node
-        self._writes = node.gateways[home].writes
+        self._writes = node.gateways[session_group].writes
         self._link_id = node.questions.link_id(origin)
-        self.home, self.size = home, len(message.payload)
+        self.session_group, self.size = session_group, len(message.payload)
         self.payload = _decode_payload(message.payload)
         self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
         self.effects: list[Effect] = []
@@ -176,13 +178,13 @@ class Delegation:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether this node still leads the home, and the origin has neither left nor recalled the jobs."""
+        """Whether this node still leads the group, and the origin has neither left nor recalled the jobs."""
         node, receipt = self._node, self.receipt
-        replica = node.replicas.get(self.home)
+        replica = node.replicas.get(self.session_group)
         if (
             replica is None
             or not replica.can_propose
-            or node.group_of_slot[self.payload.home_slot] != self.home
+            or node.group_of_slot[self.payload.session_slot] != self.session_group
             or node.questions.link_id(receipt.origin) != self._link_id
         ):
             return False
@@ -204,7 +206,7 @@ class Delegation:
         self._reply([OK])
 
     def ask_for_recall(self) -> None:
-        """Tell the origin that only the home's log can show whether its jobs have run."""
+        """Tell the origin that only the session group's log can show whether its jobs have run."""
         self._reply(UNDECIDED)
 
     def _reply(self, replies: list[bytes]) -> None:

@@ -170,11 +170,11 @@ class Batch(Generic[JobT]):
             return None
         keys = _keys_of(jobs)
         contended = self._steps.contended.among(keys or self._running.undeclared)
-        slot = delegation.home_slot_of(node, keys, contended)
+        slot = delegation.session_slot_of(node, keys, contended)
         if slot is None or not kind.favors_leader(jobs, bool(contended), self._has_conflicted):
             return None
         kind.prepare_to_send(jobs)
-        if slot != delegation.home_slot_of(node, keys, contended):  # The route changed during a wait.
+        if slot != delegation.session_slot_of(node, keys, contended):  # The route changed during a wait.
             return None
         payload, size = Payload([], slot, contended, self._has_priority, node.change_feed.is_listening), 0
         for job in jobs:

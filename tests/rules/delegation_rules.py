@@ -7,14 +7,15 @@ from tests.rules import Rule, Section
 DELEGATION = Section(
     "Delegation",
     "A client's node, the *origin*, can send scripts and transactions (*jobs*) to the leader of one of their "
-    "groups, the *home*. The jobs have a sequence number in the origin's session with that group. To "
-    "*recall* them, the origin sends a write that does nothing under the same number.",
+    "groups, the *session group*. The jobs have a sequence number in the origin's session with that group. "
+    "To *recall* them, the origin sends a write that does nothing under the same number.",
 )
 
 RESULTS_COMMITTED_WITH_WRITES = Rule(
-    "The commit that has a job's writes also stores its result in the home, even if it writes no key there.",
+    "The commit that has a job's writes also stores its result in the session group, even if it writes no "
+    "key there.",
     without_it="The leader's reply is lost, the recall finds no result, and the job runs twice.",
-    mutations=("receipt-not-stored", "home-left-out-of-commit"),
+    mutations=("receipt-not-stored", "session-group-left-out-of-commit"),
 )
 RECALL_BEFORE_RERUN = Rule(
     "An origin runs a delegated job itself only after the leader has declined it or a recall has succeeded.",
@@ -22,13 +23,13 @@ RECALL_BEFORE_RERUN = Rule(
     mutations=("jobs-rerun-without-recall",),
 )
 RECALLED_JOBS_NEVER_COMMIT = Rule(
-    "The home rejects a write set or a `PREPARE` whose jobs were recalled.",
+    "The session group rejects a write set or a `PREPARE` whose jobs were recalled.",
     without_it="Both a slow leader and the origin commit the job.",
     mutations=("write-set-ignores-recall", "prepare-ignores-recall"),
 )
 RECALL_WAITS_FOR_DECISION = Rule(
-    "After the home has voted yes, a recall is undecided until the transaction ends. Only `COMMIT` stores "
-    "the results.",
+    "After the session group has voted yes, a recall is undecided until the transaction ends. "
+    "Only `COMMIT` stores the results.",
     without_it="A recalled job is committed and runs twice. Or a client gets the result of an aborted job.",
     mutations=("vote-leaves-receipt-unused", "results-kept-after-abort"),
 )

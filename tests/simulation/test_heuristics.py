@@ -104,7 +104,7 @@ def no_folding() -> AbstractContextManager[object]:
     return replaced(fast_path, ROLES=roles)
 
 
-def no_queue_per_home() -> AbstractContextManager[object]:
+def no_queue_per_session_group() -> AbstractContextManager[object]:
     return replaced(Coordinator, _shared_by=lambda _self, job: frozenset(job.keys))
 
 
@@ -210,8 +210,8 @@ HEURISTICS = {
         setting(optimistic, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
     "queue-for-all-groups": Heuristic(QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2),
-    "queue-per-home": Heuristic(
-        no_queue_per_home, Load(OVERLAPPING, (1, 1, 1)), "rounds", 1.5, given=QUEUE_PER_GROUPS
+    "queue-per-session-group": Heuristic(
+        no_queue_per_session_group, Load(OVERLAPPING, (1, 1, 1)), "rounds", 1.5, given=QUEUE_PER_GROUPS
     ),
     "batches-of-reads": Heuristic(
         setting(reads, LOOKUP_TRIES=0),

@@ -410,7 +410,7 @@ def test_snapshot_keeps_an_undecided_receipt(tmp_path, engine):
 
 
 @checks(delegation_rules.RECALL_BEFORE_RERUN)
-def test_script_is_not_repeated_if_its_home_is_merged_away(site):
+def test_script_is_not_repeated_if_its_session_group_is_merged_away(site):
     """The result may be lost with the group, and the client is then told that the outcome is unknown."""
     client, admin = site.client(ORIGIN), site.client(2)
     call = known(client, COUNT)

@@ -3,7 +3,8 @@
 - `delegation`: a node sends jobs to a leader.
 - `recall`: a node recalls such jobs through another node.  Repetitions don't count.
 
-Both are counted again with the suffix `_in_migration` or `_in_split` while slots enter or leave their home.
+Both are counted again with the suffix `_in_migration` or `_in_split` while slots enter or leave their
+session group.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Delegations:
         self.counts = Counter[str]()
         self._cluster = cluster
         self._sent: set[tuple[int, int, int, int]] = set()
-        """The home, origin, incarnation and sequence number of each delegation that wasn't recalled."""
+        """The group, origin, incarnation and sequence number of each delegation that wasn't recalled."""
         cluster.on_message.append(self._note)
 
     def _note(self, sender: int, _receiver: int, group: int, message: object) -> None:
@@ -33,10 +34,12 @@ class Delegations:
                 self._sent.remove(name)
                 self._count("recall", group)
 
-    def _count(self, event: str, home: int) -> None:
+    def _count(self, event: str, session_group: int) -> None:
         topology = self._cluster.topology()
         moves = (
-            [each for each in topology.migrations if home in {each.source, each.target}] if topology else []
+            [each for each in topology.migrations if session_group in {each.source, each.target}]
+            if topology
+            else []
         )
         self.counts[event] += 1
         self.counts[f"{event}_in_split"] += any(each.in_place for each in moves)

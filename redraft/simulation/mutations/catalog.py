@@ -211,7 +211,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "pipeline-overtakes-transaction": (transactions.pipelines, Checker.REPLIES),
     "receipt-not-stored": (delegation.delegate_dies_after_commit, Checker.REPLIES),
     "jobs-rerun-without-recall": (delegation.delegate_dies_after_commit, Checker.REPLIES),
-    "home-left-out-of-commit": (delegation.recall_from_unwritten_home, Checker.REPLIES),
+    "session-group-left-out-of-commit": (delegation.recall_from_unwritten_session_group, Checker.REPLIES),
     "write-set-ignores-recall": (delegation.write_set_behind_recall, Checker.REPLIES),
     "prepare-ignores-recall": (delegation.prepare_behind_recall, Checker.REPLIES),
     "vote-leaves-receipt-unused": (delegation.recall_before_commit, Checker.REPLIES),

@@ -47,7 +47,7 @@ def write_set_ignores_recall() -> Iterator[None]:
         yield
 
 
-@mutation("a home votes no if the transaction's jobs were recalled")
+@mutation("a session group votes no if the transaction's jobs were recalled")
 def prepare_ignores_recall() -> Iterator[None]:
     with _receipts_in(group_transactions, are_unused=lambda *_: True):
         yield
@@ -79,16 +79,20 @@ def jobs_rerun_without_recall() -> Iterator[None]:
         yield
 
 
-@mutation("the home gets the receipt even if the jobs write nothing there")
-def home_left_out_of_commit() -> Iterator[None]:
+@mutation("the session group gets the receipt even if the jobs write nothing there")
+def session_group_left_out_of_commit() -> Iterator[None]:
     branches = attempt._branches
 
-    def of_written_homes(
-        workspace: Workspace, writes: Mapping[int, Sequence[write_sets.KeyWrite]], homes: attempt.Homes
+    def of_written_groups(
+        workspace: Workspace,
+        writes: Mapping[int, Sequence[write_sets.KeyWrite]],
+        delegated: attempt.Delegated,
     ) -> object:
-        return branches(workspace, writes, {group: own for group, own in homes.items() if group in writes})
+        return branches(
+            workspace, writes, {group: own for group, own in delegated.items() if group in writes}
+        )
 
-    with replaced(attempt, _branches=of_written_homes):
+    with replaced(attempt, _branches=of_written_groups):
         yield
 
 

@@ -1,4 +1,4 @@
-"""Scenarios in which node 3 delegates scripts to node 1, which leads their home, group 1.
+"""Scenarios in which node 3 delegates scripts to node 1, which leads their session group, group 1.
 
 Each call appends a mark to some strings, so these show how often and in which order the calls took effect.
 """
@@ -38,7 +38,7 @@ RECALL = Match(ForwardBatch, sender=ORIGIN, group=1)
 
 
 class _Client:
-    """A client of the origin, whose scripts declare a key of the home and write a key in each of `groups`."""
+    """A client of the origin, whose scripts declare a key of group 1 and write a key in each of `groups`."""
 
     def __init__(self, stage: Stage, *groups: int) -> None:
         self._stage = stage
@@ -100,8 +100,8 @@ def delegate_dies_after_commit(stage: Stage) -> None:
 
 
 @scenario(TWO_GROUPS)
-def recall_from_unwritten_home(stage: Stage) -> None:
-    """The result is lost of a script that has written only outside its home."""
+def recall_from_unwritten_session_group(stage: Stage) -> None:
+    """The result is lost of a script that has written only outside its session group."""
     client = _lose_results(stage, 2)
     _recall(stage)
     client.expect()
@@ -109,7 +109,7 @@ def recall_from_unwritten_home(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def recall_after_migration(stage: Stage) -> None:
-    """A script's keys migrate out of its home between the commit and the recall."""
+    """A script's keys migrate out of its session group between the commit and the recall."""
     client = _lose_results(stage, 1)
     begin_migration(stage)
     await_migrations(stage)
@@ -119,7 +119,7 @@ def recall_after_migration(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def recall_after_split(stage: Stage) -> None:
-    """A script's keys are split off its home between the commit and the recall."""
+    """A script's keys are split off its session group between the commit and the recall."""
     client = _lose_results(stage, 1)
     begin_split(stage)
     await_migrations(stage)
@@ -161,7 +161,9 @@ def _recall_after_first_vote(stage: Stage) -> _Client:
     client = _Client(stage, 1, 2)
     stage.hold(Match(ForwardBatch, sender=DELEGATE, group=2, word=b"PREPARE"))
     client.delegate()
-    stage.until(lambda: stage.replica(DELEGATE).applier.keyspace.transactions.locked, "the home's vote")
+    stage.until(
+        lambda: stage.replica(DELEGATE).applier.keyspace.transactions.locked, "the session group's vote"
+    )
     _recall(stage)
     stage.wait(10)
     return client
@@ -169,7 +171,7 @@ def _recall_after_first_vote(stage: Stage) -> _Client:
 
 @scenario(TWO_GROUPS)
 def recall_before_commit(stage: Stage) -> None:
-    """A script is recalled after its home has voted, and then the other group votes yes."""
+    """A script is recalled after its session group has voted, and then the other group votes yes."""
     client = _recall_after_first_vote(stage)
     stage.release()
     client.expect()
@@ -177,7 +179,7 @@ def recall_before_commit(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def recall_before_abort(stage: Stage) -> None:
-    """A script is recalled after its home has voted, and then the other group votes no."""
+    """A script is recalled after its session group has voted, and then the other group votes no."""
     client = _recall_after_first_vote(stage)
     stage.call(2, [b"DEL", client.keys[1]])
     stage.release()
