@@ -1,7 +1,7 @@
 """Sends jobs to the leader of their keys, which runs them in one batch with those of all other nodes.
 
-The client's node is the *origin*.  It picks one of the jobs' groups as their *session group*, and that group's
-leader is the *delegate*.  These rules keep the promises of a job that runs at its origin:
+The client's node is the *origin*.  It picks one of the jobs' groups as their *session group*, and that
+group's leader is the *delegate*.  These rules keep the promises of a job that runs at its origin:
 
 1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the session
    group's log, and so gets their results or knows that they will never run
