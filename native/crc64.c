@@ -1,6 +1,7 @@
 #include "crc64.h"
 
 /* The polynomial 0xad93d23594c935a9 with its bits reversed. */
+/* Format */
 #define POLYNOMIAL UINT64_C(0x95ac9329ac4bc9b5)
 
 /* `tables[n]` has the CRC of each byte followed by n zeros, so that eight lookups can run side by side. */

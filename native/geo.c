@@ -4,10 +4,10 @@
 #include <math.h>
 #include <stdint.h>
 
-static const double PI = 3.141592653589793;
-static const double EARTH_RADIUS_M = 6372797.560856;
-static const double LONGITUDE_MAX = 180.0, LATITUDE_MAX = 85.05112878;
-static const double CELLS = 1 << 26;
+/* Format */ static const double PI = 3.141592653589793;
+/* Format */ static const double EARTH_RADIUS_M = 6372797.560856;
+/* Format */ static const double LONGITUDE_MAX = 180.0, LATITUDE_MAX = 85.05112878;
+/* Format */ static const double CELLS = 1 << 26;
 
 static double radians(double degrees) { return degrees * (PI / 180.0); }
 

@@ -5,7 +5,7 @@
 
 #include "engine/murmur.h"
 
-enum {
+/* Format */ enum {
     INDEX_BITS = 14,
     REGISTERS = 1 << INDEX_BITS,
     RANK_BITS = 64 - INDEX_BITS,

@@ -10,7 +10,7 @@
 
 /* cffi: begin */
 
-enum {
+/* Local */ enum {
     REDRAFT_HLL_UNCHANGED = 0,
     REDRAFT_HLL_CHANGED = 1,
     REDRAFT_HLL_CORRUPT = 2,

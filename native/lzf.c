@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-enum { LITERAL_END = 0x20, LONG_COPY = 7 };
+/* Format */ enum { LITERAL_END = 0x20, LONG_COPY = 7 };
 
 bool redraft_lzf_decompress(const uint8_t *data, size_t length, char *out, size_t size, size_t *ends) {
     for (size_t at = ends[0], filled = ends[1]; at < length; ends[0] = at, ends[1] = filled) {

@@ -4,7 +4,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-enum { ENTRIES_AT = 3, NUMBER_BYTES = 8 };
+/* Format */ enum { ENTRIES_AT = 3, NUMBER_BYTES = 8 };
 
 static size_t after_string(const uint8_t *body, size_t size, size_t at) {
     return at < size ? at + 1 + body[at] : size + 1;

@@ -4,7 +4,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-enum { INTEGER_DIGITS_MAX = 19 };
+/* Format */ enum { INTEGER_DIGITS_MAX = 19 };
 
 /* Parse the canonical decimal form of a 64-bit integer; return whether the text is one. */
 static bool parse_integer(const char *text, size_t size, int64_t *number) {

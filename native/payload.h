@@ -10,7 +10,7 @@
 
 /* cffi: begin */
 
-enum { REDRAFT_STRING_OVERHEAD = 5, REDRAFT_ELEMENT_OVERHEAD = 10 };
+/* Local */ enum { REDRAFT_STRING_OVERHEAD = 5, REDRAFT_ELEMENT_OVERHEAD = 10 };
 
 /* Encode `count` strings, concatenated in `data`, as RDB strings in `out`, and return the bytes written.  The
  * first `skips[i % period]` bytes of string i are dropped; a negative skip copies the string unencoded.

@@ -3,12 +3,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { COMMANDS_MAX = 1024, BUCKETS = 4096, NAME_BYTES_MAX = 32 };
-enum { LINE_BYTES_MAX = 65536, BULK_BYTES_MIN = 6 };
-enum { OK = 0, INLINE = 1, BAD_COUNT = 2, BIG_COUNT = 3, BAD_TYPE = 4, BAD_BULK = 5, BIG_BULK = 6 };
-enum { MORE = -1, INVALID = -2, TOO_BIG = -3 };
+/* Local */ enum { COMMANDS_MAX = 1024, BUCKETS = 4096, NAME_BYTES_MAX = 32 };
+/* Local */ enum { LINE_BYTES_MAX = 65536, BULK_BYTES_MIN = 6 };
+/* Local */ enum { OK = 0, INLINE = 1, BAD_COUNT = 2, BIG_COUNT = 3, BAD_TYPE = 4, BAD_BULK = 5, BIG_BULK = 6 };
+/* Local */ enum { MORE = -1, INVALID = -2, TOO_BIG = -3 };
 /* Flags the command id of a request in which a length or bulk doesn't end in CRLF. */
-enum { LOOSE = 1 << 16 };
+/* Local */ enum { LOOSE = 1 << 16 };
 
 struct command {
     char name[NAME_BYTES_MAX];

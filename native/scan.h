@@ -11,13 +11,13 @@
 #include <stdint.h>
 #include <string.h>
 
-enum { SCAN_SLOTS = 16384 };
+/* Format */ enum { SCAN_SLOTS = 16384 };
 /* Reported instead of a slot or group if a command has none, or several. */
-enum { NO_KEY = -1, SEVERAL = -2 };
-enum { KIND_SLOW = 0, KIND_WRITE = 2 };
+/* Local */ enum { NO_KEY = -1, SEVERAL = -2 };
+/* Local */ enum { KIND_SLOW = 0, KIND_WRITE = 2 };
 /* The fields that a scan writes for each command, and the fields of its summary in `head`. */
-enum { COMMAND_END, COMMAND_ID, COMMAND_KIND, COMMAND_SLOT, COMMAND_ARGC, COMMAND_GROUP, COMMAND_STRIDE };
-enum {
+/* Local */ enum { COMMAND_END, COMMAND_ID, COMMAND_KIND, COMMAND_SLOT, COMMAND_ARGC, COMMAND_GROUP, COMMAND_STRIDE };
+/* Local */ enum {
     HEAD_CONSUMED, HEAD_STATUS, HEAD_NEEDED, HEAD_COUNT, HEAD_GROUP, HEAD_WRITES, HEAD_LAST_ID, HEAD_CURSOR, HEAD_LEFT,
     HEAD_FIELDS
 };
@@ -41,7 +41,7 @@ int64_t redraft_scan_args(const redraft_commands *table, const char *data, int64
 
 /* The key prefix of databases other than 0, as defined in redraft/base/databases.py. */
 #define DATABASE_MARK "\xff" "redraft"
-enum { DATABASE_PREFIX_BYTES = 12 };
+/* Format */ enum { DATABASE_PREFIX_BYTES = 12 };
 
 static inline bool has_database_prefix(const char *key, size_t size) {
     if (size < DATABASE_PREFIX_BYTES || memcmp(key, DATABASE_MARK, sizeof DATABASE_MARK - 1)) return false;

@@ -4,9 +4,9 @@
 #include <stdbool.h>
 #include <string.h>
 
-enum { SCORE_BYTES = 8, MEMBER_AT = 1 + SCORE_BYTES };
+/* Format */ enum { SCORE_BYTES = 8, MEMBER_AT = 1 + SCORE_BYTES };
 
-static const uint64_t SIGN = UINT64_C(1) << 63;
+/* Format */ static const uint64_t SIGN = UINT64_C(1) << 63;
 
 /* Convert a double to an integer of the same order, with -0 counted as 0. */
 static uint64_t sortable(const uint8_t *score) {

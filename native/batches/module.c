@@ -3,6 +3,7 @@
  */
 #include <stdint.h>
 
+/* Format */
 enum { LENGTH_BYTES = 4, HEADER_BYTES = 33, FLAGS_AT = 28, MARK_BYTES = 4, REGISTERS = 1, HAS_AUTHORS = 4 };
 
 static unsigned long long load(const uint8_t *bytes, size_t width) {

@@ -2,14 +2,16 @@
  * filter.  A layer's bit array is stored in fixed-size chunks, called pieces.
  * Specification: redraft/accel/bloom.py.
  */
+#include "../engine/apply_format.h"
 #include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
 #include "../engine/murmur.h"
 
-enum { PIECE_BYTES = 1024, PIECE_BITS = 8 * PIECE_BYTES, PIECES_MAX = 128 * 1024, NAME_BYTES = 4 };
-enum { ABSENT, PRESENT, ADDED };
+/* Format */ enum { PIECE_BITS = 8 * BLOOM_PIECE_BYTES, NAME_BYTES = 4 };
+/* Local */ enum { ABSENT, PRESENT, ADDED };
+/* Format */
 #define SEED UINT64_C(0xC6A4A7935BD1E995)
 
-static const unsigned char ZEROS[PIECE_BYTES];
+static const unsigned char ZEROS[BLOOM_PIECE_BYTES];
 
 typedef struct {
     uint64_t start, step;
@@ -62,12 +64,12 @@ static Piece *piece_with(Probe *probe, uint64_t bit) {
 }
 
 static Py_ssize_t size_of(const Probe *probe, const Piece *piece) {
-    uint64_t rest = probe->size - piece->number * PIECE_BYTES;
-    return rest < PIECE_BYTES ? (Py_ssize_t)rest : PIECE_BYTES;
+    uint64_t rest = probe->size - piece->number * BLOOM_PIECE_BYTES;
+    return rest < BLOOM_PIECE_BYTES ? (Py_ssize_t)rest : BLOOM_PIECE_BYTES;
 }
 
 static bool take_pieces(Probe *probe, PyObject *loaded) {
-    bool is_valid = probe->count <= PIECES_MAX && PyList_Check(loaded) &&
+    bool is_valid = probe->count <= BLOOM_PIECES_MAX && PyList_Check(loaded) &&
                     PyList_Size(loaded) == (Py_ssize_t)probe->count &&
                     PyList_Size(probe->names) == (Py_ssize_t)probe->count;
     for (size_t i = 0; is_valid && i < probe->count; i++) {
@@ -124,7 +126,7 @@ static PyObject *changes_of(const Probe *probe, PyObject *loaded) {
 static PyObject *probe_items(Probe *probe, const char *hashes, char *states, size_t items, long long room,
                              PyObject *load) {
     for (size_t i = 0; i < items; i++)
-        for (uint64_t nth = 0; states[i] == ABSENT && nth < probe->hashes && probe->count <= PIECES_MAX; nth++)
+        for (uint64_t nth = 0; states[i] == ABSENT && nth < probe->hashes && probe->count <= BLOOM_PIECES_MAX; nth++)
             piece_with(probe, nth_bit(probe, hashes + i * sizeof(Hash), nth));
     PyObject *loaded = PyObject_CallFunctionObjArgs(load, probe->names, NULL);
     bool is_fine = loaded && take_pieces(probe, loaded);
@@ -155,9 +157,9 @@ static PyObject *probe_layer(PyObject *Py_UNUSED(module), PyObject *args) {
     if (hashes_size != items * (Py_ssize_t)sizeof(Hash) || probe.size >> 40 || probe.hashes >> 16 || !probe.modulus ||
         probe.modulus > 8 * probe.size)
         return PyErr_Format(PyExc_ValueError, "the layer or the hashes are invalid");
-    size_t most = (size_t)items * probe.hashes, all = probe.size / PIECE_BYTES + 1;
+    size_t most = (size_t)items * probe.hashes, all = probe.size / BLOOM_PIECE_BYTES + 1;
     if (most > all) most = all;
-    if (most > PIECES_MAX) most = PIECES_MAX + 1;
+    if (most > BLOOM_PIECES_MAX) most = BLOOM_PIECES_MAX + 1;
     for (probe.mask = 1; probe.mask < 2 * most;) probe.mask = 2 * probe.mask + 1;
     probe.pieces = allocated(PyMem_Malloc(most * sizeof(Piece)));
     probe.places = allocated(PyMem_Calloc(probe.mask + 1, sizeof(uint32_t)));

@@ -5,7 +5,7 @@
 /* The size of the shortest RESP bulk string, which bounds the number of items that a batch can add.  Each
  * batch frees that many deleted items, so clients can't create garbage faster than it is collected.
  */
-enum { WORD_BYTES_MIN = 6 };
+/* Local */ enum { WORD_BYTES_MIN = 6 };
 
 static PyObject *reply_bytes_left;
 

@@ -74,7 +74,7 @@ typedef PyObject *command_function(batch *b, const value *v, const slice *args, 
                              __attribute__((unused)) const slice *args, __attribute__((unused)) int count)
 
 /* A request that exceeds these limits goes to its Python handler, which knows how to store long values. */
-enum { WORDS_MAX = 1024, REQUEST_BYTES_MAX = 64 * 1024 };
+/* Local */ enum { WORDS_MAX = 1024, REQUEST_BYTES_MAX = 64 * 1024 };
 
 /* batch.c */
 void init_batches(void);

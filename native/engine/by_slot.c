@@ -105,7 +105,7 @@ static PyType_Spec numbers_spec = {
 
 /* ---- SlotSet: one bit per slot, and one per negative pseudo-slot that the scanner reports ---- */
 
-enum { LOWEST = -2, BITS = SLOTS - LOWEST, WORDS = (BITS + 63) / 64 };
+/* Local */ enum { LOWEST = -2, BITS = SLOTS - LOWEST, WORDS = (BITS + 63) / 64 };
 
 typedef struct {
     PyObject_HEAD

@@ -9,7 +9,7 @@
 
 #include "bytes.h"
 
-enum { PAGE_SLOTS = 128, SLOT_PAGES = SLOTS / PAGE_SLOTS };
+/* Local */ enum { PAGE_SLOTS = 128, SLOT_PAGES = SLOTS / PAGE_SLOTS };
 
 static inline unsigned page_number(int slot) { return (unsigned)slot / PAGE_SLOTS; }
 static inline unsigned in_page(int slot) { return (unsigned)slot % PAGE_SLOTS; }

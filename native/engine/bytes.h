@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { SLOTS = 16384, DECIMAL_BYTES_MAX = 20 };
+/* Format */ enum { SLOTS = 16384, DECIMAL_BYTES_MAX = 20 };
 
 /* A borrowed view of bytes. */
 typedef struct {

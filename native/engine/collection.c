@@ -1,6 +1,6 @@
 #include "collection.h"
 
-enum { ROWS_AT = 3 };
+/* Format */ enum { ROWS_AT = 3 };
 
 static char large_type(char type) { return type == 'I' ? 's' : type | 0x20; }
 

@@ -12,9 +12,9 @@
 
 #include "batch.h"
 
-enum { ID_AT = 2, HEADER_BYTES = 26, NAME_HASH_BYTES = 4 };
+/* Format */ enum { ID_AT = 2, HEADER_BYTES = 26, NAME_HASH_BYTES = 4 };
 /* The layout of the trailer of a hash with expiring fields (redraft/commands/hashes/expiring_fields.py). */
-enum { HORIZON_FROM_END = 16, TIMES_BYTES = 32 };
+/* Format */ enum { HORIZON_FROM_END = 16, TIMES_BYTES = 32 };
 
 typedef struct {
     char flags;
@@ -103,7 +103,7 @@ PyObject *delete_members(batch *b, const value *v, const slice *members, int cou
 /* `rows_reply` replies with the members, the values or both of `count` rows.  It declines any reply that the
  * Python handler might build in slices.
  */
-enum { MEMBERS = 1, VALUES = 2 };
+/* Local */ enum { MEMBERS = 1, VALUES = 2 };
 PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t count, int step, int parts);
 /* Choose a member exactly as `pick` in redraft/commands/collections/random_members.py does.  The row may point
  * into `at`.  Call `load_random` first.

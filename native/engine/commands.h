@@ -10,14 +10,14 @@
 
 #include "batch.h"
 
-enum { MANY = WORDS_MAX };
+/* Local */ enum { MANY = WORDS_MAX };
 /* HEAVY marks a write that the command table does not class as light (redraft/commands/costs.py). */
-enum effect { READS, WRITES, HEAVY };
+/* Local */ enum effect { READS, WRITES, HEAVY };
 
 /* Where a command's keys are.  They start at the second word, except for XREAD and XREADGROUP
  * (AFTER_STREAMS), whose functions receive all words after the name.
  */
-enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
+/* Local */ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
 
 /* The type bytes of records (redraft/storage/engine/value_record.py).  Chunked strings are left to Python. */
 #define ANY ""

@@ -1,13 +1,13 @@
 /* The frequent commands of consumer group workers: XREADGROUP for new entries of one stream, XACK, and an
  * XAUTOCLAIM that finds nothing to claim.  The formats are in redraft/commands/streams/consumer_group.py.
  */
+#include "apply_format.h"
 #include "commands.h"
 #include "stream.h"
 
-enum { UNKNOWN = -1, NEVER = -1, GROUP_BYTES = 48 };
+/* Format */ enum { UNKNOWN = -1, NEVER = -1, GROUP_BYTES = 48 };
 /* A pending entry in the claim queue begins with one of these marks, followed by its place in the queue. */
-enum { HELD = 0x80, RELEASED = 0x81, PLACE_BYTES = 9 };
-enum { CLAIM_COUNT = 100, CLAIM_ATTEMPTS = 10 }; /* XAUTOCLAIM's defaults, as in pending_entries.py. */
+/* Format */ enum { HELD = 0x80, RELEASED = 0x81, PLACE_BYTES = 9 };
 
 typedef struct {
     stream stream;
@@ -256,7 +256,7 @@ COMMAND(xack) {
 }
 
 COMMAND(xautoclaim) {
-    int64_t idle_ms, wanted = CLAIM_COUNT;
+    int64_t idle_ms, wanted = AUTOCLAIM_COUNT;
     stream_id start;
     group g;
     consumer c;
@@ -271,7 +271,7 @@ COMMAND(xautoclaim) {
     if (!open_consumer(&g, args[1], &c)) return DECLINED;
     cursor at = pending_from(&g, start);
     const item *pending = next_pending(&g, &at);
-    for (int64_t left = wanted * CLAIM_ATTEMPTS; pending && left; left--, pending = next_pending(&g, &at)) {
+    for (int64_t left = wanted * AUTOCLAIM_ATTEMPTS; pending && left; left--, pending = next_pending(&g, &at)) {
         pending_entry p = read_pending(pending);
         if (!idle_ms || p.is_released || b->now_ms - (int64_t)p.delivered_ms >= idle_ms) return DECLINED;
         if (!member_find(at.tree, entry_name(&g.stream, id_of_pending(pending)))) return DECLINED;

@@ -8,7 +8,7 @@
 
 #include "bytes.h"
 
-enum { DOUBLE_BYTES_MAX = 32, DOUBLE_DIGITS_MAX = 17 };
+/* Format */ enum { DOUBLE_BYTES_MAX = 32, DOUBLE_DIGITS_MAX = 17 };
 
 /* Write the fewest digits that identify a finite, positive number, and return their count.  Set `power` to
  * the decimal exponent of the first digit.

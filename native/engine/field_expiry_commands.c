@@ -4,12 +4,12 @@
  * C executes them only on a hash that already has expiry times, none of which has passed.  So the number of
  * such hashes never changes here, and no entry of a release without these commands gets this far.
  */
+#include "apply_format.h"
 #include "collection.h"
 #include "commands.h"
 
-enum { INDEX_BYTES = 12, STAMP_BYTES = 8, LOWEST_BYTES = 12, LIST_AT = 3 };
-static const uint64_t STAMP_BIAS = (uint64_t)1 << 62;
-static const int64_t UNIX_MS_MAX = ((int64_t)1 << 46) - 1;
+/* Format */ enum { INDEX_BYTES = 12, STAMP_BYTES = 8, LOWEST_BYTES = 12, LIST_AT = 3 };
+/* Format */ static const uint64_t STAMP_BIAS = (uint64_t)1 << 62;
 
 /* The fields that a command names, and the expiry time that it gives them. */
 typedef struct {
@@ -38,7 +38,7 @@ static bool parse_fields(change *it, batch *b, const value *v, const slice *args
 }
 
 static bool begin_change(change *it, batch *b, const value *v, uint64_t deadline_ms, const slice *args, int count) {
-    if (b->writes || !deadline_ms || (int64_t)deadline_ms > UNIX_MS_MAX + b->clock_offset_ms) return false;
+    if (b->writes || !deadline_ms || (int64_t)deadline_ms > FIELD_DEADLINE_MS_MAX + b->clock_offset_ms) return false;
     if (!parse_fields(it, b, v, args, count)) return false;
     it->stamp = deadline_ms - it->base_ms;
     return true;

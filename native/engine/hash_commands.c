@@ -5,7 +5,7 @@
 #include "commands.h"
 #include "long_double.h"
 
-enum { LARGE = 1 }; /* The flag of a hash that has outgrown the compact encoding for good. */
+/* Format */ enum { LARGE = 1 }; /* The flag of a hash that has outgrown the compact encoding for good. */
 
 static bool is_compact(const collection *c, uint64_t size, size_t longest) {
     return size <= c->batch->limits.hash_fields && longest <= c->batch->limits.hash_bytes;

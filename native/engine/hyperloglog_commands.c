@@ -2,7 +2,7 @@
 #include "../hyperloglog.c" /* Compiled in, because extension modules can't link to each other. */
 #include "commands.h"
 
-enum { SKETCH_HEADER_BYTES = 16, ENCODING_AT = 4, STALE_AT = 15, STALE = 0x80, DENSE = 0, SPARSE = 1 };
+/* Format */ enum { SKETCH_HEADER_BYTES = 16, ENCODING_AT = 4, STALE_AT = 15, STALE = 0x80, DENSE = 0, SPARSE = 1 };
 
 static bool is_sketch(slice string) {
     if (string.size < SKETCH_HEADER_BYTES || memcmp(string.data, "HYLL", ENCODING_AT)) return false;

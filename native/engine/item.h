@@ -8,9 +8,9 @@
 #include "bytes.h"
 
 /* Values of at least this size are kept as bytes objects, so they can be passed to Python without a copy. */
-enum { OBJECT_BYTES_MIN = 512 };
+/* Local */ enum { OBJECT_BYTES_MIN = 512 };
 
-enum { VALUE_INLINE, VALUE_OBJECT, VALUE_TREE, VALUE_DELETED };
+/* Local */ enum { VALUE_INLINE, VALUE_OBJECT, VALUE_TREE, VALUE_DELETED };
 
 typedef struct {
     uint32_t references, name_size;

@@ -7,7 +7,8 @@
 
 #include "murmur.h"
 
-enum { PLACE_BITS_MIN = 4, SPARE_CELLS = 16, BUCKET_SHIFT = 50, DUMPED_BYTES = 16 };
+/* Local */ enum { PLACE_BITS_MIN = 4, SPARE_CELLS = 16 };
+/* Format */ enum { BUCKET_SHIFT = 50, DUMPED_BYTES = 16 };
 
 typedef struct {
     uint64_t hash;

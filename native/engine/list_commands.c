@@ -6,7 +6,7 @@
 #include "collection.h"
 #include "commands.h"
 
-enum end { LEFT, RIGHT };
+/* Local */ enum end { LEFT, RIGHT };
 
 typedef struct {
     collection c;

@@ -5,8 +5,8 @@
 __extension__ typedef unsigned __int128 wide;
 
 /* With these limits nothing overflows: numbers are below 2^60, and their exponents above -128. */
-enum { WHOLE_DIGITS_MAX = 18, FRACTION_DIGITS_MAX = 19, SHIFT_MAX = 60 };
-static const uint64_t UNITS = 100000000000000000; /* A result has up to 17 decimals. */
+/* Local */ enum { WHOLE_DIGITS_MAX = 18, FRACTION_DIGITS_MAX = 19, SHIFT_MAX = 60 };
+/* Format */ static const uint64_t UNITS = 100000000000000000; /* A result has up to 17 decimals. */
 
 /* The mantissa has 64 bits, or is 0 or 2^64. */
 typedef struct {

@@ -4,7 +4,7 @@
 
 #include "bytes.h"
 
-enum { SUM_BYTES_MAX = 48 };
+/* Local */ enum { SUM_BYTES_MAX = 48 };
 
 /* Add two decimals and write the sum to `room`.  Return false for numbers that are left to Python. */
 bool add_decimals(slice left, slice right, char room[SUM_BYTES_MAX], slice *sum);

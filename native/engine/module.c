@@ -14,7 +14,7 @@ typedef struct {
 } table_object;
 
 static PyObject *table_type;
-static const uint64_t POSITION_END = (uint64_t)1 << 32;
+/* Format */ static const uint64_t POSITION_END = (uint64_t)1 << 32;
 
 static table *table_of(PyObject *self) { return &((table_object *)self)->table; }
 
@@ -82,7 +82,7 @@ static bool write_value(map m, PyObject *name_object, PyObject *value, item **ol
         return true;
     }
     /* A short command such as BITOP can build a huge value, so large members pay for freeing by their size. */
-    enum { BYTES_PER_FREED_ITEM = 1024 };
+    /* Local */ enum { BYTES_PER_FREED_ITEM = 1024 };
     free_garbage(&m.table->garbage, bytes.size / BYTES_PER_FREED_ITEM);
     node **members = table_open_members(m.table, m.slot, m.id);
     *old = member_write(members, name, it);

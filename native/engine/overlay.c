@@ -13,7 +13,7 @@
 #include "requests.h"
 
 /* After each run of this many written bytes, `call` passes one command to Python, which checks the limits. */
-enum { UNCHECKED_BYTES_MAX = 256 * 1024 };
+/* Local */ enum { UNCHECKED_BYTES_MAX = 256 * 1024 };
 
 typedef struct {
     PyObject_HEAD

@@ -3,7 +3,8 @@
 #include "collection.h"
 #include "overlay.h"
 
-enum { LENGTH_BYTES = 4, KEY_AT = 11, STORED_KEYS_MAX = 512 };
+/* Format */ enum { LENGTH_BYTES = 4, KEY_AT = 11 };
+/* Local */ enum { STORED_KEYS_MAX = 512 };
 
 static const char HEADS[] = {'\xff', 'h'};
 

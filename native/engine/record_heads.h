@@ -12,7 +12,7 @@
 #include "cache.h"
 #include "requests.h"
 
-enum { WITH_HEADS = 1, WITHOUT_HEADS = 2 }; /* Bits for the kinds of record that a slot may contain. */
+/* Format */ enum { WITH_HEADS = 1, WITHOUT_HEADS = 2 }; /* Bits for the kinds of record that a slot may contain. */
 
 bool has_head(const cache *c, const item *it);
 /* Return whether a request can run without reading the old values of its keys. */

@@ -1,12 +1,12 @@
 #include "relocate.h"
 
 /* The shares of the address space alternate in stripes, each of which spans several of Python's 1 MiB arenas. */
-enum { STRIPE_BYTES = 8 << 20 };
+/* Local */ enum { STRIPE_BYTES = 8 << 20 };
 /* Longer names and values fill their pages, so moving them would gain nothing. */
-enum { MOVED_BYTES_MAX = 64 << 10 };
-enum { LEAF_WORK = 4, BLOCK_WORK = 12, BYTES_PER_WORK = 32 };
+/* Local */ enum { MOVED_BYTES_MAX = 64 << 10 };
+/* Local */ enum { LEAF_WORK = 4, BLOCK_WORK = 12, BYTES_PER_WORK = 32 };
 /* The order of a slot's trees in a walk.  The members of its nth collection are tree MEMBERS + n. */
-enum { KEYS, DEADLINES, COLLECTIONS, MEMBERS };
+/* Local */ enum { KEYS, DEADLINES, COLLECTIONS, MEMBERS };
 
 typedef struct {
     uint64_t part, parts, work;

@@ -1,7 +1,7 @@
 /* Builds RESP replies as bytes objects.  The most frequent replies are preallocated and shared. */
 #include "batch.h"
 
-enum { SHARED_INTEGERS = 16 };
+/* Local */ enum { SHARED_INTEGERS = 16 };
 
 static PyObject *ok, *integers[SHARED_INTEGERS];
 

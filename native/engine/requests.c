@@ -4,7 +4,7 @@
 static const command commands[] = {COMMANDS(TABLE_ROW)};
 
 /* Commands are found by name in a hash table with linear probing. */
-enum { PLACES = 512 };
+/* Local */ enum { PLACES = 512 };
 static const command *by_name[PLACES];
 
 static size_t place_of(slice name) {

@@ -5,7 +5,7 @@
 #include "commands.h"
 
 /* The number of requests parsed ahead, so that the CPU cache misses for their keys overlap. */
-enum { WINDOW = 32 };
+/* Local */ enum { WINDOW = 32 };
 
 typedef struct {
     slice name;

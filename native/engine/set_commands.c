@@ -4,6 +4,7 @@
 #include "collection.h"
 #include "commands.h"
 
+/* Format */
 enum encoding { INTSET, LISTPACK, HASHTABLE }; /* Redis's encodings.  A large set keeps its own in `flags`. */
 
 static enum encoding encoding_of(const collection *c) {

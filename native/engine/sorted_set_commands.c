@@ -6,8 +6,8 @@
 #include "doubles.h"
 
 /* The flag of a sorted set that has outgrown the compact encoding for good.  Only such a set preserves -0. */
-enum { LARGE = 1 };
-static const uint64_t SIGN = (uint64_t)1 << 63;
+/* Format */ enum { LARGE = 1 };
+/* Format */ static const uint64_t SIGN = (uint64_t)1 << 63;
 
 /* ---- scores ---- */
 
@@ -129,8 +129,8 @@ static void delete_names(collection *c, slice member, uint64_t number) {
 
 /* ---- adding and removing ---- */
 
-enum { NX = 1, XX = 2, GT = 4, LT = 8, CH = 16, INCR = 32 };
-enum outcome { PREVENTED, UNCHANGED, CHANGED, ADDED, NOT_A_NUMBER };
+/* Local */ enum { NX = 1, XX = 2, GT = 4, LT = 8, CH = 16, INCR = 32 };
+/* Local */ enum outcome { PREVENTED, UNCHANGED, CHANGED, ADDED, NOT_A_NUMBER };
 
 /* Apply ZADD to one member.  With INCR, `s` is updated to the new score. */
 static enum outcome add_one(collection *c, int options, slice member, score *s) {
@@ -307,7 +307,7 @@ static bool make_scored_reply(const collection *c, range r, bool is_reverse) {
     return add_scored(c, r, is_reverse, is_nested);
 }
 
-enum { BY_SCORE = 1, REVERSE = 2, BY_NAME = 4, ANY_ORDER = 8 /* ZRANGE accepts the others as options. */ };
+/* Local */ enum { BY_SCORE = 1, REVERSE = 2, BY_NAME = 4, ANY_ORDER = 8 /* ZRANGE accepts the others as options. */ };
 
 static int order_option(slice word) {
     return IS_WORD(word, "byscore") * BY_SCORE | IS_WORD(word, "bylex") * BY_NAME | IS_WORD(word, "rev") * REVERSE;

@@ -4,7 +4,7 @@
 
 #include "collection.h"
 
-enum { ID_BYTES = 16 };
+/* Format */ enum { ID_BYTES = 16 };
 
 typedef struct {
     uint64_t ms, sequence;

@@ -1,12 +1,11 @@
 /* Commands on the entries of streams; see redraft/commands/streams/. */
 #include <stdio.h>
 
+#include "apply_format.h"
 #include "requests.h"
 #include "stream.h"
 
-enum { COUNTERS_BYTES = 72 };
-/* The constants for estimating the size of a stream node, as in stream_trim.py. */
-enum { NODE_ENTRIES = 100, NODE_ENTRY_BYTES = 8, NODE_VALUE_BYTES = 3 };
+/* Format */ enum { COUNTERS_BYTES = 72 };
 
 bool parse_id(slice text, uint64_t sequence, stream_id *id) {
     const char *dash = memchr(text.data, '-', text.size);
@@ -126,7 +125,7 @@ COMMAND(xdel) {
 }
 
 typedef struct {
-    enum { KEEP_ALL, MAXLEN, MINID } strategy;
+    /* Local */ enum { KEEP_ALL, MAXLEN, MINID } strategy;
     bool is_approximate;
     int64_t entries_max, limit; /* `limit` is negative if LIMIT was not given. */
     stream_id lowest;
@@ -151,14 +150,14 @@ static int parse_trimming(const slice *words, int count, trimming *t) {
 /* Estimate the entries per node of Redis's radix tree, assuming that all are as large as the oldest. */
 static uint64_t estimated_entries(const stream *s) {
     const limits *l = &s->c.batch->limits;
-    uint64_t most = l->stream_node_entries ? l->stream_node_entries : NODE_ENTRIES;
+    uint64_t most = l->stream_node_entries ? l->stream_node_entries : STREAM_NODE_ENTRIES;
     const item *oldest = l->stream_node_bytes ? member_find(s->c.members, entry_name(s, s->first_id)) : NULL;
     if (!oldest) return most;
     slice rest = value_of(oldest), word;
     int64_t count;
-    uint64_t size = NODE_ENTRY_BYTES;
+    uint64_t size = STREAM_ENTRY_BYTES;
     take_length(&rest, '*', &count);
-    while (take_word(&rest, &word) && take_word(&rest, &word)) size += word.size + NODE_VALUE_BYTES;
+    while (take_word(&rest, &word) && take_word(&rest, &word)) size += word.size + STREAM_VALUE_BYTES;
     return Py_MAX(least(most, l->stream_node_bytes / size), 1);
 }
 

@@ -1,9 +1,10 @@
 /* Tracks the nodes into which Redis would divide a stream.
  * The formats are in redraft/commands/streams/stream_nodes.py.
  */
+#include "apply_format.h"
 #include "stream.h"
 
-enum { NODE_BYTES_MAX = 1 << 30, EMPTY_BYTES = 11, FLAGS_BYTES = 2 };
+/* Format */ enum { EMPTY_BYTES = 11, FLAGS_BYTES = 2 };
 
 static stream_node read_node(const char *last_id, const char *at) {
     uint32_t fields = (uint32_t)read_u64(at + 28); /* The cast keeps the last four bytes. */
@@ -108,7 +109,7 @@ static bool has_room(const stream *s, const slice *words, int count) {
     uint64_t size = s->newest.size + number_bytes((int64_t)s->newest.entries);
     for (int i = 0; i < count; i++) size += words[i].size;
     if (l->stream_node_entries && s->newest.entries >= l->stream_node_entries) return false;
-    return size < NODE_BYTES_MAX && (!l->stream_node_bytes || size < l->stream_node_bytes);
+    return size < STREAM_NODE_BYTES_MAX && (!l->stream_node_bytes || size < l->stream_node_bytes);
 }
 
 void add_to_node(stream *s, stream_id id, const slice *words, int count) {

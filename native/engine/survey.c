@@ -5,7 +5,7 @@
 #include "record_heads.h"
 
 /* The most bytes that a batch adds to the cache per byte of requests, unless it edits long values. */
-enum { GROWTH_FACTOR = 4 };
+/* Local */ enum { GROWTH_FACTOR = 4 };
 
 typedef struct {
     const table *table;
@@ -110,7 +110,7 @@ PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys) {
 }
 
 PyObject *keys_in_store(PyObject *slots, PyObject *keys, PyObject *versions, PyObject *first_version) {
-    enum { VERSION_AT = 0, SLOT_AT = 4, KIND_AT = 6, POSITION_AT = 7, KEY_AT = 11 };
+    /* Format */ enum { VERSION_AT = 0, SLOT_AT = 4, KIND_AT = 6, POSITION_AT = 7, KEY_AT = 11 };
     PyObject *stored = allocated(PyList_New(0));
     hashed_key key;
     for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {

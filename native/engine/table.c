@@ -2,7 +2,7 @@
 
 #include "cache.h"
 
-static const uint64_t NEVER = UINT64_MAX;
+/* Format */ static const uint64_t NEVER = UINT64_MAX;
 
 const table_page NO_TREES = {0};
 

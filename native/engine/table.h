@@ -14,7 +14,7 @@
 #include "by_slot.h"
 #include "tree.h"
 
-enum { EXPIRING = 'T', BODY_AT = 9 };
+/* Format */ enum { EXPIRING = 'T', BODY_AT = 9 };
 
 typedef struct {
     node *keys[PAGE_SLOTS];        /* Each slot's keys, ordered by CRC-32. */

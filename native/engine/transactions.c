@@ -7,7 +7,7 @@
  */
 #include "requests.h"
 
-enum { COUNT_AT = 2, PROTO_AT, REQUESTS_AT, WATCHED_AT };
+/* Format */ enum { COUNT_AT = 2, PROTO_AT, REQUESTS_AT, WATCHED_AT };
 
 static bool are_unchanged(batch *b, const request *r) {
     for (int at = WATCHED_AT; at < r->word_count; at += 2) {

@@ -1,10 +1,10 @@
 #include "tree.h"
 
-enum { ENTRIES_MAX = 63 }; /* This makes a full tree node 1 KiB. */
+/* Local */ enum { ENTRIES_MAX = 63 }; /* This makes a full tree node 1 KiB. */
 /* A tree node with fewer entries than this is merged with a sibling that has room. */
-enum { ENTRIES_MIN = ENTRIES_MAX / 4 };
-enum { ENTRIES_PER_LINE = 4 }; /* The entries in one CPU cache line. */
-enum { FREED_BYTES = 4096 }; /* Freeing this many bytes costs about as much as freeing one small item. */
+/* Local */ enum { ENTRIES_MIN = ENTRIES_MAX / 4 };
+/* Local */ enum { ENTRIES_PER_LINE = 4 }; /* The entries in one CPU cache line. */
+/* Local */ enum { FREED_BYTES = 4096 }; /* Freeing this many bytes costs about as much as freeing one small item. */
 
 /* ---- searching ---- */
 

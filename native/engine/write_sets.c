@@ -7,7 +7,7 @@
 
 /* ---- MessagePack: each function returns false if something else comes next ---- */
 
-enum { NIL = 0xc0, FALSE = 0xc2, TRUE = 0xc3, BINARY8 = 0xc4, ARRAY16 = 0xdc, FIXARRAY = 0x90 };
+/* Format */ enum { NIL = 0xc0, FALSE = 0xc2, TRUE = 0xc3, BINARY8 = 0xc4, ARRAY16 = 0xdc, FIXARRAY = 0x90 };
 
 static bool take_marker(slice *rest, uint8_t marker) {
     if (!rest->size || (uint8_t)rest->data[0] != marker) return false;

@@ -10,14 +10,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format
 
 BATCH_HEADER: Final = struct.Struct("<IQQQBI")
 LENGTH: Final = struct.Struct("<I")
-FLAG_REGISTERS: Final = 1
+FLAG_REGISTERS: Final[Format] = 1
 """The batch may open a session for the sending node.  Set until the group answers the node's first batch."""
-FLAG_USES_RESERVE: Final = 2
+FLAG_USES_RESERVE: Final[Format] = 2
 """The batch only ends transactions, so a leader accepts it even on a full disk.  Ignored when applying."""
-FLAG_HAS_AUTHORS: Final = 4
+FLAG_HAS_AUTHORS: Final[Format] = 4
 """The sending node wants to know which of its connections changed each key."""
 
 _Batch = TypeVar("_Batch")

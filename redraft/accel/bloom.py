@@ -2,8 +2,8 @@
 
 As in RedisBloom, an item has two hashes, `start` and `step`.  Its bits in a layer are (start + n * step) mod
 2**64 mod `modulus`, for each n below the layer's number of hashes.  Bit 0 is the lowest bit of the first
-byte.  A layer is stored in chunks of PIECE_BYTES, called pieces.  Only the last piece may be shorter, and a
-missing piece is all zeros.
+byte.  A layer is stored in chunks of BLOOM_PIECE_BYTES, called pieces.  Only the last piece may be shorter,
+and a missing piece is all zeros.
 """
 
 from __future__ import annotations
@@ -15,14 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
 from redraft.accel.twins.hyperloglog import murmur_hash_64a
+from redraft.base.apply_format import BLOOM_PIECE_BYTES, BLOOM_PIECES_MAX, Format
 
-PIECE_BYTES: Final = 1024
-PIECES_MAX: Final = 128 * 1024
-"""The maximum number of pieces of a filter that one command may read or write.
-
-This allows 16,000 items at an error rate of 1%, and only matters for filters larger than 128 MB.
-"""
-ABSENT, PRESENT, ADDED = range(3)
+ABSENT, PRESENT, ADDED = range(3)  # Local
 """An item's state during a Bloom filter lookup: not found so far, found, or newly added."""
 
 Shape = tuple[int, int, int, int]
@@ -34,7 +29,7 @@ Change = tuple[bytes, bytes, bytes | None]
 
 piece_name: Final = struct.Struct(">I").pack
 
-_SEED: Final = 0xC6A4A7935BD1E995
+_SEED: Final[Format] = 0xC6A4A7935BD1E995
 _HASH: Final = struct.Struct("<QQ")
 
 
@@ -50,7 +45,7 @@ def probe_python(
     """Test the ABSENT items against a filter layer, in order, and add up to `room` of those not found.
 
     Return the new states and the changed pieces.  `load` is called once, with all the pieces needed.  If
-    those exceed PIECES_MAX, it gets only one too many, and must raise.
+    those exceed BLOOM_PIECES_MAX, it gets only one too many, and must raise.
     """
     first, size, modulus, count = shape
 
@@ -58,15 +53,15 @@ def probe_python(
         for at, (start, step) in enumerate(_HASH.iter_unpack(hashes)):
             if states[at] == ABSENT:
                 bits = ((start + nth * step) % 2**64 % modulus for nth in range(count))
-                yield at, [divmod(bit, 8 * PIECE_BYTES) for bit in bits]
+                yield at, [divmod(bit, 8 * BLOOM_PIECE_BYTES) for bit in bits]
 
     numbers: dict[int, int] = {}
-    for _, bits in takewhile(lambda _: len(numbers) <= PIECES_MAX, bits_by_item()):
+    for _, bits in takewhile(lambda _: len(numbers) <= BLOOM_PIECES_MAX, bits_by_item()):
         numbers.update(bits)
     names = [piece_name(first + number) for number in numbers]
-    loaded = load(names[: PIECES_MAX + 1])
+    loaded = load(names[: BLOOM_PIECES_MAX + 1])
     pieces = {
-        number: bytearray(old or min(PIECE_BYTES, size - number * PIECE_BYTES))
+        number: bytearray(old or min(BLOOM_PIECE_BYTES, size - number * BLOOM_PIECE_BYTES))
         for number, old in zip(numbers, loaded, strict=True)
     }
     found = bytearray(states)
@@ -87,14 +82,4 @@ if TYPE_CHECKING or NATIVE is None:
 else:
     from redraft.accel._bloom import hash_items, probe
 
-__all__ = [
-    "ABSENT",
-    "ADDED",
-    "PIECES_MAX",
-    "PIECE_BYTES",
-    "PRESENT",
-    "Shape",
-    "hash_items",
-    "piece_name",
-    "probe",
-]
+__all__ = ["ABSENT", "ADDED", "PRESENT", "Shape", "hash_items", "piece_name", "probe"]

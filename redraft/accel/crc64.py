@@ -5,9 +5,12 @@
 
 from __future__ import annotations
 
-from redraft.accel.native import NATIVE
+from typing import Final
 
-_POLYNOMIAL = 0x95AC9329AC4BC9B5  # 0xad93d23594c935a9 with its bits reversed
+from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format
+
+_POLYNOMIAL: Final[Format] = 0x95AC9329AC4BC9B5  # 0xad93d23594c935a9 with its bits reversed
 
 
 def _table_entry(byte: int) -> int:

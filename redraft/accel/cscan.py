@@ -6,16 +6,17 @@ The arrays that C fills are reused from call to call, so use a scanner from one 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from redraft.accel._native import ffi, lib
 from redraft.accel.twins import scan as twin
 from redraft.accel.twins.scan import CommandSpec, ScanResult
+from redraft.base.apply_format import Local
 
 _scan, _unpack = lib.redraft_scan, ffi.unpack
 _scan_args = lib.redraft_scan_args
-_RESULT = 9
-_ARGS = 1 << 14
+_RESULT: Final[Local] = 9
+_ARGS: Final[Local] = 1 << 14
 
 
 class _State:

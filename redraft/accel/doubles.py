@@ -8,8 +8,9 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format
 
-_INTEGER_MAX: Final = 1 << 62
+_INTEGER_MAX: Final[Format] = 1 << 62
 
 
 def double_text_python(number: float, shortest: bool = True, /) -> bytes:

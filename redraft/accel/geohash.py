@@ -15,17 +15,18 @@ from math import asin, cos, degrees, radians, sin, sqrt
 from typing import Final, NamedTuple
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format, FormatFloat
 
-LONGITUDE_MAX: Final = 180.0
-LATITUDE_MAX: Final = 85.05112878
+LONGITUDE_MAX: Final[FormatFloat] = 180.0
+LATITUDE_MAX: Final[FormatFloat] = 85.05112878
 """The highest latitude of the Mercator projection, as in Redis."""
-STEPS: Final = 26
-EARTH_RADIUS_M: Final = 6372797.560856
-SIZE_MAX_M: Final = 1e9
+STEPS: Final[Format] = 26
+EARTH_RADIUS_M: Final[FormatFloat] = 6372797.560856
+SIZE_MAX_M: Final[FormatFloat] = 1e9
 """The cap on the size of a search area, in meters.  It covers the whole earth, so it changes no result."""
-_MERCATOR_M: Final = 20037726.37
+_MERCATOR_M: Final[FormatFloat] = 20037726.37
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_HASH_CHARACTERS: Final = 11
+_HASH_CHARACTERS: Final[Format] = 11
 _SPREAD_BYTES: Final = tuple(int(f"{byte:b}", 4) for byte in range(256))
 
 

@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
 from redraft.accel.twins.hyperloglog import murmur_hash_64a
+from redraft.base.apply_format import Format
 
 DUMPED: Final = struct.Struct(">Qq")
-BUCKETS: Final = 1 << 14
-BUCKET_SHIFT: Final = 50
+BUCKETS: Final[Format] = 1 << 14
+BUCKET_SHIFT: Final[Format] = 50
 """With `by_bucket`, a key's 64-bit hash is its bucket number shifted left by this many bits."""
 
 

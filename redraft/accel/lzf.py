@@ -14,13 +14,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format
 
-DISTANCE_MAX: Final = 8192
-GROWTH_MAX: Final = 88  # The highest expansion ratio: three bytes decode to at most 264.
-_LITERAL_END: Final = 0x20
-_LONG: Final = 7
+DISTANCE_MAX: Final[Format] = 8192
+GROWTH_MAX: Final[Format] = 88  # The highest expansion ratio: three bytes decode to at most 264.
+_LITERAL_END: Final[Format] = 0x20
+_LONG: Final[Format] = 7
 _REPEAT: Final = b"\xe0\xff\0"
-_REPEAT_BYTES: Final = 264
+_REPEAT_BYTES: Final[Format] = 264
 """`_REPEAT` is the longest LZF item that repeats the previous byte, and it produces this many bytes."""
 
 

@@ -11,10 +11,11 @@ from itertools import islice
 from typing import Any, Final
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format
 
-ENTRIES_AT: Final = 3
+ENTRIES_AT: Final[Format] = 3
 """The offset of a packed collection's first entry, after the type letter and the count."""
-NUMBER_BYTES: Final = 8
+NUMBER_BYTES: Final[Format] = 8
 """The size of a packed integer or score."""
 
 _LAYOUTS: Final = {b"H": (0, 2), b"S": (0, 1), b"L": (0, 1), b"I": (NUMBER_BYTES, 0), b"Z": (NUMBER_BYTES, 1)}

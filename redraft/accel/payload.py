@@ -14,17 +14,18 @@ from itertools import cycle
 from typing import Any, Final
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format, Local
 
-RAW: Final = -1
+RAW: Final[Local] = -1
 """A special value in `skips` that copies the string to the output without encoding it."""
 
-NATIVE_MIN: Final = 16
+NATIVE_MIN: Final[Local] = 16
 """The smallest number of strings for which calling C is faster than encoding them in Python."""
 
 _INTEGER: Final = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z")
-_INT8, _INT16, _INT32 = 0xC0, 0xC1, 0xC2
-_LENGTH_32, _LENGTH_64 = 0x80, 0x81
-_INTEGER_TEXT_BYTES_MAX: Final = 11
+_INT8, _INT16, _INT32 = 0xC0, 0xC1, 0xC2  # Format
+_LENGTH_32, _LENGTH_64 = 0x80, 0x81  # Format
+_INTEGER_TEXT_BYTES_MAX: Final[Format] = 11
 _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
 """The largest listpack element sizes whose backlen takes one, two, three and four bytes."""

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
 from redraft.accel.twins import scan as pyscan
@@ -30,6 +30,7 @@ from redraft.accel.twins.scan import (
     GroupCommands,
     ScanResult,
 )
+from redraft.base.apply_format import Local
 
 if TYPE_CHECKING or NATIVE is None:
     from redraft.accel.twins.scan import Scanner, key_slot, scan_args, scan_buffer_args
@@ -39,7 +40,7 @@ else:
     from redraft.accel.cscan import Scanner, scan_args, scan_buffer_args
     from redraft.accel.cscan import configure as configure_chosen
 
-COMMAND_FIELDS = 6
+COMMAND_FIELDS: Final[Local] = 6
 """The number of integers per command in the list that `Scanner.commands` returns."""
 
 _configured: list[CommandSpec] = []

@@ -13,12 +13,13 @@ from itertools import accumulate, pairwise
 from typing import Any, Final
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import Format, Local
 
-NATIVE_MIN: Final = 16
+NATIVE_MIN: Final[Local] = 16
 """The names of fewer members are built in Python, which is faster for them."""
 
-_SIGN: Final = 1 << 63
-_ALL: Final = (1 << 64) - 1
+_SIGN: Final[Format] = 1 << 63
+_ALL: Final[Format] = (1 << 64) - 1
 
 _new: Any = NATIVE.ffi.new_allocator(should_clear_after_alloc=False) if NATIVE is not None else None
 

@@ -14,9 +14,10 @@ from binascii import crc_hqx
 from functools import cache
 from typing import Final
 
+from redraft.base.apply_format import Format
+
 MARK: Final = b"\xffredraft"
-PREFIX_BYTES: Final = len(MARK) + 4
-DATABASES_MAX: Final = 1 << 12
+PREFIX_BYTES: Final[Format] = len(MARK) + 4
 STANDBY_KEY: Final = b"redraft:standby-position:5d1c8e47a90b63f2"
 """The key in database 0 that stores how far a standby has followed its source.
 

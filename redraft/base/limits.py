@@ -3,36 +3,38 @@
 Limits that an operator can change are in `redraft.base.configuration.settings`.  The assertions at the end
 check the relations between limits, so that changing one can't silently contradict another.
 
-A *turn* is one iteration of a node's event loop.  A limit on which replicas must agree affects the result of
-applying a log entry, so changing it requires a new semantics version.
+These limits are local to a node.  Those that affect the result of applying a log entry are in
+`redraft.base.apply_format`.  A *turn* is one iteration of a node's event loop.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-KIB: Final = 1024
-MIB: Final = 1024 * KIB
+from redraft.base.apply_format import (
+    EXPIRE_KEYS_MAX,
+    PLAIN_TRANSACTION_COMMANDS,
+    REQUEST_STEPS_MAX,
+    TRANSACTION_REPLIES_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    Format,
+    Local,
+)
+
+KIB: Final[Format] = 1024
+MIB: Final[Format] = 1024 * KIB
 GIB: Final = 1024 * MIB
 
 # A node's other ports are at these offsets from its client port.  The peer port matches Redis's cluster bus.
 PRIMARY_PORT_OFFSET: Final = 1000
 REPLICA_PORT_OFFSET: Final = 2000
 SENTINEL_REPLICA_PORT_OFFSET: Final = 3000
-PEER_PORT_OFFSET: Final = 10000
-PORT_MAX: Final = 65535
+PEER_PORT_OFFSET: Final[Format] = 10000
+PORT_MAX: Final[Format] = 65535
 
 # ---- the cluster ----
-NODES_MAX: Final = 1024
 PROCESSES_MAX: Final = 128
 """The maximum number of node processes on one machine."""
-GROUPS_MAX: Final = 16384
-"""The maximum number of Raft groups, which is one per slot."""
-NODES_MAX_0_2: Final = 64
-"""The node limit until the cluster enables release 0.3's behavior.  GROUPS_MAX_0_2 is the group limit."""
-GROUPS_MAX_0_2: Final = 1024
-GROUP_ID_MAX: Final = 0xFFFE
-"""The highest group id.  Ids are never reused and take 16 bits on the wire, where 0xFFFF means none."""
 SECRET_BYTES_MIN: Final = 16
 """The minimum length of the cluster secret, below which it could be guessed."""
 SECRET_BYTES_MAX: Final = 4 * KIB
@@ -117,21 +119,15 @@ CLUSTER_REPLY_BYTES_PER_TURN: Final = 8 * MIB
 """The bytes of replies such as CLUSTER SLOTS sent per turn.  A single reply may be larger."""
 ENDED_MIGRATIONS_MAX: Final = 64
 """The number of finished migrations that CLUSTER MIGRATION STATUS still shows."""
-VALUE_BYTES_MAX: Final = 512 * MIB
-"""The maximum size of a string value, as in Redis."""
 
 # ---- long reads, which run in slices so that the node can do other work in between ----
-LONG_READ_MEMBERS: Final = 10_000
-"""A read that may visit more collection members than this runs in slices."""
-LONG_READ_BYTES: Final = 4 * MIB
-"""A read that may cover more bytes than this runs in slices."""
-LONG_READ_KEYS: Final = 1024
+LONG_READ_KEYS: Final[Local] = 1024
 """A read of more keys than this runs in slices if it would have to wait for the disk."""
-SLICE_KEYS: Final = 256
+SLICE_KEYS: Final[Local] = 256
 """The number of keys in one slice of a long read, which takes up to 4 ms."""
-SLICE_MEMBERS: Final = 1024
+SLICE_MEMBERS: Final[Local] = 1024
 """The number of collection members in one slice of a long read."""
-SLICE_BYTES: Final = 4 * MIB
+SLICE_BYTES: Final[Local] = 4 * MIB
 """The approximate number of bytes in one slice of a long read."""
 STATUS_SLICE_GROUPS: Final = 256
 """The number of groups that REDRAFT STATUS processes before yielding to other work."""
@@ -139,46 +135,29 @@ SLICES_MS: Final = 2.0
 """The time that one turn may spend on slices of long reads before it stops starting new ones."""
 SLICES_PER_TURN: Final = 8
 """The maximum number of slices of long reads in one turn of the event loop."""
-UNCOPIED_BYTES: Final = 16 * KIB
+UNCOPIED_BYTES: Final[Local] = 16 * KIB
 """Values of at least this size are sent directly, without being copied into the reply."""
 LONG_READ_TRIES: Final = 3
 """After this many restarts because its collection was replaced, a sliced read runs without yielding."""
 
-CHANGES_BYTES_MAX = 16 * MIB
+CHANGES_BYTES_MAX: Final[Local] = 16 * MIB
 """The bytes of changed keys and keyspace events that a replica retains for its listeners."""
 TRACKED_BYTES_MAX = 256 * MIB
 """The size limit of a node's client tracking table, regardless of `tracking_table_max_keys`."""
 TRACKED_PREFIXES_BYTES_MAX = 64 * KIB
 """The maximum total size of one client's tracking prefixes, counting 32 bytes of overhead for each."""
-REWRITTEN_BYTES_MAX = GIB
-"""The most data per group that SWAPDB, or FLUSHDB in slots shared by databases, may rewrite key by key."""
 
-# ---- the budget of a request (`redraft.storage.keyspace.budget`); replicas must agree on all of these ----
-REQUEST_STEPS_MAX: Final = 100_000_000
-"""The most steps of work that one request may take, which amounts to five to ten seconds."""
-BATCH_STEPS: Final = 2_000_000
-"""Once a batch has taken this many steps of work, its remaining requests are postponed."""
-REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB
-"""The memory that a request may use even on a node that is full."""
-FREE_GROWTH_BYTES: Final = 4 * KIB
-"""A command may store this many bytes more than its arguments contain without charging its budget."""
-WRITE_SLICE_BYTES: Final = 4 * MIB
-"""The memory for the members that a command loads at a time while it removes or shifts a long range."""
-SHORT_TRANSACTION_COMMANDS: Final = 32
-"""A transaction of up to this many commands, all of them light, is admitted without a cost estimate."""
-
-TRANSACTION_BYTES_MAX: Final = 64 * MIB
+# ---- transactions ----
+TRANSACTION_BYTES_MAX: Final[Local] = 64 * MIB
 """The limit on the bytes that MULTI queues or WATCH watches, since a transaction becomes one log entry."""
 TRANSACTION_COMMANDS_MAX: Final = 128 * KIB
 """The maximum number of commands in a transaction, all of which are applied without yielding."""
 
 # ---- replies ----
 # A client must read its replies before more are produced.  A single reply may exceed these limits.
-SMALL_REPLY_BYTES: Final = 256
-"""Replies up to this size don't count towards the limits on reply bytes."""
-LARGE_REPLY_BYTES: Final = 64 * KIB
+LARGE_REPLY_BYTES: Final[Local] = 64 * KIB
 """A reply above this size is sent on its own instead of being copied together with others."""
-REPLIES_BYTES_MAX: Final = 4 * MIB
+REPLIES_BYTES_MAX: Final[Local] = 4 * MIB
 """The reply bytes produced for one connection before the client must read them."""
 BATCH_REPLIES_BYTES_MAX: Final = 8 * MIB
 """The most reply bytes produced for all the connections in one batch of reads."""
@@ -186,12 +165,6 @@ REPLIES_BYTES_PER_TURN: Final = 2 * MIB
 """The reply bytes that a node's large reads may produce in one turn of the event loop."""
 PEER_REPLIES_BYTES_MAX: Final = 64 * MIB
 """Once this many reply bytes are queued for a peer, the reads that it forwards are postponed."""
-ENTRY_REPLIES_BYTES_MAX: Final = 16 * MIB
-"""The limit on the reply bytes of one request batch in a log entry.  Replicas must agree on it."""
-REPEATED_BYTES_MAX: Final = 512 * MIB
-"""The size limit of a reply that can repeat a value, such as MGET's.  Replicas must agree on it."""
-TRANSACTION_REPLIES_BYTES_MAX: Final = 256 * MIB
-"""Once a transaction's replies exceed this size, its further reads fail.  Replicas must agree on it."""
 
 REQUEST_BYTES_MAX: Final = GIB
 """The size of the largest request, and the upper bound of the `client_query_buffer_limit` setting."""
@@ -274,17 +247,13 @@ DIAL_BACKOFF_LAST_MS: Final = 500
 # ---- scripts and functions ----
 SCRIPT_BYTES_MAX: Final = 2 * MIB
 """The maximum size of the source of one script or function library."""
-LOADED_SCRIPTS_BYTES_MAX: Final = 64 * MIB
-"""The total size of loaded scripts above which SCRIPT LOAD fails.  Replicas must agree on it."""
-EVALUATED_SCRIPTS_BYTES_MAX: Final = 16 * MIB
-"""The total size of scripts cached by EVAL above which they are flushed.  Replicas must agree on it."""
 LIBRARIES_BYTES_MAX: Final = 16 * MIB
 LIBRARY_LOAD_MS_MAX: Final = 500
 SCRIPT_SLICE_MS: Final = 20
 """How long scripts run before yielding to the node's other work."""
 SCRIPT_BATCH_MS: Final = 100
 """After this time, a batch of scripts commits its results so far and continues with the remainder."""
-SCRIPT_BATCH_BYTES: Final = 1 * MIB
+SCRIPT_BATCH_BYTES: Final[Local] = 1 * MIB
 """A batch of scripts commits its results so far once it has read, written and replied this many bytes."""
 DELEGATED_BYTES_MAX: Final = 512 * KIB
 """A script or transaction whose request or results are larger is not sent to the leader."""
@@ -300,27 +269,10 @@ INTERPRETERS_MAX: Final = 8
 """The maximum number of scripts in progress on a node, each of which may use `script_memory_limit`."""
 IDLE_INTERPRETER_BYTES_MAX: Final = 16 * MIB
 
-# ---- JSON text and paths; replicas must agree on all but the two cache limits ----
-JSON_DEPTH_MAX: Final = 127
-"""The maximum nesting depth of JSON objects and arrays, as in RedisJSON."""
-JSON_VALUES_MAX: Final = 2_000_000
-"""The maximum number of values in a JSON text or document.  Each needs up to 200 bytes during parsing."""
-JSON_DESCRIBED_BYTES_MAX: Final = 64 * KIB
-"""How much of an invalid JSON text is searched to report the position of the error."""
-JSON_INDENTED_BYTES_MAX: Final = 128 * MIB
-"""The most bytes that the INDENT, NEWLINE and SPACE options may add to a JSON reply."""
-JSON_STEPS_MAX: Final = 2_000_000
-"""The most steps of work that one JSON command may take, which amounts to about half a second."""
-JSON_BYTES_MAX: Final = 32 * MIB
-"""The maximum size of a stored JSON document, and of a JSON text."""
-JSON_PIECES_MAX: Final = 400_000
-"""The limit on the separately stored parts of a JSON document: pages, and entries of large objects."""
-JSON_PATH_BYTES_MAX: Final = 64 * KIB
-JSON_PATH_NESTING_MAX: Final = 32
-"""The maximum nesting of filters, parentheses and negations in a JSONPath, and of groups in its regexes."""
-JSON_CACHED_PATHS_MAX: Final = 1024
+# ---- JSON paths ----
+JSON_CACHED_PATHS_MAX: Final[Local] = 1024
 """The number of parsed JSON paths that a node caches."""
-JSON_CACHED_PATH_BYTES_MAX: Final = 256
+JSON_CACHED_PATH_BYTES_MAX: Final[Local] = 256
 """JSON paths longer than this are parsed on every use instead of being cached."""
 
 # ---- memory ----
@@ -340,32 +292,23 @@ TICK_MS: Final = 20
 """The resolution of all of a node's timers."""
 UNSYNCED_BYTES_MAX: Final = 32 * MIB
 """The entries that may queue behind an unfinished sync before a node's leaders stop proposing more."""
-APPLY_SLICE_BYTES: Final = 256 * KIB
+APPLY_SLICE_BYTES: Final[Local] = 256 * KIB
 """The bytes of whole log entries that a node applies before it polls its sockets again."""
 GIVEN_UP_MS: Final = 100
 GIVEN_UP_CLIENTS_MAX: Final = 16
 """New connections need admission while a node works for more clients that hung up after GIVEN_UP_MS."""
 HALF_CLOSED_CLIENTS_MAX: Final = 32
 """The number of clients that have stopped sending whose costly reads a node keeps.  Further ones fail."""
-SCAN_DELETED_MAX: Final = 2000
+SCAN_DELETED_MAX: Final[Local] = 2000
 """The deleted keys or members that one step of a scan passes over, which takes about 2 ms."""
-EXPIRE_FIELDS_PER_COMMAND: Final = 16
-"""The number of expired fields that a command removes from a large hash when it comes across them.
-
-A packed hash loses all its expired fields at once.
-"""
-EXPIRE_KEYS_MAX: Final = 1000
-"""The most keys and hash fields that one expiry log entry removes."""
 EXPIRE_KEYS_ON_DISK: Final = 100
 """The most keys and hash fields per expiry entry if the leader uses a disk engine, taking about 8 ms."""
 
 assert PRIMARY_PORT_OFFSET < REPLICA_PORT_OFFSET < PEER_PORT_OFFSET < PORT_MAX
 assert BUNDLE_BYTES + 8 * CLIENT_READ_BYTES < LONG_REQUEST_BYTES, "a bundle is never sent in parts"
 assert PIPELINE_COMMANDS_MAX * len(b"+QUEUED\r\n") < FAST_PATH_REPLY_BYTES_MAX
-assert 3 * LONG_READ_BYTES < REQUEST_MEMORY_BYTES_MIN, "no reply that C makes is refused by a handler"
 assert ACL_LEASE_MARGIN_MS < ACL_LEASE_MS < ACL_CHANGE_WAIT_MS
 assert ACL_BYTES_MAX < ADMISSION_BYTES_MAX // 2
-assert GROUPS_MAX < GROUP_ID_MAX
 assert CHUNK_BYTES <= FRAME_BYTES_MAX
 assert LARGE_REPLY_BYTES <= TRANSACTION_REPLIES_BYTES_MAX, "C leaves a transaction before its limit"
 assert VALUE_BYTES_MAX < FORWARDED_REPLY_BYTES_MAX < FRAME_BYTES_MAX, "the largest value can be forwarded"
@@ -374,5 +317,11 @@ assert SECRET_BYTES_MAX < HANDSHAKE_BYTES_MAX
 assert REQUEST_BYTES_MAX + ENTRY_BYTES_MAX < FRAME_BYTES_MAX, "any entry can be sent"
 assert 8 * CLIENT_READ_BYTES < TRANSACTION_BYTES_MAX, "no transaction on the fast path is too large"
 assert PIPELINE_COMMANDS_MAX < TRANSACTION_COMMANDS_MAX
+assert PIPELINE_COMMANDS_MAX <= PLAIN_TRANSACTION_COMMANDS, "plain ones from the fast path need no estimate"
+assert EXPIRE_KEYS_ON_DISK <= EXPIRE_KEYS_MAX
 assert 2 * TRANSACTION_BYTES_MAX <= REQUEST_BYTES_MAX, "a transaction fits into an entry like any request"
 assert DIAL_BACKOFF_FIRST_MS <= DIAL_BACKOFF_LAST_MS
+
+# BEGIN OLD IMPORT PATHS
+__all__ = ["EXPIRE_KEYS_MAX", "REQUEST_STEPS_MAX", "TRANSACTION_REPLIES_BYTES_MAX"]
+# END OLD IMPORT PATHS

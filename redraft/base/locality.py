@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.base.errors import ConfigError
 
-TIERS_MAX: Final = 8
-NAME_CHARACTERS_MAX: Final = 63
+TIERS_MAX: Final[Local] = 8
+NAME_CHARACTERS_MAX: Final[Local] = 63
 _NAME: Final = re.compile(rf"[\w.-]{{1,{NAME_CHARACTERS_MAX}}}")
 
 

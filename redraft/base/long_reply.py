@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Self, cast, final
+from typing import Final, Self, cast, final
 
+from redraft.base.apply_format import Local
 from redraft.base.limits import KIB, UNCOPIED_BYTES
 
 Piece = bytes | memoryview
-JOINED_BYTES = 256 * KIB
+JOINED_BYTES: Final[Local] = 256 * KIB
 """Short parts of a reply are joined into chunks of this size, which the allocator can supply cheaply."""
-HEAD_BYTES = 64
+HEAD_BYTES: Final[Local] = 64
 """The number of leading bytes copied into a LongReply's head if its first chunk would be empty."""
 
 

@@ -6,7 +6,9 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
-LISTED_MAX: Final = 8
+from redraft.base.apply_format import Local
+
+LISTED_MAX: Final[Local] = 8
 """The number of items that `listed` spells out before it summarizes the rest as "N more"."""
 
 

@@ -21,7 +21,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from redraft.base.limits import GROUPS_MAX, NODES_MAX
+from redraft.base.apply_format import GROUPS_MAX, NODES_MAX
 from redraft.base.plurals import counted, plural
 from redraft.simulation.campaign import Failure, Subject, Totals, detect, make_run, run_seeds
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError
 from redraft.commands import long_double, semantics
 from redraft.commands.errors import (
@@ -23,13 +24,13 @@ from redraft.commands.errors import (
 )
 from redraft.commands.gates import LONG_CURSOR_ERROR, STRICT_CURSORS
 
-INT64_MAX: Final = 2**63 - 1
-INT64_MIN: Final = -(2**63)
-UINT64_MAX: Final = 2**64 - 1
-INT32_MAX: Final = 2**31 - 1
-INT32_MIN: Final = -(2**31)
+INT64_MAX: Final[Format] = 2**63 - 1
+INT64_MIN: Final[Format] = -(2**63)
+UINT64_MAX: Final[Format] = 2**64 - 1
+INT32_MAX: Final[Format] = 2**31 - 1
+INT32_MIN: Final[Format] = -(2**31)
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-_CURSOR_DIGITS_MAX: Final = 4300  # `int` rejects longer strings, counting leading zeros.
+_CURSOR_DIGITS_MAX: Final[Format] = 4300  # `int` rejects longer strings, counting leading zeros.
 
 
 def parse_integer(text: bytes) -> int | None:

@@ -13,8 +13,9 @@ from typing import Final, Protocol
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import REPEATED_BYTES_MAX, REQUEST_STEPS_MAX, Local
 from redraft.base.denial import Denial
-from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, REQUEST_STEPS_MAX
+from redraft.base.limits import LARGE_REPLY_BYTES
 from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
@@ -32,7 +33,7 @@ from redraft.commands.splitmix import SplitMix64
 from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget, UnslicedBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
-REPLY_BYTES_UNLIMITED: Final = 1 << 62
+REPLY_BYTES_UNLIMITED: Final[Local] = 1 << 62
 
 
 class Usage(Protocol):

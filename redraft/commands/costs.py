@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
+from redraft.base.apply_format import ESTIMATED_BYTES_PER_STEP, STRING_PIECE_STEPS
 from redraft.commands.arguments import parse_integer
 from redraft.commands.gates import REVISED_COSTS
 
@@ -25,8 +26,6 @@ Edit = Callable[[Sequence[bytes], float, float, bytes | None], tuple[float, floa
 Its arguments are the request, its estimate, the memory that directly preceding edits of the key have kept,
 and the key's record.
 """
-ESTIMATED_BYTES_PER_STEP: Final = 4
-"""A command without `visits` or `edit` takes at most one step for this many bytes of its estimate."""
 
 
 class Cost(NamedTuple):
@@ -70,9 +69,6 @@ def in_place(steps_of: Callable[[Sequence[bytes]], int]) -> Edit:
         return handled / ESTIMATED_BYTES_PER_STEP, built
 
     return edit
-
-
-STRING_PIECE_STEPS: Final = 512
 
 
 def up_to_offset(units_per_byte: int) -> Cost:

@@ -10,10 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from redraft.accel import scan
+from redraft.base.apply_format import PREVIEW_BYTES_MAX
 from redraft.base.denial import Denial
-
-PREVIEW_BYTES_MAX: Final = 128
-"""The maximum number of bytes of a client's arguments that an error message quotes."""
 
 # ---- Redis's errors ----
 

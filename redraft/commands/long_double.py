@@ -11,19 +11,21 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-MANTISSA_BITS: Final = 64
-EXPONENT_MIN: Final = -16445
+from redraft.base.apply_format import Format
+
+MANTISSA_BITS: Final[Format] = 64
+EXPONENT_MIN: Final[Format] = -16445
 """The binary exponent of the smallest denormal number."""
-EXPONENT_MAX: Final = 16384 - MANTISSA_BITS
+EXPONENT_MAX: Final[Format] = 16384 - MANTISSA_BITS
 """The binary exponent of the largest finite number, with an integer mantissa."""
 
-TEXT_BYTES_MAX: Final = 5 * 1024 - 1
+TEXT_BYTES_MAX: Final[Format] = 5 * 1024 - 1
 """Redis reads and writes numbers in a buffer of 5 KiB."""
 
-DIGITS: Final = 17
-_EXPONENT_10_MAX: Final = 4933 + TEXT_BYTES_MAX
+DIGITS: Final[Format] = 17
+_EXPONENT_10_MAX: Final[Format] = 4933 + TEXT_BYTES_MAX
 """The decimal exponent beyond which no number of at most TEXT_BYTES_MAX characters is in range."""
-_EXPONENT_2_MAX: Final = 16445 + 4 * TEXT_BYTES_MAX
+_EXPONENT_2_MAX: Final[Format] = 16445 + 4 * TEXT_BYTES_MAX
 
 
 class LongDouble(NamedTuple):

@@ -12,6 +12,7 @@ from typing import Final
 
 from redraft.accel.doubles import double_text
 from redraft.accel.words import encode_bulks
+from redraft.base.apply_format import Format
 from redraft.base.limits import UNCOPIED_BYTES
 
 OK: Final = b"+OK\r\n"
@@ -32,7 +33,7 @@ POSTPONED: Final = b"!later\r\n"
 
 The submitting node resends the command once its client has read those replies.
 """
-PLACEHOLDER: Final = REFUSED[0]
+PLACEHOLDER: Final[Format] = REFUSED[0]
 """The first byte of the internal replies REFUSED and POSTPONED."""
 
 

@@ -6,7 +6,11 @@ numbers come from this generator, seeded by the entry.
 
 from __future__ import annotations
 
-_MASK = 2**64 - 1
+from typing import Final
+
+from redraft.base.apply_format import Format
+
+_MASK: Final[Format] = 2**64 - 1
 
 
 class SplitMix64:

@@ -23,7 +23,8 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.limits import LARGE_REPLY_BYTES
 from redraft.base.long_reply import Reply, join_replies
 from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
 from redraft.commands.gates import WRITE_REPLY_LIMITS

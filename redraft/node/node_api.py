@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from redraft.base.apply_format import VALUE_BYTES_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.denial import Denial
-from redraft.base.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
+from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.node.parts import NodeParts
 from redraft.node.requests.turns import Turn
 from redraft.node.runtime.awake import ALWAYS, NEVER

@@ -13,9 +13,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-TIMELINES_MAX: Final = 256
-"""The number of timelines that a group remembers.  An older position counts as one of another history."""
-
 
 class Timeline(NamedTuple):
     """The entries from index `first` up to the next timeline.  `term` is 0 if the ID is not random."""

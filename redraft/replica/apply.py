@@ -22,7 +22,8 @@ from math import inf
 import msgspec
 
 from redraft.accel.scan import scan_args
-from redraft.base.limits import APPLY_SLICE_BYTES, ENTRY_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX
+from redraft.base.apply_format import ENTRY_REPLIES_BYTES_MAX, TIMELINES_MAX
+from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.plurals import counted
 from redraft.commands import semantics
@@ -32,7 +33,7 @@ from redraft.commands.context import Context, Usage
 from redraft.commands.gates import TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
-from redraft.raft.history import TIMELINES_MAX, History, Timeline
+from redraft.raft.history import History, Timeline
 from redraft.raft.log_view import LogView
 from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
 from redraft.replica.request import postpone_rest

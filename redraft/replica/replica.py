@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.denial import Denial
-from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK, MIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
 from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, SMALL_EXPIRY_ENTRIES
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind

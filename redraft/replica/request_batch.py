@@ -38,10 +38,10 @@ from redraft.accel.batches import (
     LENGTH,
     read_batches,
 )
+from redraft.base.apply_format import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN, Format
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
 from redraft.base.denial import ANY_TYPE, Denial
 from redraft.base.errors import OutdatedError
-from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.gates import (
@@ -57,17 +57,17 @@ from redraft.commands.gates import (
 from redraft.replica.state.splits import SplitStep
 from redraft.storage.keyspace.budget import UNLIMITED
 
-FLAG_DENY_OOM: Final = 1
+FLAG_DENY_OOM: Final[Format] = 1
 """The payload flag for a leader over `maxmemory`.  All replicas then reject `denyoom` commands with -OOM."""
 
-FLAG_SETTINGS: Final = 2
+FLAG_SETTINGS: Final[Format] = 2
 """The flag of a payload that ends with settings, which are included only if they aren't the defaults."""
-FLAG_RESERVED: Final = 4
+FLAG_RESERVED: Final[Format] = 4
 """The flag of a payload that reserves keys for blocked clients.
 
 See `redraft.commands.blocking.reserved_keys`.
 """
-_MEMORY_SHIFT: Final = 3
+_MEMORY_SHIFT: Final[Format] = 3
 MEMORY_LEVELS: Final = tuple(REQUEST_MEMORY_BYTES_MIN * (2 + n % 2) << n // 2 >> 1 for n in range(31))
 """The per-request memory limits that an entry can specify: 16, 24, 32, 48 MiB and so on.
 
@@ -75,11 +75,11 @@ Since release 0.4, the upper five bits of a payload's flags are a 1-based index 
 limit.
 """
 
-ON_DISK: Final = 1 << 15
+ON_DISK: Final[Format] = 1 << 15
 """Since release 0.5, the bit beside a payload's count of batches that marks a leader with a disk engine."""
-DENY_PREFIXES: Final = 1 << 14
+DENY_PREFIXES: Final[Format] = 1 << 14
 """Since release 0.5, the bit that has the effect of FLAG_DENY_OOM on the keys of full search indexes."""
-PAYLOAD_BATCHES_MAX: Final = DENY_PREFIXES - 1
+PAYLOAD_BATCHES_MAX: Final[Format] = DENY_PREFIXES - 1
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")

@@ -12,12 +12,14 @@ in flight, even of the first batch, which would otherwise register a new session
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply, whole
 from redraft.replica.request_batch import RequestBatch
 from redraft.storage.snapshot.format import SessionState
 
-ENDED = (1 << 64) - 1
+ENDED: Final[Format] = (1 << 64) - 1
 """The incarnation number that marks a removed node's session.  It is higher than that of any batch."""
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
+from redraft.base.apply_format import KEY_OVERHEAD_BYTES
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import has_evictable_keys
 from redraft.storage.keyspace.database_counts import totals
-from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
 
 def used_bytes(replica: Replica) -> int:
@@ -34,7 +35,8 @@ def slot_sizes(replica: Replica, slots: Sequence[int]) -> list[int]:
     if not keyspace.weights.known:
         return counts
     return [
-        keys * KEY_BYTES + keyspace.weights.of((slot,))[1] for slot, keys in zip(slots, counts, strict=True)
+        keys * KEY_OVERHEAD_BYTES + keyspace.weights.of((slot,))[1]
+        for slot, keys in zip(slots, counts, strict=True)
     ]
 
 

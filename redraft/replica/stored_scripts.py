@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import EVALUATED_SCRIPTS_BYTES_MAX, LOADED_SCRIPTS_BYTES_MAX
+from redraft.base.apply_format import EVALUATED_SCRIPTS_BYTES_MAX, LOADED_SCRIPTS_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request, error
 from redraft.commands.context import Context

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
 from redraft.commands.gates import INCREMENTAL_TOPOLOGY, SPLITS_AND_LARGE_CLUSTERS
 from redraft.raft.log_view import LogView
@@ -38,7 +39,7 @@ from redraft.topology.state import (
     encode_command,
 )
 
-SLOT: Final = 0
+SLOT: Final[Format] = 0
 KEY: Final = b"topology"
 CHANGE_KEY: Final = b"topology-change:%d"
 """The key pattern of the incremental changes since the last complete topology, numbered from 1."""

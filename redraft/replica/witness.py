@@ -21,25 +21,25 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from redraft.base.apply_format import GROUP_ID_MAX, Format, Local
 from redraft.base.errors import RedraftError
-from redraft.base.limits import GROUP_ID_MAX
 
-DEATHS_MAX: Final = 2
+DEATHS_MAX: Final[Local] = 2
 """The number of recorded crashes at one entry after which a replica stops trying to apply that entry."""
-KILLS_BEFORE_LIMITS: Final = 2
+KILLS_BEFORE_LIMITS: Final[Local] = 2
 """The number of unexplained exits at one entry after which it is applied under memory and CPU limits."""
-ALWAYS_MS: Final = 1 << 62
+ALWAYS_MS: Final[Format] = 1 << 62
 
-ENTRY, DIED, SINCE_MS, APPLIED = range(4)
+ENTRY, DIED, SINCE_MS, APPLIED = range(4)  # Format
 """Indexes into `Witness.words`.  The words from APPLIED on hold each group's highest applied index."""
-GROUP_BITS: Final = GROUP_ID_MAX.bit_length()
-APPLIED_WORDS: Final = 4096
+GROUP_BITS: Final[Format] = GROUP_ID_MAX.bit_length()
+APPLIED_WORDS: Final[Format] = 4096
 """The number of words for applied indexes, which groups share modulo this number.
 
 Sharing is safe: it can only make a node suspect that it has applied an entry when it hasn't.
 """
 _SUSPECT: Final = struct.Struct("<I?123p")
-WITNESS_BYTES: Final = _SUSPECT.size + 8 * (APPLIED + APPLIED_WORDS)
+WITNESS_BYTES: Final[Format] = _SUSPECT.size + 8 * (APPLIED + APPLIED_WORDS)
 
 
 class Suspect(Struct, frozen=True):

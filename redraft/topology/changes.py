@@ -24,11 +24,10 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from redraft.base.apply_format import TOPOLOGY_CHANGES_MAX, Local
 from redraft.topology.records import GROUP_ID, NODE_ID, GroupRecord, MigrationRecord, NodeRecord, Topology
 
-CHANGES_MAX: Final = 1024
-"""The number of diffs after which the full topology is stored again.  It is part of the semantics."""
-_COMPARED_AT_ONCE: Final = 256
+_COMPARED_AT_ONCE: Final[Local] = 256
 _MIGRATION_ID: Final = attrgetter("migration_id")
 
 Record = TypeVar("Record")
@@ -158,7 +157,7 @@ class ChangeAllowance:
 
     def take(self, change_bytes: int) -> bool:
         """Account for another diff, or return False if the full topology should be stored instead."""
-        if self.count >= CHANGES_MAX or change_bytes > self._bytes_left:
+        if self.count >= TOPOLOGY_CHANGES_MAX or change_bytes > self._bytes_left:
             return False
         self.count += 1
         self._bytes_left -= change_bytes

@@ -22,19 +22,14 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Final
 
+from redraft.base.apply_format import TIER_FACTOR, Local
 from redraft.base.locality import tiers_of
 from redraft.topology.machines import by_machine
 from redraft.topology.records import NodeRecord
 
-TIER_FACTOR: Final = 32
-"""The cost ratio between adjacent tiers of failure domains.
-
-It exceeds the number of replica pairs in a group, so one pair in a narrow domain outweighs all pairs in wider
-domains.
-"""
-CACHED_RANKINGS_MAX: Final = 256
+CACHED_RANKINGS_MAX: Final[Local] = 256
 """The number of cached node rankings.  Each combination of replica localities needs its own ranking."""
-CACHED_PLACEMENTS_MAX: Final = 16_384
+CACHED_PLACEMENTS_MAX: Final[Local] = 16_384
 """The number of cached `is_cheapest` results, one for each combination of replica localities."""
 
 Places = tuple[tuple[str, ...], ...]

@@ -27,7 +27,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from redraft.base.limits import GROUP_ID_MAX, GROUPS_MAX_0_2
+from redraft.base.apply_format import GROUP_ID_MAX, GROUPS_MAX_0_2
 from redraft.topology.records import (
     GROUP_ID,
     Birth,

@@ -19,11 +19,12 @@ from msgspec import field
 from msgspec.structs import replace
 
 from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress, join_host_port
+from redraft.base.apply_format import Format
 from redraft.topology.slots import SlotRanges
 from redraft.topology.users import INITIAL_ACL, AclRecord
 
-FORMAT: Final = 1
-INITIAL_EPOCH: Final = 1
+FORMAT: Final[Format] = 1
+INITIAL_EPOCH: Final[Format] = 1
 """The epoch of the topology that follows from the initial configuration alone."""
 
 NODE_ID: Final = attrgetter("node_id")

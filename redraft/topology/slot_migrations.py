@@ -21,7 +21,7 @@ import msgspec
 from msgspec import field
 from msgspec.structs import replace
 
-from redraft.base.limits import GROUPS_MAX_0_2
+from redraft.base.apply_format import GROUPS_MAX_0_2
 from redraft.topology.records import GroupRecord, MigrationRecord, find_group, with_groups
 from redraft.topology.slots import SLOTS, SlotRanges, format_ranges, merge_ranges, slot_count, subtract_ranges
 

@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import chain, pairwise
+from typing import Final
 
-SLOTS = 16384
+from redraft.base.apply_format import Format
+
+SLOTS: Final[Format] = 16384
 
 SlotRanges = tuple[tuple[int, int], ...]
 """A set of slots, as inclusive (first, last) ranges in ascending order."""

@@ -26,7 +26,16 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
-from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2, NODES_MAX, NODES_MAX_0_2
+from redraft.base.apply_format import (
+    GROUPS_MAX,
+    GROUPS_MAX_0_2,
+    NODES_MAX,
+    NODES_MAX_0_2,
+    TOPOLOGY_VOTERS_FEW,
+    TOPOLOGY_VOTERS_MAX,
+    VOTERS_MAX,
+    Format,
+)
 from redraft.topology.cluster_map import ClusterMap
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import (
@@ -66,14 +75,7 @@ from redraft.topology.slot_migrations import (
 )
 from redraft.topology.users import CONFLICT, ChangeUsers, change_users
 
-TOPOLOGY_GROUP: Final = 0
-TOPOLOGY_VOTERS_MAX: Final = 5
-"""The most voters in the topology group, whose other replicas are learners.
-
-More voters would slow every change, and would protect only against unlikely failures.
-"""
-TOPOLOGY_VOTERS_FEW: Final = 3
-VOTERS_MAX: Final = 7
+TOPOLOGY_GROUP: Final[Format] = 0
 
 
 # ---- commands ----

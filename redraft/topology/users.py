@@ -13,9 +13,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from redraft.base.apply_format import Format
+
 DEFAULT_USER: Final = b"default"
-READ: Final = 1
-WRITE: Final = 2
+READ: Final[Format] = 1
+WRITE: Final[Format] = 2
 CONFLICT: Final = "The users were changed meanwhile."
 
 

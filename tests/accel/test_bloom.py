@@ -6,16 +6,9 @@ import random
 
 import pytest
 
-from redraft.accel.bloom import (
-    ABSENT,
-    PIECES_MAX,
-    PRESENT,
-    hash_items,
-    hash_items_python,
-    probe,
-    probe_python,
-)
+from redraft.accel.bloom import ABSENT, PRESENT, hash_items, hash_items_python, probe, probe_python
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import BLOOM_PIECES_MAX
 from tests.support.campaign import seeds
 
 
@@ -60,4 +53,4 @@ def test_the_search_for_pieces_ends_at_their_limit(function):
     hashes, shape = hash_items([b"%d" % number for number in range(500)]), (0, 1 << 33, 1 << 36, 300)
     with pytest.raises(ValueError, match=r"pieces|shorter"):
         function(hashes, bytes(500), shape, 0, lambda names: asked.extend(names) or [None] * len(names))
-    assert len(asked) == PIECES_MAX + 1
+    assert len(asked) == BLOOM_PIECES_MAX + 1

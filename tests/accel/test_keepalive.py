@@ -10,7 +10,7 @@ import pytest
 
 from redraft.accel import keepalive
 from redraft.accel.keepalive import MESSAGE, KeepaliveThread, PythonKeepalive
-from redraft.base.limits import NODES_MAX
+from redraft.base.apply_format import NODES_MAX
 from tests.rules import checks, raft_rules
 from tests.support.polling import is_readable
 

@@ -8,7 +8,7 @@ import trio
 from rich.console import Console
 
 from redraft.base.address import Address
-from redraft.base.limits import GROUPS_MAX, NODES_MAX
+from redraft.base.apply_format import GROUPS_MAX, NODES_MAX
 from redraft.cli.admin import node
 from redraft.cli.client import credentials
 from redraft.cli.client.status_report import address_of

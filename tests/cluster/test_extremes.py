@@ -8,7 +8,8 @@ from random import Random
 import pytest
 import redis
 
-from redraft.base.limits import JSON_BYTES_MAX, MIB
+from redraft.base.apply_format import JSON_BYTES_MAX
+from redraft.base.limits import MIB
 from tests.cluster import extremes
 from tests.support import campaign
 

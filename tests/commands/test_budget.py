@@ -6,7 +6,8 @@ from random import Random
 
 import pytest
 
-from redraft.base.limits import MIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
+from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction
 from redraft.commands.rdb.payload import SparseString, add_footer

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from redraft.base.apply_format import PREVIEW_BYTES_MAX
 from redraft.base.resp import CommandError, error
-from redraft.commands.errors import PREVIEW_BYTES_MAX, unknown_command, unknown_subcommand
+from redraft.commands.errors import unknown_command, unknown_subcommand
 
 
 def test_error_is_one_line() -> None:

@@ -6,7 +6,8 @@ import tracemalloc
 
 import pytest
 
-from redraft.base.limits import MIB, WRITE_SLICE_BYTES
+from redraft.base.apply_format import WRITE_SLICE_BYTES
+from redraft.base.limits import MIB
 from redraft.commands import semantics
 from redraft.commands.collections import collection
 from redraft.storage.engine.interface import Cached

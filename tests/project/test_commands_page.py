@@ -7,7 +7,7 @@ from pathlib import Path
 
 from docs.reference.commands_page import commands_page
 from redraft.commands.table.all_commands import COMMANDS, ROWS
-from redraft.commands.table.unsupported import UNSUPPORTED
+from redraft.commands.table.unsupported import UNSUPPORTED, reason_for
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/commands.md"
 
@@ -36,7 +36,7 @@ def test_commands_page_links_to_all_differences() -> None:
 
 
 def test_unsupported_commands_are_listed_once_and_not_in_the_table() -> None:
-    """Each missing command has one reason."""
+    """Each missing command has one reason, and no reason covers a command that exists, even by its prefix."""
     names = [name for names, _ in UNSUPPORTED for name in names.split()]
     assert len(set(names)) == len(names)
-    assert not [name for name in names if name.encode() in ROWS]
+    assert not [name for name in ROWS if reason_for(name)], "remove these from table/unsupported.py"

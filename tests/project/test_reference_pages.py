@@ -8,11 +8,10 @@ from pathlib import Path
 
 import click
 
-from redraft.base import databases, limits
+from redraft.base import apply_format, limits
 from redraft.base.configuration.config_loader import OTHER_VARIABLES
 from redraft.cli.client.options import at_option
 from redraft.cli.main import COMMON_COMMANDS, commands
-from redraft.commands.collections import member_scan, random_members
 from redraft.search.model import limits as search_limits
 from redraft.server.node_commands import migrate
 
@@ -24,7 +23,7 @@ UNITS = {"": 1, "KiB": limits.KIB, "MiB": limits.MIB, "GiB": limits.GIB, "s": 10
 
 def test_limits_page_has_the_values_of_the_code() -> None:
     """Each row of a table of limits has a name, and the value of the constant with that name."""
-    modules = (limits, databases, member_scan, random_members, migrate, search_limits)
+    modules = (limits, apply_format, migrate, search_limits)
     constants = {name: value for module in modules for name, value in vars(module).items()}
     rows = re.findall(r"(?m)^\| (?!Limit \||---)[^|]+ \| ([^|]+) \| ([^|]+) \|$", LIMITS)
     assert rows

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.raft.entry import Entry, EntryKind
@@ -18,7 +19,6 @@ from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace import keyspace, recent_writes
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.storage.keyspace.recent_writes import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, transaction_rules

@@ -8,7 +8,8 @@ import re
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.databases import DATABASES_MAX, MARK, database_of, name_of, prefix_of
+from redraft.base.apply_format import DATABASES_MAX
+from redraft.base.databases import MARK, database_of, name_of, prefix_of
 from redraft.base.resp import error
 from redraft.commands.errors import exec_aborted
 from redraft.commands.generic import database_commands

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.json.pieces import PIECE_BYTES
+from redraft.base.apply_format import JSON_PIECE_BYTES
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slot_migrations import BeginMigration
 from tests.support.node.slow_stores import Site, SlowStore
@@ -41,9 +41,12 @@ def test_small_edit_takes_little_room_in_the_log() -> None:
         for commands, bytes_max in (
             ([edit], 700),
             ([["MULTI"], edit, ["JSON.SET", "b", "o.k7", 0], ["EXEC"]], 2000),
-            ([(*CALL, *edit)], 2 * PIECE_BYTES),
-            ([["MULTI"], (*CALL, *edit), (*CALL, "JSON.SET", "b", "o.k8", 0), ["EXEC"]], 3 * PIECE_BYTES),
-            ([["JSON.MSET", "a", "a[9].n", 0, "b", "o.k9", 0]], 2 * PIECE_BYTES),
+            ([(*CALL, *edit)], 2 * JSON_PIECE_BYTES),
+            (
+                [["MULTI"], (*CALL, *edit), (*CALL, "JSON.SET", "b", "o.k8", 0), ["EXEC"]],
+                3 * JSON_PIECE_BYTES,
+            ),
+            ([["JSON.MSET", "a", "a[9].n", 0, "b", "o.k9", 0]], 2 * JSON_PIECE_BYTES),
         ):
             before = [each.last_index for each in logs]
             pipeline(client, commands)

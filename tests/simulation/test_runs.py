@@ -229,7 +229,7 @@ def test_simulation_holds_when_all_values_are_uploaded(monkeypatch: pytest.Monke
     monkeypatch.setattr(large_writes, "PART_BYTES", 3)
     # In such small parts, a value of the usual 5,000 bytes would take longer than a request may.
     monkeypatch.setattr(clients, "PADDING_BYTES", (0, 0, 0, 20, 100))
-    monkeypatch.setattr(long_string, "PIECE_BYTES", 4)
+    monkeypatch.setattr(long_string, "STRING_PIECE_BYTES", 4)
     monkeypatch.setattr(long_string, "_ZEROS", bytes(4))
     monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 4)
     set_native_limits(monkeypatch, flat_string_bytes=4)

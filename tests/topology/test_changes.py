@@ -7,8 +7,8 @@ import random
 import msgspec
 import pytest
 
+from redraft.base.apply_format import TOPOLOGY_CHANGES_MAX
 from redraft.topology.changes import (
-    CHANGES_MAX,
     ChangeAllowance,
     change_of,
     decode_change,
@@ -88,4 +88,4 @@ def test_change_has_these_bytes_whatever_the_size_of_the_cluster() -> None:
 def test_allowance_limits_the_number_and_the_bytes_of_changes() -> None:
     small, large = ChangeAllowance(100), ChangeAllowance(10**9)
     assert [small.take(size) for size in (60, 41, 40, 1)] == [True, False, True, False]
-    assert sum(large.take(1) for _ in range(2 * CHANGES_MAX)) == CHANGES_MAX == 1024
+    assert sum(large.take(1) for _ in range(2 * TOPOLOGY_CHANGES_MAX)) == TOPOLOGY_CHANGES_MAX == 1024

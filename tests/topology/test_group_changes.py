@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from redraft.base.limits import GROUP_ID_MAX, GROUPS_MAX_0_2
+from redraft.base.apply_format import GROUP_ID_MAX, GROUPS_MAX_0_2
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.topology.change_checks import objection
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup

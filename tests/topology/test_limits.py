@@ -9,14 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.base.address import Address, AnnouncedAddress
-from redraft.base.limits import (
-    ACL_BYTES_MAX,
-    ADMISSION_BYTES_MAX,
-    GROUP_ID_MAX,
-    GROUPS_MAX,
-    HANDSHAKE_BYTES_MAX,
-    NODES_MAX,
-)
+from redraft.base.apply_format import GROUP_ID_MAX, GROUPS_MAX, NODES_MAX
+from redraft.base.limits import ACL_BYTES_MAX, ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory, MemberRecord
 from redraft.node.startup.initial_cluster import JoinInfo

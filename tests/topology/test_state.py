@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from redraft.base.address import AnnouncedAddress
+from redraft.base.apply_format import TOPOLOGY_VOTERS_MAX
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.map_builder import build_map
 from redraft.topology.records import INITIAL_EPOCH, Topology, decode_topology, encode_topology
 from redraft.topology.state import (
-    TOPOLOGY_VOTERS_MAX,
     Announce,
     Command,
     Drain,

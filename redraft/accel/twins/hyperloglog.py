@@ -21,31 +21,32 @@ from collections.abc import Sequence
 from string import ascii_lowercase, ascii_uppercase, digits
 from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError
 
-INDEX_BITS: Final = 14
-REGISTERS: Final = 1 << INDEX_BITS
-RANK_BITS: Final = 64 - INDEX_BITS
-PACKED_BYTES: Final = REGISTERS * 6 // 8
+INDEX_BITS: Final[Format] = 14
+REGISTERS: Final[Format] = 1 << INDEX_BITS
+RANK_BITS: Final[Format] = 64 - INDEX_BITS
+PACKED_BYTES: Final[Format] = REGISTERS * 6 // 8
 
-_RANKS: Final = 64
-_SEED: Final = 0xADC83B19
-_FACTOR: Final = 0xC6A4A7935BD1E995
-_WORD: Final = (1 << 64) - 1
+_RANKS: Final[Format] = 64
+_SEED: Final[Format] = 0xADC83B19
+_FACTOR: Final[Format] = 0xC6A4A7935BD1E995
+_WORD: Final[Format] = (1 << 64) - 1
 
-VALUE_MAX: Final = 32
+VALUE_MAX: Final[Format] = 32
 """The largest register value that the sparse encoding can represent."""
 
 EMPTY: Final = b"\x7f\xff"
 """The sparse encoding of an empty HyperLogLog."""
 
-_VALUE: Final = 0x80
-_LONG: Final = 0x40
-_ZEROS_MAX: Final = 64
-_VALUES_MAX: Final = 4
-_MERGE_STEPS: Final = 5
+_VALUE: Final[Format] = 0x80
+_LONG: Final[Format] = 0x40
+_ZEROS_MAX: Final[Format] = 64
+_VALUES_MAX: Final[Format] = 4
+_MERGE_STEPS: Final[Format] = 5
 
-_MISSING_BYTE: Final = REGISTERS
+_MISSING_BYTE: Final[Format] = REGISTERS
 """A substitute for the missing second byte of a truncated run, which makes the run invalidly long."""
 
 

@@ -35,27 +35,29 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from redraft.base.apply_format import Format, Local
+
 BATCH_HEADER = struct.Struct("<IIQQQII")
 RECORD_HEADER = struct.Struct("<IIIIBBHIQQ")
-BATCH_HEADER_BYTES = 40
-RECORD_HEADER_BYTES = 40
-MAGIC = 0x42445252
-_MAGIC_AT, _MAGIC_BYTES = 36, b"RRDB"
-BATCH_BYTES_MAX = 1 << 48
-BATCH_RECORDS_MAX = 1 << 14
-SCAN_BATCHES_MAX = 1 << 14
-ALIGNMENT = 8
+BATCH_HEADER_BYTES: Final[Format] = 40
+RECORD_HEADER_BYTES: Final[Format] = 40
+MAGIC: Final[Format] = 0x42445252
+_MAGIC_AT, _MAGIC_BYTES = 36, b"RRDB"  # Format
+BATCH_BYTES_MAX: Final[Format] = 1 << 48
+BATCH_RECORDS_MAX: Final[Format] = 1 << 14
+SCAN_BATCHES_MAX: Final[Local] = 1 << 14
+ALIGNMENT: Final[Format] = 8
 
-TYPE_ENTRY = 1
-TYPE_HARD_STATE = 2
-TYPE_COMPACT = 3
-TYPE_RESTORE = 4
-TYPE_COPY = 5
-TYPE_OLDEST = 6
+TYPE_ENTRY: Final[Format] = 1
+TYPE_HARD_STATE: Final[Format] = 2
+TYPE_COMPACT: Final[Format] = 3
+TYPE_RESTORE: Final[Format] = 4
+TYPE_COPY: Final[Format] = 5
+TYPE_OLDEST: Final[Format] = 6
 
 assert BATCH_HEADER.size == BATCH_HEADER_BYTES
 assert RECORD_HEADER.size == RECORD_HEADER_BYTES

@@ -16,25 +16,27 @@ from array import array
 from binascii import crc_hqx
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from typing import Final
 
+from redraft.base.apply_format import Format, Local
 from redraft.base.databases import has_prefix
 
-KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2
+KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2  # Local
 """How a command is routed: through the slow path, or straight to its keys' group as a read or a write."""
-NO_KEY, SEVERAL = -1, -2
+NO_KEY, SEVERAL = -1, -2  # Local
 """Reported instead of a slot or group if a command has no keys, or if its keys span several."""
 
-OK, INLINE, BAD_COUNT, BIG_COUNT, BAD_TYPE, BAD_BULK, BIG_BULK = range(7)
+OK, INLINE, BAD_COUNT, BIG_COUNT, BAD_TYPE, BAD_BULK, BIG_BULK = range(7)  # Local
 """Why a scan stopped: normally (OK), at an inline command, or at one of five protocol errors."""
 
-LOOSE = 1 << 16
+LOOSE: Final[Local] = 1 << 16
 """A flag that `scan_args` adds to the command id if a length or bulk string doesn't end in CRLF."""
 
-LINE_BYTES_MAX = 65536
-COMMANDS_MAX = 1024
-NAME_BYTES_MAX = 32
-BULK_BYTES_MIN = 6
-SLOTS = 16384
+LINE_BYTES_MAX: Final[Local] = 65536
+COMMANDS_MAX: Final[Local] = 1024
+NAME_BYTES_MAX: Final[Local] = 32
+BULK_BYTES_MIN: Final[Format] = 6
+SLOTS: Final[Format] = 16384
 
 CommandSpec = tuple[bytes, int, int, int, int, int]
 """A command's (name, kind, arity, first key, last key, key step), the last four as in Redis's COMMAND."""

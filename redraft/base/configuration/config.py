@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Self
 
 from redraft.base.address import Address, AnnouncedAddress, TlsPorts
+from redraft.base.apply_format import NODES_MAX
 from redraft.base.configuration.entry_settings import EntrySettings, published_classes
 from redraft.base.configuration.redis_conf_syntax import Directive
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS, Settings
@@ -19,7 +20,6 @@ from redraft.base.errors import ConfigError
 from redraft.base.limits import (
     ENGINE_MEMORY_BYTES_MIN,
     MEMORY_BUDGET_BYTES_MIN,
-    NODES_MAX,
     PEER_PORT_OFFSET,
     PORT_MAX,
     PRIMARY_PORT_OFFSET,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from redraft.base.configuration.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.apply_format import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.configuration.setting_types import (
     COUNT,
     EVENT_LETTERS,

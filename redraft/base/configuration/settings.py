@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Literal
 
 from redraft.base.address import Address, AnnouncedAddress
+from redraft.base.apply_format import DATABASES_MAX, GROUPS_MAX, VALUE_BYTES_MAX, VOTERS_MAX
 from redraft.base.configuration.keyspace_settings import KeyspaceSettings
 from redraft.base.configuration.security_settings import SecuritySettings
 from redraft.base.configuration.setting_types import (
@@ -46,18 +47,15 @@ from redraft.base.configuration.setting_types import (
     setting,
     settings_of,
 )
-from redraft.base.databases import DATABASES_MAX
 from redraft.base.limits import (
     ENTRY_BYTES_MAX,
     GIB,
-    GROUPS_MAX,
     KIB,
     MIB,
     PORT_MAX,
     PROCESSES_MAX,
     REQUEST_BYTES_MAX,
     TICK_MS,
-    VALUE_BYTES_MAX,
 )
 
 NODE, STORAGE, CLUSTER, CONTROLLER, CONSENSUS, CLIENTS, MEMORY, LOG = (
@@ -340,7 +338,7 @@ class Settings(SecuritySettings):
         CLUSTER,
         "The number of replicas of each group. A group never has more replicas than there are nodes.",
         low=1,
-        high=7,
+        high=VOTERS_MAX,
     )
     upgrade_delay_ms: int = setting(
         600_000,

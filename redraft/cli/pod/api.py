@@ -19,9 +19,10 @@ import msgspec
 import trio
 
 from redraft.base.address import Address
+from redraft.base.apply_format import NODES_MAX
 from redraft.base.configuration.config_loader import read_text
 from redraft.base.errors import ConfigError, RedraftError
-from redraft.base.limits import MIB, NODES_MAX
+from redraft.base.limits import MIB
 from redraft.cli.client.tls_options import client_context
 
 TIMEOUT_S: Final = 5.0

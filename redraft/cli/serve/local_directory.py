@@ -21,12 +21,13 @@ from typing import Any
 import msgspec
 
 from redraft.base.address import Address
+from redraft.base.apply_format import NODES_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.config_loader import load_config
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.files import replace_file, take_lock
-from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN, NODES_MAX
+from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN
 from redraft.base.system_memory import system_memory
 
 HOST = "127.0.0.1"

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.reply import OK
@@ -26,10 +27,10 @@ if TYPE_CHECKING:
     from redraft.commands.context import Context
 
 PRIORITY: Final = b"OVERTAKE"
-RESERVED_MS_MAX: Final = 250.0
+RESERVED_MS_MAX: Final[LocalFloat] = 250.0
 """The longest time that an element stays reserved for a woken client, delaying other commands."""
-RESERVED_KEYS_MAX: Final = 1024
-RESERVED_BYTES_MAX: Final = 256 * 1024
+RESERVED_KEYS_MAX: Final[Local] = 1024
+RESERVED_BYTES_MAX: Final[Local] = 256 * 1024
 """The maximum total length of the reserved keys in one log entry."""
 
 

@@ -18,6 +18,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import Local
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.command import CommandKind
@@ -40,7 +41,7 @@ A BLMOVE to another group waits in the form of such a BLPOP, which is never exec
 NULL_REPLIES: Final = frozenset((*NIL[2:], *NULL_ARRAY[2:]))
 """The replies with which a blocking command reports that nothing is available yet."""
 
-UNLIMITED: Final = sys.maxsize
+UNLIMITED: Final[Local] = sys.maxsize
 """A count that exceeds any possible number of blocked requests."""
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from redraft.accel.bloom import ABSENT, ADDED, PRESENT
+from redraft.base.apply_format import BLOOM_CHUNK_BYTES
 from redraft.base.resp import CommandError, error
 from redraft.commands.arguments import parse_integer
 from redraft.commands.bloom.bloom_filter import BLOOM, BloomFilter
-from redraft.commands.bloom.bloom_payload import CHUNK_BYTES, HEADER_ITERATOR
+from redraft.commands.bloom.bloom_payload import HEADER_ITERATOR
 from redraft.commands.bloom.creation import Creation, parse_insert, parse_reserve
 from redraft.commands.bloom.layout import TIGHTENING, Layout
 from redraft.commands.context import Context
@@ -27,7 +28,7 @@ _YES: Final = (b"", b"", ONE, b"#t\r\n")
 _NO: Final = (b"", b"", ZERO, b"#f\r\n")
 """The boolean replies, indexed by RESP version."""
 _DEFAULTS: Final = Creation()
-_FILTER_BYTES, _LAYER_BYTES = 32, 64
+_FILTER_BYTES, _LAYER_BYTES = 32, 64  # Format
 """The overhead per filter and per layer that RedisBloom includes in the size in BF.INFO."""
 
 
@@ -152,7 +153,7 @@ def scandump(ctx: Context, args: list[bytes]) -> bytes:
     if not iterator:
         return array([integer(HEADER_ITERATOR), bulk(bloom.layout.header)])
     at = iterator - HEADER_ITERATOR
-    size = min(CHUNK_BYTES, bloom.rest_of_layer(at))
+    size = min(BLOOM_CHUNK_BYTES, bloom.rest_of_layer(at))
     return array([integer(iterator + size), bulk(bloom.read(at, size))] if size else [ZERO, bulk(b"")])
 
 

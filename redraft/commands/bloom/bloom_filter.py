@@ -13,23 +13,28 @@ from functools import lru_cache
 from math import inf
 from typing import Final, Self
 
-from redraft.accel.bloom import ABSENT, ADDED, PIECE_BYTES, PIECES_MAX, Shape, hash_items, piece_name, probe
+from redraft.accel.bloom import ABSENT, ADDED, Shape, hash_items, piece_name, probe
+from redraft.base.apply_format import (
+    BLOOM_FORECAST_HASHES,
+    BLOOM_PIECE_BYTES,
+    BLOOM_PIECE_STEPS,
+    BLOOM_PIECES_MAX,
+    BYTES_PER_STEP,
+    LAYERS_MAX,
+    PROBES_MAX,
+    Format,
+)
 from redraft.base.resp import CommandError
-from redraft.commands.bloom.layout import LAYERS_MAX, Layer, Layout
+from redraft.commands.bloom.layout import Layer, Layout
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
-BLOOM: Final = ord("f")
+BLOOM: Final[Format] = ord("f")
 
-PROBES_MAX: Final = 20_000_000
-"""The maximum number of bits that one command may test, which takes about 0.3 s."""
 
-_PIECE_STEPS: Final = 32
-_DEFAULT_HASHES: Final = 8
 _TOO_MUCH: Final = b"ERR That is too much work for one command on this filter; send less at a time"
-_ZEROS: Final = bytes(PIECE_BYTES)
+_ZEROS: Final = bytes(BLOOM_PIECE_BYTES)
 
 
 def layout_of(record: bytes) -> Layout:
@@ -40,7 +45,7 @@ def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float
     """Estimate the memory needed to add or look up items, at one stored piece per hash of each item."""
     if size == inf:  # The key may contain a different filter by the time the command runs.
         return size
-    return (len(words) - 2) * max(_DEFAULT_HASHES, sum(_outline(record)[0])) * 2 * PIECE_BYTES
+    return (len(words) - 2) * max(BLOOM_FORECAST_HASHES, sum(_outline(record)[0])) * 2 * BLOOM_PIECE_BYTES
 
 
 def edit(words: Sequence[bytes], estimate: float, kept: float, record: bytes | None) -> tuple[float, float]:
@@ -49,11 +54,11 @@ def edit(words: Sequence[bytes], estimate: float, kept: float, record: bytes | N
     A filter whose layers don't get larger may gain many of them, each with one more hash than the last.
     """
     items, (by_layer, layer_items) = len(words) - 2, _outline(record)
-    hashes = max([_DEFAULT_HASHES, *by_layer])
-    item_bytes = hashes * 2 * PIECE_BYTES
+    hashes = max([BLOOM_FORECAST_HASHES, *by_layer])
+    item_bytes = hashes * 2 * BLOOM_PIECE_BYTES
     gained = min(LAYERS_MAX, (kept / item_bytes + items) // layer_items) if layer_items else 0
-    pieces = estimate / PIECE_BYTES + items * gained * (hashes + gained)
-    return pieces * _PIECE_STEPS + items * item_bytes / BYTES_PER_STEP, items * item_bytes
+    pieces = estimate / BLOOM_PIECE_BYTES + items * gained * (hashes + gained)
+    return pieces * BLOOM_PIECE_STEPS + items * item_bytes / BYTES_PER_STEP, items * item_bytes
 
 
 def _outline(record: bytes | None) -> tuple[tuple[int, ...], int]:
@@ -70,12 +75,12 @@ def _outline_of_filter(record: bytes) -> tuple[tuple[int, ...], int]:
 
 def check_chunk(words: Sequence[memoryview]) -> None:
     """Reject a BF.LOADCHUNK whose chunk is larger than one command may write."""
-    if len(words[3]) > PIECES_MAX * PIECE_BYTES:
+    if len(words[3]) > BLOOM_PIECES_MAX * BLOOM_PIECE_BYTES:
         raise CommandError(_TOO_MUCH)
 
 
 def _pieces_in(layer: Layer) -> int:
-    return -(-layer.size // PIECE_BYTES)
+    return -(-layer.size // BLOOM_PIECE_BYTES)
 
 
 class BloomFilter:
@@ -86,7 +91,7 @@ class BloomFilter:
     def __init__(self, ctx: Context, pieces: Collection, layout: Layout) -> None:
         self._budget = ctx.keyspace.budget
         self._pieces = pieces
-        self._pieces_left = PIECES_MAX
+        self._pieces_left = BLOOM_PIECES_MAX
         self.layout = layout
 
     @classmethod
@@ -124,7 +129,7 @@ class BloomFilter:
             probes += absent * layer.hashes
             if probes > PROBES_MAX:
                 raise CommandError(_TOO_MUCH)
-            self._budget.spend(_PIECE_STEPS + absent * layer.hashes // 2)
+            self._budget.spend(BLOOM_PIECE_STEPS + absent * layer.hashes // 2)
             room = layer.capacity - layer.items if adds and number == len(layers) - 1 else 0
             shape: Shape = first, layer.size, 1 << layer.power if layer.power else layer.bits, layer.hashes
             before = states
@@ -140,8 +145,8 @@ class BloomFilter:
         self._pieces_left -= len(names)
         if self._pieces_left < 0:
             raise CommandError(_TOO_MUCH)
-        self._budget.spend(len(names) * _PIECE_STEPS)
-        self._budget.need(2 * PIECE_BYTES * (PIECES_MAX - self._pieces_left))
+        self._budget.spend(len(names) * BLOOM_PIECE_STEPS)
+        self._budget.need(2 * BLOOM_PIECE_BYTES * (BLOOM_PIECES_MAX - self._pieces_left))
         return self._pieces.members.get_many(names)
 
     def _store(self, name: bytes, new: bytes, old: bytes | None) -> None:
@@ -168,7 +173,7 @@ class BloomFilter:
         layer, first, _ = self._locate(at)
         assert layer is not None
         names, pieces = self._pieces.members.columns(piece_name(first), piece_name(first + _pieces_in(layer)))
-        offsets = [(int.from_bytes(name) - first) * PIECE_BYTES for name in names]
+        offsets = [(int.from_bytes(name) - first) * BLOOM_PIECE_BYTES for name in names]
         return list(zip(offsets, pieces, strict=True))
 
     @property
@@ -180,7 +185,7 @@ class BloomFilter:
         """Overwrite the filter's bytes at an offset.  The range must lie within one layer."""
         names, sizes, skipped = self._pieces_with(at, len(data))
         for nth, (name, size, old) in enumerate(zip(names, sizes, self._load(names), strict=True)):
-            before, begin = old or _ZEROS[:size], nth * PIECE_BYTES - skipped
+            before, begin = old or _ZEROS[:size], nth * BLOOM_PIECE_BYTES - skipped
             part = data[max(begin, 0) : begin + size]
             head = before[: max(-begin, 0)]
             new = head + part + before[len(head) + len(part) :]
@@ -203,6 +208,6 @@ class BloomFilter:
         layer, first, offset = self._locate(at)
         assert layer is not None
         assert offset + size <= layer.size
-        numbers = range(offset // PIECE_BYTES, -(-(offset + size) // PIECE_BYTES))
-        sizes = [min(PIECE_BYTES, layer.size - number * PIECE_BYTES) for number in numbers]
-        return [piece_name(first + number) for number in numbers], sizes, offset % PIECE_BYTES
+        numbers = range(offset // BLOOM_PIECE_BYTES, -(-(offset + size) // BLOOM_PIECE_BYTES))
+        sizes = [min(BLOOM_PIECE_BYTES, layer.size - number * BLOOM_PIECE_BYTES) for number in numbers]
+        return [piece_name(first + number) for number in numbers], sizes, offset % BLOOM_PIECE_BYTES

@@ -15,10 +15,16 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final
 
-from redraft.accel.bloom import PIECE_BYTES, piece_name
-from redraft.base.limits import MIB
+from redraft.accel.bloom import piece_name
+from redraft.base.apply_format import (
+    BLOOM_CHUNK_BYTES,
+    BLOOM_PIECE_BYTES,
+    FILTER_BYTES_MAX,
+    LAYERS_MAX,
+    Format,
+)
 from redraft.commands.bloom.bloom_filter import BloomFilter
-from redraft.commands.bloom.layout import FILTER_BYTES_MAX, LAYERS_MAX, LONG_HASHES, Layer, Layout
+from redraft.commands.bloom.layout import LONG_HASHES, Layer, Layout
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, ChangedMembers, KeyDifference, StoreValue
@@ -26,10 +32,9 @@ from redraft.commands.gates import BLOOM_HEADER_UPDATES
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
 from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
 
-_TYPE: Final = module_type(b"MBbloom--", 4)
+_TYPE: Final[Format] = module_type(b"MBbloom--", 4)
 TYPES: Final = _TYPE, *(module_type(b"MBbloom--", version) for version in range(4))
-HEADER_ITERATOR: Final = 1
-CHUNK_BYTES: Final = 1 * MIB
+HEADER_ITERATOR: Final[Format] = 1
 
 
 def write(ctx: Context, key: bytes) -> bytes:
@@ -51,7 +56,7 @@ def _bits(bloom: BloomFilter, at: int, size: int) -> bytes | SparseString:
     The array is assembled in memory unless the filter is large and mostly unallocated.  Such a filter is
     written directly in compressed form, so that exporting it needs as little memory as storing it.
     """
-    if size > CHUNK_BYTES and bloom.is_sparse:
+    if size > BLOOM_CHUNK_BYTES and bloom.is_sparse:
         return SparseString(size, bloom.stored_parts(at))
     return bloom.read(at, size)
 
@@ -70,7 +75,7 @@ def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[SparseString]
         bits_per_item, bits, power = fields.double(), fields.unsigned(), fields.unsigned()
         if layout.size + (size := bits // 8) > FILTER_BYTES_MAX:
             raise LimitError(f"A Bloom filter is limited to {FILTER_BYTES_MAX} bytes")
-        contents.append(fields.sparse_string(size, PIECE_BYTES))
+        contents.append(fields.sparse_string(size, BLOOM_PIECE_BYTES))
         layer = Layer(size, bits, fields.unsigned(), error_rate, bits_per_item, hashes, capacity, power)
         layout.layers.append(layer)
     fields.end()
@@ -83,8 +88,8 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
     pieces: dict[bytes, bytes] = {}
     first = 0
     for size, parts in contents:
-        pieces |= {piece_name(first + offset // PIECE_BYTES): piece for offset, piece in parts}
-        first += -(-size // PIECE_BYTES)
+        pieces |= {piece_name(first + offset // BLOOM_PIECE_BYTES): piece for offset, piece in parts}
+        first += -(-size // BLOOM_PIECE_BYTES)
 
     def store(ctx: Context, key: bytes) -> None:
         BloomFilter.new(ctx, key, layout, pieces)
@@ -101,7 +106,7 @@ def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[W
         offsets, run = {offset for offset, _ in parts}, []
         for offset, piece in parts:
             run.append(piece)
-            if (end := offset + len(piece)) not in offsets or not end % CHUNK_BYTES:
+            if (end := offset + len(piece)) not in offsets or not end % BLOOM_CHUNK_BYTES:
                 yield [b"BF.LOADCHUNK", key, b"%d" % (start + end), b"".join(run)]
                 run = []
         start += size
@@ -117,8 +122,8 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     first = start = 0
     for layer in bloom.layout.layers:
         for name, piece in members.items():
-            if 0 <= (offset := (int.from_bytes(name) - first) * PIECE_BYTES) < layer.size:
-                size = min(PIECE_BYTES, layer.size - offset)
+            if 0 <= (offset := (int.from_bytes(name) - first) * BLOOM_PIECE_BYTES) < layer.size:
+                size = min(BLOOM_PIECE_BYTES, layer.size - offset)
                 chunks.append((start + offset + size, piece or bytes(size)))
-        first, start = first + -(-layer.size // PIECE_BYTES), start + layer.size
+        first, start = first + -(-layer.size // BLOOM_PIECE_BYTES), start + layer.size
     return [[b"BF.LOADCHUNK", change.name, b"%d" % (HEADER_ITERATOR + end), data] for end, data in chunks]

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from redraft.base.apply_format import BLOOM_CAPACITY_MAX, BLOOM_EXPANSION_MAX, Format, FormatFloat
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.bloom.layout import Layout
@@ -14,12 +15,10 @@ from redraft.commands.command import Executed, Words
 from redraft.commands.errors import SYNTAX, wrong_arity
 from redraft.commands.sorted_sets.scores import parse_score
 
-CAPACITY_MAX: Final = 1 << 30
-EXPANSION_MAX: Final = 32768
-ERROR_RATE_MAX: Final = 0.25
+ERROR_RATE_MAX: Final[FormatFloat] = 0.25
 """A higher requested error rate is silently lowered to this value."""
 
-_SEED_BYTES: Final = 32
+_SEED_BYTES: Final[Format] = 32
 
 
 class Creation(Struct):
@@ -55,7 +54,7 @@ def parse_reserve(args: Words) -> Creation:
     creation.error_rate = _error_rate(
         args[2], b"ERR bad error rate", b"ERR error rate must be in the range (0.000000, 1.000000)"
     )
-    creation.capacity = _ranged(args[3], b"capacity", 1, CAPACITY_MAX)
+    creation.capacity = _ranged(args[3], b"capacity", 1, BLOOM_CAPACITY_MAX)
     expands, rest = False, iter(args[4:])
     for option in map(bytes.lower, rest):
         if option == b"nonscaling":
@@ -65,7 +64,7 @@ def parse_reserve(args: Words) -> Creation:
         elif (argument := next(rest, None)) is None:
             raise CommandError(b"ERR no expansion")
         else:
-            creation.expansion = _ranged(argument, b"expansion", 0, EXPANSION_MAX)
+            creation.expansion = _ranged(argument, b"expansion", 0, BLOOM_EXPANSION_MAX)
             expands = creation.expansion > 0
     if expands and creation.is_nonscaling:
         raise CommandError(b"Nonscaling filters cannot expand")
@@ -86,10 +85,12 @@ def parse_insert(args: Words) -> Creation:
             case b"error":
                 creation.error_rate = _error_rate(_argument(rest), b"Bad error rate", b"Bad error rate")
             case b"capacity":
-                creation.capacity = _ranged(_argument(rest), b"capacity", 1, CAPACITY_MAX, b"Bad capacity")
+                creation.capacity = _ranged(
+                    _argument(rest), b"capacity", 1, BLOOM_CAPACITY_MAX, b"Bad capacity"
+                )
             case b"expansion":
                 creation.expansion = _ranged(
-                    _argument(rest), b"expansion", 0, EXPANSION_MAX, b"Bad expansion"
+                    _argument(rest), b"expansion", 0, BLOOM_EXPANSION_MAX, b"Bad expansion"
                 )
             case b"validatescaleto":
                 creation.scales_to = _ranged(_argument(rest), b"capacity", 1, 1 << 63, b"ERR bad capacity")

@@ -18,24 +18,18 @@ import struct
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from redraft.base.limits import GIB
+from redraft.base.apply_format import FILTER_BYTES_MAX, HASHES_MAX, LAYERS_MAX, Format, FormatFloat
 from redraft.commands.rdb.payload import FormatError
 
-FILTER_BYTES_MAX: Final = 4 * GIB
-"""The maximum size of a filter's bit arrays, enough for two billion items at an error rate of 0.1%."""
-LAYERS_MAX: Final = 256
-"""The number of layers is limited because a lookup has to search every layer."""
-HASHES_MAX: Final = 1100
-"""The maximum number of hash functions per layer.  The smallest representable error rate needs 1075."""
-COUNT_MAX: Final = 1 << 48
+COUNT_MAX: Final[Format] = 1 << 48
 """The maximum capacity and item count of a layer, chosen so that the totals fit in an integer reply."""
 
-TIGHTENING: Final = 0.5
+TIGHTENING: Final[FormatFloat] = 0.5
 """The ratio of a layer's error rate to the previous layer's."""
 
-_EXACT_SIZES, LONG_HASHES, _NONSCALING = 1, 4, 8
+_EXACT_SIZES, LONG_HASHES, _NONSCALING = 1, 4, 8  # Format
 """The option bits of the header.  RedisBloom 1 did not set LONG_HASHES, and used another hash function."""
-_LN2, _LN2_SQUARED = 0.693147180559945, 0.480453013918201
+_LN2, _LN2_SQUARED = 0.693147180559945, 0.480453013918201  # Format
 """These constants are rounded exactly as in RedisBloom, so that filter sizes match."""
 _DIGITS: Final = decimal.Context(prec=40, rounding=decimal.ROUND_HALF_EVEN, Emin=-999, Emax=999, traps=[])
 _HEAD: Final = struct.Struct("<QIII")

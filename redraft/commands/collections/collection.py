@@ -24,7 +24,16 @@ from operator import is_not
 from typing import ClassVar, Final, Self, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
-from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS, WRITE_SLICE_BYTES
+from redraft.base.apply_format import (
+    LOADED_MEMBER_BYTES,
+    LONG_READ_BYTES,
+    LONG_READ_MEMBERS,
+    MEMBER_BYTES,
+    TOGETHER_MIN,
+    WRITE_SLICE_BYTES,
+    Format,
+    Local,
+)
 from redraft.base.resp import CommandError
 from redraft.commands.collections.packed import EMPTY_BODIES
 from redraft.commands.context import Context
@@ -35,7 +44,6 @@ from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     HEADER_BYTES,
-    MEMBER_BYTES,
     PACKED_TYPES,
     body_of,
     collection_size,
@@ -45,19 +53,16 @@ from redraft.storage.engine.value_record import (
     unpack_header,
     with_body_of,
 )
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
+from redraft.storage.keyspace.budget import Budget
 from redraft.storage.keyspace.keyspace import Keyspace
 
-NAME_HASH_BYTES: Final = 4
+NAME_HASH_BYTES: Final[Format] = 4
 """The length of the hash that is prefixed to a member's stored name."""
 
 
-TOGETHER_MIN: Final = 32
-"""The number of members from which a command uses bulk operations instead of a loop."""
-
-DECODED_PER_SEARCH: Final = 4
+DECODED_PER_SEARCH: Final[Local] = 4
 """One search of a packed collection costs about as much as decoding this many members."""
-SEARCHES_PER_DECODING: Final = 4
+SEARCHES_PER_DECODING: Final[Local] = 4
 """The fixed cost of decoding a packed collection, measured in searches."""
 
 Columns = tuple[list[bytes], list[bytes]]

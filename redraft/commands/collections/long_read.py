@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.base.limits import LARGE_REPLY_BYTES, SLICE_MEMBERS
 from redraft.base.long_reply import LongReply, Piece, Reply
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
@@ -26,7 +27,7 @@ Slices = Generator[None, None, Reply]
 Encode = Callable[[list[bytes], list[bytes]], Sequence[bytes]]
 """A function that encodes member names and their values as fragments of a reply."""
 
-LONG_READ_LENGTH: Final = 1 << 61
+LONG_READ_LENGTH: Final[Local] = 1 << 61
 """The length that a `LongRead` reports.  It exceeds every reply size limit, so execution stops there."""
 
 

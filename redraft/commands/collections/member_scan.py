@@ -13,6 +13,7 @@ from itertools import compress
 from typing import Final, NamedTuple
 
 from redraft.accel.glob import compile_pattern
+from redraft.base.apply_format import BYTES_PER_STEP, SCAN_COUNT_MAX, SCANNED_STEPS, Format
 from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -22,15 +23,10 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.gates import SCAN_COUNT_LIMIT, SCAN_NAMES_ONLY
 from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.reply import array, bulk, bulk_array, bulk_mapping
-from redraft.storage.keyspace.budget import BYTES_PER_STEP, UNLIMITED
+from redraft.storage.keyspace.budget import UNLIMITED
 
-SCAN_COUNT_MAX: Final = 10_000
-"""The cap on a scan's COUNT option.  COUNT is only a hint, so later calls can return the rest."""
-
-SCANNED_STEPS: Final = 16
-"""The number of steps charged to a request's work budget for each scanned key or member."""
-_HASHES_END: Final = 1 << (8 * NAME_HASH_BYTES)
-_DEFAULT_COUNT: Final = 10
+_HASHES_END: Final[Format] = 1 << (8 * NAME_HASH_BYTES)
+_DEFAULT_COUNT: Final[Format] = 10
 _NAMES_ONLY: Final = {b"novalues": b"HSCAN", b"noscores": b"ZSCAN"}
 NAMES_ONLY_OPTIONS: Final = NewerOptions(b" ".join(_NAMES_ONLY), options_from(3, b"match count"))
 

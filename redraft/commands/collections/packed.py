@@ -12,6 +12,7 @@ from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset
 from redraft.accel.words import split_packed
+from redraft.base.apply_format import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
 from redraft.storage.engine.value_record import (
     HASH,
     LIST,
@@ -32,9 +33,6 @@ EMPTY_BODIES: Final = {
 }
 """Maps each data type to the record body of an empty packed collection."""
 
-PACKED_MEMBERS_MAX: Final = 4096
-PACKED_STRING_BYTES_MAX: Final = 255
-"""A collection that exceeds either limit is never packed, regardless of the encoding settings."""
 
 LENGTHS: Final = tuple(bytes((length,)) for length in range(256))
 """The one-byte length prefixes of packed strings, indexed by length."""

@@ -1,16 +1,25 @@
 """Picks random members of a collection, with the same result on every replica and engine.
 
 In a small collection, every member is equally likely.  A large collection is sorted by its members' hashes,
-so we seek to a random hash and choose one of the next `WINDOW` members.  This is nearly uniform, and its cost
-does not depend on the size of the collection.
+so we seek to a random hash and choose one of the next `RANDOM_WINDOW` members.  This is nearly uniform, and
+its cost does not depend on the size of the collection.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar, cast
+from typing import TypeVar, cast
 
+from redraft.base.apply_format import (
+    DRAW_STEPS,
+    LOADED_MEMBER_BYTES,
+    RANDOM_WINDOW,
+    RANKED_MEMBERS_MAX,
+    REPEATED_MEMBERS_MAX,
+    SHUFFLED_RATIO,
+    SHUFFLED_RATIO_0_1,
+)
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
@@ -18,21 +27,6 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import OUT_OF_RANGE, SYNTAX
 from redraft.commands.gates import EARLIER_SHUFFLE
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
-
-DRAW_STEPS: Final = 64
-"""The number of steps charged to a request's work budget for picking one random member."""
-WINDOW: Final = 64
-SMALL_MAX: Final = 512
-"""Collections up to this size are sampled by rank, which is exactly uniform."""
-
-REPEATED_MAX: Final = 1 << 20
-"""The maximum number of random members that a negative count may request.  Redis has no such limit."""
-
-SHUFFLED_RATIO: Final = 20
-"""To sample more than 1/SHUFFLED_RATIO of a collection, reading and shuffling all names is faster."""
-_SHUFFLED_RATIO_1: Final = 3
-"""The value of SHUFFLED_RATIO for log entries of semantics version 1."""
 
 _Item = TypeVar("_Item")
 
@@ -45,11 +39,11 @@ def pick(ctx: Context, collection: Collection) -> Member:
         (name,), (value,) = collection.packed_columns(ctx.random.below(collection.size), 1)
         return name, value
     members, prefix, end = collection.members, collection.prefix, collection.end
-    if collection.member_count <= SMALL_MAX:
+    if collection.member_count <= RANKED_MEMBERS_MAX:
         chosen = members.range(prefix, end, offset=ctx.random.below(collection.member_count), limit=1)
     else:
         low = prefix + ctx.random.below(1 << 32).to_bytes(NAME_HASH_BYTES, "big")
-        ahead = ctx.random.below(WINDOW)
+        ahead = ctx.random.below(RANDOM_WINDOW)
         chosen = members.range(low, end, offset=ahead, limit=1)
         if not chosen:  # The window wraps around the end of the collection.
             chosen = members.range(prefix, end, offset=ahead - members.count(low, end), limit=1)
@@ -84,7 +78,7 @@ def pick_from(ctx: Context, members: list[Member], count: int) -> list[Member]:
 
 
 def _repeated(ctx: Context, draw: Callable[[], Member], count: int) -> list[Member]:
-    if count < -REPEATED_MAX:
+    if count < -REPEATED_MEMBERS_MAX:
         raise CommandError(OUT_OF_RANGE)
     ctx.keyspace.budget.spend(-count * DRAW_STEPS)
     ctx.keyspace.budget.need(-count * 2 * LOADED_MEMBER_BYTES)
@@ -105,8 +99,8 @@ def pick_distinct(ctx: Context, collection: Collection, count: int) -> list[Memb
         return _sample(ctx, list(zip(*collection.packed_columns(0, size), strict=True)), count)
     collection.hold(2 * min(count, size))
     ctx.keyspace.budget.spend(min(count, size) * DRAW_STEPS // 4)
-    ratio = SHUFFLED_RATIO if ctx.semantics >= EARLIER_SHUFFLE else _SHUFFLED_RATIO_1
-    if count >= size or size <= SMALL_MAX or count * ratio > size:
+    ratio = SHUFFLED_RATIO if ctx.semantics >= EARLIER_SHUFFLE else SHUFFLED_RATIO_0_1
+    if count >= size or size <= RANKED_MEMBERS_MAX or count * ratio > size:
         names = _sample(ctx, collection.members.names(collection.prefix, collection.end), count)
         values = cast("list[bytes]", collection.members.get_many(names))
         return list(zip([name[name_at:] for name in names], values, strict=True))

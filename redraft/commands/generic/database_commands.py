@@ -11,26 +11,16 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import Final
 
-from redraft.base.databases import (
-    DATABASES_MAX,
-    MARK,
-    database_of,
-    has_prefix,
-    name_of,
-    prefix_of,
-    split_database,
-)
-from redraft.base.limits import REWRITTEN_BYTES_MAX
+from redraft.base.apply_format import DATABASES_MAX, KEY_OVERHEAD_BYTES, REWRITTEN_BYTES_MAX, VISITS_PER_WRITE
+from redraft.base.databases import MARK, database_of, has_prefix, name_of, prefix_of, split_database
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import is_upload
-from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
-VISITS_PER_WRITE: Final = 19
-"""The cost of writing one key, measured in visited members."""
 _HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
 """The first bytes of stored keys that database 0 may have to hide: uploads and other databases' keys."""
 
@@ -144,13 +134,13 @@ def visits_of(ctx: Context, words: list[bytes]) -> int:
 
 def _sizes(ctx: Context, words: list[bytes]) -> Iterator[int]:
     keyspace, name = ctx.keyspace, words[0].lower()
-    if keyspace.data_bytes + keyspace.key_count * KEY_BYTES <= REWRITTEN_BYTES_MAX:
+    if keyspace.data_bytes + keyspace.key_count * KEY_OVERHEAD_BYTES <= REWRITTEN_BYTES_MAX:
         return
     if name == b"flushdb":
         for slot, count in slots_with_keys(ctx, split_database(words)[0]):
-            yield count * KEY_BYTES if count < keyspace.engine.slot_size(slot) else 0
+            yield count * KEY_OVERHEAD_BYTES if count < keyspace.engine.slot_size(slot) else 0
     elif name == b"swapdb":
         for database in {parse_integer(word) for word in words[1:]}:
             for slot, _ in slots_with_keys(ctx, database) if database is not None else ():
                 for key, record in keyspace.engine.items(slot):
-                    yield KEY_BYTES + len(key) + len(record) if database_of(key) == database else 0
+                    yield KEY_OVERHEAD_BYTES + len(key) + len(record) if database_of(key) == database else 0

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from redraft.base.apply_format import LOADED_MEMBER_BYTES, SPARSE_BYTES_MAX, VALUE_BYTES_MAX
 from redraft.base.databases import MARK
 from redraft.base.denial import ANY_TYPE
-from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
@@ -38,11 +38,8 @@ from redraft.storage.engine.value_record import (
     type_of,
     with_key_deadline,
 )
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
-SPARSE_BYTES_MAX: Final = VALUE_BYTES_MAX // 4
-"""DUMP accepts a sparse value that is too large uncompressed if it occupies at most this many bytes."""
 
 
 def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreValue:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from redraft.accel.glob import matching_texts
+from redraft.base.apply_format import Local
 from redraft.base.databases import PREFIX_BYTES, name_of
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.long_read import Slices, reply_of
@@ -23,7 +24,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
 
-KEYS_PER_SLOT: Final = 16
+KEYS_PER_SLOT: Final[Local] = 16
 """The overhead of starting to list a slot, measured in listed keys."""
 
 

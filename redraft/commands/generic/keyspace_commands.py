@@ -24,14 +24,20 @@ from math import isqrt
 from typing import Final
 
 from redraft.accel.glob import matching_texts
+from redraft.base.apply_format import (
+    LONG_READ_MEMBERS,
+    RANDOM_WINDOW,
+    RANKED_MEMBERS_MAX,
+    SCANNED_STEPS,
+    Format,
+    Local,
+)
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
-from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.long_read import long_read
-from redraft.commands.collections.member_scan import SCANNED_STEPS, scan_options
-from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
+from redraft.commands.collections.member_scan import scan_options
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.gates import SAMPLED_RANDOMKEY, SHORT_CURSORS
@@ -51,10 +57,10 @@ from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
 
-CURSOR_POSITION_BITS: Final = 48
+CURSOR_POSITION_BITS: Final[Format] = 48
 """The lower bits of a cursor are the position in the slot, the upper bits the slot."""
-SHOWN_POSITION_BITS: Final = 32
-COUNTED_SLOTS: Final = 128
+SHOWN_POSITION_BITS: Final[Format] = 32
+COUNTED_SLOTS: Final[Local] = 128
 """The number of slots whose keys RANDOMKEY counts at once, if all keys are in database 0."""
 
 COMMITS: Final = b"commits"
@@ -225,7 +231,7 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
             if ctx.allows_long_reads and ctx.keyspace.engine.is_mostly_deleted(slot):
                 return long_read(ctx, nth_key(ctx.keyspace, slot, database, chosen))
             if (
-                size > SMALL_MAX
+                size > RANKED_MEMBERS_MAX
                 and ctx.semantics >= SAMPLED_RANDOMKEY
                 and (near := list(keys_in(database, _keys_near(ctx, slot))))
             ):
@@ -248,12 +254,12 @@ def _skip_slots(ctx: Context, nth: int) -> tuple[int, int]:
 
 
 def _keys_near(ctx: Context, slot: int) -> list[bytes]:
-    """Return the `WINDOW` keys that follow a random position in a large slot, wrapping around at the end."""
+    """Return the `RANDOM_WINDOW` keys after a random position in a large slot, wrapping around at its end."""
     scan = ctx.keyspace.engine.scan
-    keys = scan(slot, ctx.random.below(POSITION_END), WINDOW)[0]
-    if len(keys) < WINDOW:
-        keys += scan(slot, 0, WINDOW)[0]
-    return keys[:WINDOW]
+    keys = scan(slot, ctx.random.below(POSITION_END), RANDOM_WINDOW)[0]
+    if len(keys) < RANDOM_WINDOW:
+        keys += scan(slot, 0, RANDOM_WINDOW)[0]
+    return keys[:RANDOM_WINDOW]
 
 
 def dbsize(ctx: Context, args: list[bytes]) -> bytes:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import DEADLINE_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, OK, bulk, help_text, integer
 from redraft.storage.engine.value_record import EXPIRING, memory_bytes
-from redraft.storage.keyspace.keyspace import DEADLINE_BYTES, KEY_BYTES
 
 _NO_DIAGNOSIS: Final = bulk(
     b"Nothing is looked for here: INFO memory has what the node takes, maxmemory what the keys may take."
@@ -50,5 +50,5 @@ def _usage(ctx: Context, args: list[bytes]) -> bytes:
     record = ctx.keyspace.find(ctx.slot_of(args[2]), args[2])
     if record is None:
         return NIL[ctx.proto]
-    deadline = DEADLINE_BYTES if record[0] == EXPIRING else 0
-    return integer(KEY_BYTES + len(args[2]) + memory_bytes(record) + deadline)
+    deadline = DEADLINE_OVERHEAD_BYTES if record[0] == EXPIRING else 0
+    return integer(KEY_OVERHEAD_BYTES + len(args[2]) + memory_bytes(record) + deadline)

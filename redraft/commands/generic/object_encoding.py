@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
@@ -24,8 +25,8 @@ from redraft.storage.engine.value_record import (
     type_of,
 )
 
-_SHARED_INTEGERS: Final = 10000
-_SHARED_REFERENCES: Final = 2**31 - 1
+_SHARED_INTEGERS: Final[Format] = 10000
+_SHARED_REFERENCES: Final[Format] = 2**31 - 1
 
 _ADJUST: Final = (
     b" Please note that when switching between policies at runtime LRU and LFU data will take some time to "

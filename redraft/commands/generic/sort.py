@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 from msgspec import Struct, field
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import BYTES_PER_STEP, LOADED_MEMBER_BYTES, Format, FormatFloat
 from redraft.base.databases import database_of, has_prefix, prefix_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -40,14 +41,13 @@ from redraft.storage.engine.value_record import (
     payload,
     type_of,
 )
-from redraft.storage.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
 
 _ITSELF: Final = b"#"
 _SPACE: Final = b" \t\n\v\f\r"
-_WEIGHT_MIN: Final = 2.0**-1022
+_WEIGHT_MIN: Final[FormatFloat] = 2.0**-1022
 """The smallest nonzero magnitude of a sort weight, below which C's `strtod` reports an underflow."""
 
-_PLAIN_BYTES_MAX: Final = 100
+_PLAIN_BYTES_MAX: Final[Format] = 100
 """A decimal number of up to this many characters cannot overflow or underflow a double."""
 
 _TWO_WORDS: Final = frozenset((b"by", b"get", b"store"))

@@ -23,12 +23,13 @@ from redraft.accel.geohash import (
     geohash_text,
     position_of,
 )
+from redraft.base.apply_format import ANY_BATCH_SIZE, MATCH_STEPS, POLYGON_STEPS, VERTICES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
 from redraft.commands.gates import GEO_EDGE_CASES, GEO_MATCH_COST, GEO_POLYGONS
-from redraft.commands.geo.polygon import VERTICES_MAX, Polygon
+from redraft.commands.geo.polygon import Polygon
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
 from redraft.commands.sorted_sets.scores import score_argument as parsed_number
 from redraft.commands.sorted_sets.scores import sortable
@@ -44,18 +45,10 @@ from redraft.commands.sorted_sets.sorted_set import (
 )
 from redraft.commands.sorted_sets.sorted_set_commands import add, parse_add_options
 
-POLYGON_STEPS: Final = 64
-"""The budget steps for each position that is tested against a polygon, which is done in Python."""
-MATCH_STEPS: Final = 56
-"""The additional steps for each match in a circle or box that is stored, or described in the reply."""
-
 UNITS: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _BAD_UNIT: Final = b"ERR unsupported unit provided. please use M, KM, FT, MI"
 _MISSING_MEMBER: Final = b"ERR could not decode requested zset member"
 
-
-ANY_BATCH_SIZE: Final = 1000
-"""The number of members that a search with COUNT ... ANY reads at a time."""
 
 Measure = Callable[[Sequence[float]], Sequence[float]]
 """A function that maps geohash scores to meters from a shape's center, or to -1 outside the shape."""

@@ -11,19 +11,10 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import compress, pairwise
 from math import atan2, cos, degrees, radians, sin, sqrt
-from typing import Final
 
 from redraft.accel.geohash import SIZE_MAX_M, Area, Cell, Shape, cells_covering, distances, positions
+from redraft.base.apply_format import POLYGON_EDGES_MAX, POLYGON_EDGES_PER_MEMBER
 from redraft.base.resp import CommandError
-
-VERTICES_MAX: Final = 50_000
-"""The maximum number of a polygon's vertices, about ten times that of a detailed city outline."""
-STEPS_PER_MEMBER: Final = 8
-STEPS_MAX: Final = 2_000_000
-"""The number of edges and crossings that a search may examine in addition to its per-member allowance.
-
-This takes about a third of a second.
-"""
 
 Position = tuple[float, float]
 """A (longitude, latitude) pair in degrees."""
@@ -37,7 +28,7 @@ class Polygon:
         longitudes, latitudes = zip(*vertices, strict=True)
         self._bounds = Area(min(longitudes), min(latitudes), max(longitudes), max(latitudes))
         self._around_center = Shape(*_center_of(vertices), radius=SIZE_MAX_M)
-        self._steps_left = STEPS_MAX
+        self._steps_left = POLYGON_EDGES_MAX
 
     def cells(self) -> list[Cell]:
         """Return geohash cells that cover the polygon."""
@@ -65,7 +56,7 @@ class Polygon:
             sorted((bisect_left(ascending, start[1]), bisect_left(ascending, end[1])))
             for start, end in self._edges
         ]
-        self._steps_left += STEPS_PER_MEMBER * len(order) - sum(1 + high - low for low, high in spans)
+        self._steps_left += POLYGON_EDGES_PER_MEMBER * len(order) - sum(1 + high - low for low, high in spans)
         if self._steps_left < 0:
             raise CommandError(b"ERR The polygon is too intricate for so many members; simplify or divide it")
         inside = [False] * len(order)

@@ -29,6 +29,7 @@ from collections.abc import Iterable, Mapping
 from itertools import compress
 from typing import Final, cast
 
+from redraft.base.apply_format import Format
 from redraft.base.limits import SLICE_MEMBERS
 from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import NAME_HASH_BYTES, hashed_name
@@ -69,11 +70,11 @@ _RESERVED: Final = (
     b"and has the CRC-32 0xffffffff"
 )
 
-_STAMP_BYTES: Final = 8
-_STAMP_BIAS: Final = 1 << 62
-_NAME_AT: Final = len(_BY_TIME) + _STAMP_BYTES
+_STAMP_BYTES: Final[Format] = 8
+_STAMP_BIAS: Final[Format] = 1 << 62
+_NAME_AT: Final[Format] = len(_BY_TIME) + _STAMP_BYTES
 _LARGE: Final = struct.Struct(">Q12s")
-_AT_BYTES: Final = 4
+_AT_BYTES: Final[Format] = 4
 _HIGHEST: Final = b"\xff" * (_STAMP_BYTES + NAME_HASH_BYTES)
 
 

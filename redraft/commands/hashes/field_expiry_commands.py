@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from redraft.base.apply_format import FIELD_DEADLINE_MS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import INT32_MAX
@@ -17,9 +18,6 @@ from redraft.commands.hashes.expiring_fields import ExpiringFields
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.reply import NIL, ONE, ZERO, array, bulk, integer
 from redraft.storage.engine.value_record import HASH
-
-FIELD_DEADLINE_MS_MAX: Final = (1 << 46) - 1
-"""The latest expiry time that a hash field may have, as in Redis.  It falls in the year 4199."""
 
 _MISSING: Final = integer(-2)
 _FOREVER: Final = integer(-1)

@@ -12,13 +12,8 @@ from typing import Final, cast
 
 from redraft.accel.packed_search import find_entry
 from redraft.accel.words import hashed_names
-from redraft.commands.collections.collection import (
-    NAME_HASH_BYTES,
-    TOGETHER_MIN,
-    Collection,
-    deleted_members,
-    hashed_name,
-)
+from redraft.base.apply_format import TOGETHER_MIN, Format
+from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, deleted_members, hashed_name
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings, string_at, unpack_strings
 from redraft.commands.command import Words
@@ -38,7 +33,7 @@ from redraft.storage.engine.value_record import (
 )
 from redraft.storage.keyspace.keyspace import Keyspace
 
-LARGE: Final = 1
+LARGE: Final[Format] = 1
 
 
 def encoding(body: bytes) -> bytes:

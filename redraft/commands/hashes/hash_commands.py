@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from itertools import compress
-from typing import Final
 
-from redraft.base.limits import LONG_READ_MEMBERS
+from redraft.base.apply_format import DRAWS_PER_FIELD, HIDDEN_COUNTED_MAX, LONG_READ_MEMBERS
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double
@@ -41,14 +40,6 @@ from redraft.commands.reply import (
 )
 from redraft.storage.engine.value_record import HASH
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
-
-HIDDEN_COUNTED_MAX: Final = 1000
-"""The number of expiry index entries that HLEN reads in one step.
-
-Beyond that, an HLEN that cannot run in slices may include expired fields in its result.
-"""
-DRAWS_PER_FIELD: Final = 64
-"""The number of random draws that HRANDFIELD tries per requested field when some fields have expired."""
 
 # ---- writing ----
 

@@ -28,24 +28,24 @@ from functools import partial
 from typing import Final
 
 from redraft.accel.payload import RAW, encode_length, encode_strings
+from redraft.base.apply_format import FIELD_DEADLINE_MS_MAX, Format
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.hashes.expiring_fields import ExpiringFields
-from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
 from redraft.commands.rdb.payload import OF_VALKEY, FormatError, PayloadReader
 from redraft.storage.engine.value_record import HASH
 
-_PLAIN, _ZIPLIST, _LISTPACK = 4, 13, 16
-_EARLY_TIMED, _EARLY_TIMED_LISTPACK, _TIMED_LISTPACK = 22, 23, 25
-TIMED: Final = 24
-TIMED_BY_VALKEY: Final = OF_VALKEY | 22
+_PLAIN, _ZIPLIST, _LISTPACK = 4, 13, 16  # Format
+_EARLY_TIMED, _EARLY_TIMED_LISTPACK, _TIMED_LISTPACK = 22, 23, 25  # Format
+TIMED: Final[Format] = 24
+TIMED_BY_VALKEY: Final[Format] = OF_VALKEY | 22
 TIMED_TYPES: Final = (_EARLY_TIMED, _EARLY_TIMED_LISTPACK, TIMED, _TIMED_LISTPACK, TIMED_BY_VALKEY)
 TYPES: Final = (_PLAIN, _ZIPLIST, _LISTPACK, *TIMED_TYPES)
 
 _TIME: Final = struct.Struct("<q")
-_TIME_DIGITS_MAX: Final = 19
+_TIME_DIGITS_MAX: Final[Format] = 19
 
 TimedField = tuple[bytes, bytes, int | None]
 """A field, its value, and the Unix time at which it expires."""

@@ -12,8 +12,9 @@ from math import inf, sqrt
 from typing import Final
 
 from redraft.accel.hyperloglog import RANK_BITS, REGISTERS
+from redraft.base.apply_format import FormatFloat
 
-_ALPHA: Final = 0.721347520444481703680
+_ALPHA: Final[FormatFloat] = 0.721347520444481703680
 
 
 def _tau(share: float) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import OPENED_SKETCH_BYTES, SKETCH_VISITS
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.hyperloglog.sketch import Sketch, count, is_sketch
@@ -11,11 +12,6 @@ from redraft.commands.reply import OK, ONE, ZERO, integer
 from redraft.commands.strings.string_commands import find_string
 from redraft.commands.strings.string_value import is_raw
 from redraft.storage.engine.value_record import edited_body, with_body_of
-
-OPENED_SKETCH_BYTES: Final = 32 * 1024
-"""The approximate memory that one HyperLogLog occupies while it is being merged."""
-SKETCH_VISITS: Final = 10
-"""The cost of reading a HyperLogLog's registers, measured in visited collection members."""
 
 _NOT_A_SKETCH: Final = b"WRONGTYPE Key is not a valid HyperLogLog string value."
 

@@ -16,17 +16,18 @@ from typing import Final
 
 from redraft.accel import hyperloglog
 from redraft.accel.hyperloglog import REGISTERS, CorruptError
+from redraft.base.apply_format import Format
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.hyperloglog.estimate import estimate
 
-HEADER_BYTES: Final = 16
+HEADER_BYTES: Final[Format] = 16
 _ZEROS: Final = bytes(REGISTERS)
 _MAGIC: Final = b"HYLL"
-_ENCODING_AT: Final = 4
-_CACHED_AT: Final = 8
-_STALE_AT: Final = 15
-_STALE: Final = 0x80
-_DENSE, _SPARSE = 0, 1
+_ENCODING_AT: Final[Format] = 4
+_CACHED_AT: Final[Format] = 8
+_STALE_AT: Final[Format] = 15
+_STALE: Final[Format] = 0x80
+_DENSE, _SPARSE = 0, 1  # Format
 _EMPTY: Final = _MAGIC + bytes((_SPARSE,)) + bytes(11) + hyperloglog.EMPTY
 
 

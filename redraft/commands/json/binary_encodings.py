@@ -20,24 +20,24 @@ from array import array
 from functools import cache
 from typing import Final
 
-from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX
+from redraft.base.apply_format import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, LOADED_MEMBER_BYTES
 from redraft.commands.json.paths.values import Value
 from redraft.commands.rdb.module_value import ModuleReader
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 BEYOND_BYTES: Final = f"A JSON document is limited to {JSON_BYTES_MAX} bytes"
 BEYOND_VALUES: Final = f"A JSON document is limited to {JSON_VALUES_MAX} values"
 BEYOND_DEPTH: Final = f"A JSON document is limited to {JSON_DEPTH_MAX} levels of nesting"
 
+# Format
 _NULL, _STRING, _DOUBLE, _INTEGER, _BOOLEAN, _OBJECT, _ARRAY, _MEMBER = (1 << bit for bit in range(8))
 
-_UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _LIST, _MAP, _TAG = range(7)
+_UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _LIST, _MAP, _TAG = range(7)  # Format
 """These are the major types of CBOR."""
 _ARGUMENT_BYTES: Final = {24: 1, 25: 2, 26: 4, 27: 8}
 _CONSTANTS: Final = {0xF4: False, 0xF5: True, 0xF6: None}
 _FLOATS: Final = {0xF9: struct.Struct(">e"), 0xFA: struct.Struct(">f"), 0xFB: struct.Struct(">d")}
-_FLOAT16, _FLOAT32, _BFLOAT16 = 84, 85, 0x10000
+_FLOAT16, _FLOAT32, _BFLOAT16 = 84, 85, 0x10000  # Format
 _FORMAT_OF_TAG: Final = {
     64: "B", 69: "H", 70: "I", 71: "Q", 72: "b", 77: "h", 78: "i", 79: "q", 86: "d",
     _FLOAT32: "f", _FLOAT16: "H", _BFLOAT16: "H",

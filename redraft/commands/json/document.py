@@ -12,7 +12,16 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from struct import Struct
 from typing import Final, Self, TypeVar, cast
 
-from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_PIECES_MAX, JSON_VALUES_MAX
+from redraft.base.apply_format import (
+    JSON_BYTES_MAX,
+    JSON_BYTES_PER_STEP,
+    JSON_CHANGE_STEPS,
+    JSON_DEPTH_MAX,
+    JSON_PIECES_MAX,
+    JSON_VALUES_MAX,
+    MEMBER_BYTES,
+    Format,
+)
 from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
@@ -30,18 +39,17 @@ from redraft.commands.json.large_values import (
     value_of,
 )
 from redraft.commands.json.paths.values import ARRAYS, Location, Value, Work, parsed_bytes
-from redraft.commands.json.pieces import BYTES_PER_STEP, REFERENCE, Pieces, values_in, values_in_pieces
+from redraft.commands.json.pieces import REFERENCE, Pieces, values_in, values_in_pieces
 from redraft.storage.engine.value_record import (
     EXPIRING,
-    MEMBER_BYTES,
     body_of,
     collection_size,
     packed_header,
     with_body_of,
 )
 
-JSON: Final = ord("j")
-PACKED_JSON: Final = ord("J")
+JSON: Final[Format] = ord("j")
+PACKED_JSON: Final[Format] = ord("J")
 _PACKED: Final = packed_header(PACKED_JSON, 1)
 _COUNTS: Final = Struct(">QQ")
 """The counters in a large document's record: the last piece number used, and the number of values."""
@@ -51,7 +59,6 @@ TOO_LARGE: Final = b"ERR A JSON document is limited to %d bytes and %d values" %
     JSON_VALUES_MAX,
 )
 TOO_DEEP: Final = b"ERR recursion limit exceeded"
-_CHANGE_STEPS: Final = 6
 
 DELETED: Final = object()
 """The sentinel that a change function returns to delete a value."""
@@ -68,7 +75,7 @@ class Argument:
     def __init__(self, word: bytes, work: Work) -> None:
         if len(word) > JSON_BYTES_MAX:
             raise CommandError(TOO_LARGE)
-        work.spend(values_in(word) // 4 + len(word) // BYTES_PER_STEP)
+        work.spend(values_in(word) // 4 + len(word) // JSON_BYTES_PER_STEP)
         work.hold(parsed_bytes(word))
         self._text = word
         self.value = text.parse(word)
@@ -79,7 +86,9 @@ class Argument:
         `below` is the number of extra nesting levels under each location.
         """
         if len(locations) > 1:
-            work.spend((len(locations) - 1) * (values_in(self._text) + 4 * len(self._text) // BYTES_PER_STEP))
+            work.spend(
+                (len(locations) - 1) * (values_in(self._text) + 4 * len(self._text) // JSON_BYTES_PER_STEP)
+            )
             work.hold((len(locations) - 1) * parsed_bytes(self._text))
         room = JSON_DEPTH_MAX - below - max(map(len, locations), default=0)
         if len(self._text) > 2 * room and text.depth_of(self._text) > room:
@@ -207,7 +216,7 @@ class Document:
         """
         if not locations:
             return []
-        self.work.spend(_CHANGE_STEPS * len(locations) + sum(map(len, locations)))
+        self.work.spend(JSON_CHANGE_STEPS * len(locations) + sum(map(len, locations)))
         results: dict[int, T] = {}
         root = _changed(self.root, list(enumerate(locations)), 0, change, results)
         self._root = root

@@ -10,7 +10,14 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.limits import JSON_INDENTED_BYTES_MAX, LONG_READ_BYTES, LONG_READ_MEMBERS
+from redraft.base.apply_format import (
+    JSON_BYTES_PER_STEP,
+    JSON_INDENT_STEPS,
+    JSON_INDENTED_BYTES_MAX,
+    LONG_READ_BYTES,
+    LONG_READ_MEMBERS,
+    Local,
+)
 from redraft.base.long_reply import JOINED_BYTES, Reply
 from redraft.base.resp import CommandError
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
@@ -23,22 +30,20 @@ from redraft.commands.json.large_values import expanded
 from redraft.commands.json.matches import NO_PATH, ROOT
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import Work
-from redraft.commands.json.pieces import BYTES_PER_STEP, REFERENCE, Pieces, values_in
+from redraft.commands.json.pieces import REFERENCE, Pieces, values_in
 from redraft.commands.json.value_replies import FORMAT, as_resp3, expansion_of
 from redraft.commands.reply import NIL, array, bulk
 from redraft.storage.engine.store_reader import NotCachedError
 
 _LAYOUT: Final = (b"indent", b"newline", b"space")
-_LONG_READ_STEPS: Final = 2 * LONG_READ_MEMBERS + LONG_READ_BYTES // BYTES_PER_STEP
+_LONG_READ_STEPS: Final[Local] = 2 * LONG_READ_MEMBERS + LONG_READ_BYTES // JSON_BYTES_PER_STEP
 """The amount of work, equal to a few MB of text, above which JSON.GET builds its reply in slices."""
-_FETCHES_MAX: Final = 6
+_FETCHES_MAX: Final[Local] = 6
 """After this many engine reads, a cache miss makes JSON.GET switch to slices.
 
 Otherwise every miss would execute the whole command again.
 """
-_SLICE_STEPS: Final = 4096
-_INDENT_STEPS: Final = 6
-"""The number of work steps charged for indenting one object or array."""
+_SLICE_STEPS: Final[Local] = 4096
 
 
 def get(ctx: Context, args: list[bytes], work: Work) -> Reply:
@@ -56,7 +61,7 @@ def get(ctx: Context, args: list[bytes], work: Work) -> Reply:
         raise CommandError(NO_PATH)
     if any(layout):
         compact = document.expand(outlined)
-        work.spend(values_in(compact) // 2 + _INDENT_STEPS * (compact.count(b"[") + compact.count(b"{")))
+        work.spend(values_in(compact) // 2 + JSON_INDENT_STEPS * (compact.count(b"[") + compact.count(b"{")))
         indent, newline, space = layout
         bytes_max = min(JSON_INDENTED_BYTES_MAX, ctx.keyspace.budget.bytes_left // 4)
         return bulk(text.indented(compact, indent, newline, space, bytes_max))

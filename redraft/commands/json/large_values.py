@@ -15,21 +15,23 @@ from collections.abc import Container, Iterator, Sequence
 from itertools import repeat
 from typing import Final
 
-from redraft.base.limits import JSON_PIECES_MAX, SLICE_MEMBERS
+from redraft.base.apply_format import (
+    JSON_BATCH_SIZE,
+    JSON_BYTES_PER_STEP,
+    JSON_CALL_STEPS,
+    JSON_DOUBLE_STEPS,
+    JSON_EXPANDED_ENTRIES,
+    JSON_MEASURED_MAX,
+    JSON_PIECE_BYTES,
+    JSON_PIECES_MAX,
+    JSON_TOGETHER_MIN,
+    Format,
+)
 from redraft.base.resp import CommandError
 from redraft.commands.json import text
 from redraft.commands.json.page_tree import PageTree, leaves
 from redraft.commands.json.paths.values import LazyArray, LazyObject, Value
-from redraft.commands.json.pieces import (
-    ARRAY_LEAF,
-    BYTES_PER_STEP,
-    PIECE_BYTES,
-    REFERENCE,
-    STRING_LEAF,
-    Pieces,
-    name_of,
-    values_in,
-)
+from redraft.commands.json.pieces import ARRAY_LEAF, REFERENCE, STRING_LEAF, Pieces, name_of, values_in
 
 TOO_MANY_PIECES: Final = (
     b"ERR A JSON document is limited to %d pieces: pages, and entries of large objects" % JSON_PIECES_MAX
@@ -37,18 +39,9 @@ TOO_MANY_PIECES: Final = (
 
 OBJECT, ARRAY, STRING = b"o", b"a", b"s"
 _POSITION: Final = b"%010x"
-ITEM_AT: Final = len(_POSITION % 0)
+ITEM_AT: Final[Format] = len(_POSITION % 0)
 """The offset of the value in a stored object entry, after the entry's position."""
-_CALL_STEPS: Final = 6
-"""The fixed number of work steps charged for each call to the JSON parser or serializer."""
-_DOUBLE_STEPS: Final = 3
-"""The number of work steps charged for formatting one double."""
-_BATCH: Final = 256
-"""The number of JSON values that are parsed or serialized in one call."""
-_TOGETHER_MIN: Final = 8
-_MEASURED_MAX: Final = 64
-"""Measure containers of up to this many children first, to avoid serializing them at every level."""
-_SEPARATOR: Final = 1 << 64
+_SEPARATOR: Final[Format] = 1 << 64
 
 
 def _reference(kind: bytes, number: int) -> bytes:
@@ -67,7 +60,7 @@ def target_of(reference: bytes) -> tuple[bytes, int]:
 def value_of(pieces: Pieces, item: bytes) -> Value:
     """Decode a stored value.  A large object or array is returned as a lazy container."""
     if not item.startswith(REFERENCE):
-        pieces.work.spend(_CALL_STEPS + values_in(item) // 2 + len(item) // BYTES_PER_STEP)
+        pieces.work.spend(JSON_CALL_STEPS + values_in(item) // 2 + len(item) // JSON_BYTES_PER_STEP)
         return text.read(item)
     kind, number = target_of(item)
     if kind == STRING:
@@ -87,7 +80,7 @@ def part_of_item(value: Value) -> bytes:
     """Return bytes that the stored form of any equal value must contain, or b"" if none are known."""
     # The sign is dropped because 0.0 equals -0.0.
     written = b"" if type(value) in {dict, list} else text.write(value).removeprefix(b"-")
-    return written if len(written) <= PIECE_BYTES else b""
+    return written if len(written) <= JSON_PIECE_BYTES else b""
 
 
 def outline(pieces: Pieces, value: Value) -> bytes:
@@ -97,15 +90,17 @@ def outline(pieces: Pieces, value: Value) -> bytes:
     written = text.write(value)
     values = values_in(written)
     doubles = min(values, written.count(b"."))
-    pieces.work.spend(_CALL_STEPS + values // 4 + _DOUBLE_STEPS * doubles + len(written) // BYTES_PER_STEP)
+    pieces.work.spend(
+        JSON_CALL_STEPS + values // 4 + JSON_DOUBLE_STEPS * doubles + len(written) // JSON_BYTES_PER_STEP
+    )
     return written
 
 
 def outline_all(pieces: Pieces, values: list[Value]) -> bytes:
     """Return the text of a JSON array of values, with references in place of large containers."""
     parts = []
-    for start in range(0, len(values), _BATCH):
-        batch = values[start : start + _BATCH]
+    for start in range(0, len(values), JSON_BATCH_SIZE):
+        batch = values[start : start + JSON_BATCH_SIZE]
         if set(map(type, batch)).isdisjoint(LARGE):
             parts.append(outline(pieces, batch)[1:-1])
         else:
@@ -137,7 +132,7 @@ def _runs(pieces: Pieces, kind: bytes, number: int) -> Iterator[bytes]:
         yield from (rows.replace(b"\n", b",") for rows in leaves(pieces, number))
         return
     name_at = len(name_of(number))
-    for batch in _ordered_entries(pieces, number, SLICE_MEMBERS):
+    for batch in _ordered_entries(pieces, number, JSON_EXPANDED_ENTRIES):
         yield b",".join([name[name_at:] + piece[ITEM_AT:] for piece, name in batch])
 
 
@@ -161,11 +156,11 @@ def measure(value: Value, large: dict[int, int]) -> int:
     if type(value) is not dict and type(value) is not list:
         return len(repr(value) if value is None or isinstance(value, int) else text.write(value))
     parts = value if isinstance(value, list) else [*value, *value.values()]
-    if len(parts) >= _TOGETHER_MIN and {dict, list}.isdisjoint(map(type, parts)):
+    if len(parts) >= JSON_TOGETHER_MIN and {dict, list}.isdisjoint(map(type, parts)):
         size = len(text.write(value))
     else:
         size = max(2, 1 + len(parts)) + sum(map(measure, parts, repeat(large)))
-    if size > PIECE_BYTES:
+    if size > JSON_PIECE_BYTES:
         large[id(value)] = 1 if type(value) is list else 1 + len(value)
     return size
 
@@ -175,19 +170,19 @@ def item_of(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
 
     Passing the `large` set from `measure` avoids trial serialization, so the work is linear at any depth.
     """
-    if id(value) in large or (type(value) in {dict, list} and 2 * len(value) > PIECE_BYTES):
+    if id(value) in large or (type(value) in {dict, list} and 2 * len(value) > JSON_PIECE_BYTES):
         return _cut(pieces, value, large)
     return _fitting(pieces, value, text.write(value)) or _cut(pieces, value)
 
 
 def _fitting(pieces: Pieces, value: Value, written: bytes) -> bytes:
     """Return a value's stored form given its text, or b"" for a container that must be split."""
-    if len(written) <= PIECE_BYTES or type(value) not in {dict, list, str}:
+    if len(written) <= JSON_PIECE_BYTES or type(value) not in {dict, list, str}:
         return written
     if type(value) is str:
         return _reference(STRING, PageTree.new(pieces, STRING_LEAF, _parts(written[1:-1])).number)
     # Charge for the discarded text.
-    pieces.work.spend(values_in(written) // 8 + len(written) // (2 * BYTES_PER_STEP))
+    pieces.work.spend(values_in(written) // 8 + len(written) // (2 * JSON_BYTES_PER_STEP))
     return b""
 
 
@@ -216,9 +211,9 @@ def _must_be_cut(pieces: Pieces, value: Value) -> bool:
         seen += 1
         if (kind := type(each := waiting.pop())) is str:
             size += len(each)
-        elif (kind is dict or kind is list) and (size := size + 2 * len(each)) <= PIECE_BYTES:
+        elif (kind is dict or kind is list) and (size := size + 2 * len(each)) <= JSON_PIECE_BYTES:
             waiting += each.values() if kind is dict else each
-        if size > PIECE_BYTES:
+        if size > JSON_PIECE_BYTES:
             pieces.work.spend(seen // 8)
             return True
     return False
@@ -228,15 +223,15 @@ def _items_of(pieces: Pieces, values: Sequence[Value], large: Container[int] = (
     if large and not {dict, list}.isdisjoint(map(type, values)):
         others = iter(_items_of(pieces, [value for value in values if id(value) not in large]))
         return [_cut(pieces, value, large) if id(value) in large else next(others) for value in values]
-    if len(values) <= _MEASURED_MAX:
+    if len(values) <= JSON_MEASURED_MAX:
         stores = [_cut if _must_be_cut(pieces, value) else item_of for value in values]
-        if len(values) < _TOGETHER_MIN or _cut in stores:
+        if len(values) < JSON_TOGETHER_MIN or _cut in stores:
             return [store(pieces, value) for store, value in zip(stores, values, strict=True)]
     items: list[bytes] = []
-    for start in range(0, len(values), _BATCH):
-        batch = values[start : start + _BATCH]
+    for start in range(0, len(values), JSON_BATCH_SIZE):
+        batch = values[start : start + JSON_BATCH_SIZE]
         written = _write_each(batch)
-        if max(map(len, written)) > PIECE_BYTES:
+        if max(map(len, written)) > JSON_PIECE_BYTES:
             written = list(map(_fitting, repeat(pieces), batch, written))
             written = [item or _cut(pieces, value) for item, value in zip(written, batch, strict=True)]
         items += written
@@ -258,7 +253,7 @@ def _write_each(values: Sequence[Value]) -> list[bytes]:
 
 
 def _parts(characters: bytes) -> list[bytes]:
-    size = PIECE_BYTES - 1
+    size = JSON_PIECE_BYTES - 1
     return [characters[at : at + size] for at in range(0, len(characters), size)]
 
 
@@ -281,7 +276,7 @@ def _replaced(pieces: Pieces, item: bytes, value: Value) -> bytes:
         if appended(pieces, item, value):
             return item
         _free(pieces, item)
-    pieces.work.spend(_CALL_STEPS)
+    pieces.work.spend(JSON_CALL_STEPS)
     return item_of(pieces, value)
 
 
@@ -344,12 +339,12 @@ class LargeObject(LazyObject):
         return value_of(self._pieces, piece[ITEM_AT:])
 
     def __iter__(self) -> Iterator[str]:
-        for batch in _ordered_entries(self._pieces, self._number, _BATCH):
+        for batch in _ordered_entries(self._pieces, self._number, JSON_BATCH_SIZE):
             yield from self._names([name for _, name in batch])
 
     def items(self) -> Iterator[tuple[str, Value]]:
         """Yield the object's names and values in insertion order."""
-        for batch in _ordered_entries(self._pieces, self._number, _BATCH):
+        for batch in _ordered_entries(self._pieces, self._number, JSON_BATCH_SIZE):
             found, names = zip(*batch, strict=True)
             values = _values_of(self._pieces, b"\n".join([piece[ITEM_AT:] for piece in found]))
             yield from zip(self._names(names), values, strict=True)

@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
-from redraft.base.limits import JSON_STEPS_MAX
+from redraft.base.apply_format import JSON_NAME_STEPS, JSON_PIECE_STEPS, JSON_STEPS_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.command import Handler
@@ -23,7 +23,6 @@ from redraft.commands.gates import EXEMPT_JSON_REMOVALS, REQUEST_BUDGET
 from redraft.commands.json.document import Change, Document
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import ARRAYS, OBJECTS, Location, Value, Work
-from redraft.commands.json.pieces import PIECE_BYTES
 from redraft.commands.reply import NIL, array
 
 ROOT: Final = b"."
@@ -63,10 +62,9 @@ def _estimate(path_words: slice, words: Sequence[bytes], size: float, _record: b
 def _edit_steps(words: Sequence[bytes]) -> int:
     """Bound the steps of JSON.SET, which parses one piece, and another for each array on its path."""
     path = words[2]
-    return _PIECE_STEPS * (1 + path.count(b"[")) + _NAME_STEPS * path.count(b".")
+    return JSON_PIECE_STEPS * (1 + path.count(b"[")) + JSON_NAME_STEPS * path.count(b".")
 
 
-_PIECE_STEPS, _NAME_STEPS = 5 * PIECE_BYTES, 512
 _MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
 COST: Final = Cost(partial(_estimate, slice(2, None)), member_steps=16)
 WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3)))

@@ -12,6 +12,7 @@ import operator
 from collections.abc import Callable
 from typing import Final
 
+from redraft.base.apply_format import JSON_POWER_STEPS
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import INT64_MAX, INT64_MIN, UINT64_MAX
 from redraft.commands.context import Context
@@ -24,7 +25,6 @@ from redraft.commands.reply import NIL, array, bulk
 
 _OVERFLOW: Final = b"ERR numeric overflow"
 _DECIMAL: Final = decimal.Context(prec=50, rounding=decimal.ROUND_HALF_EVEN, Emin=-999, Emax=999, traps=[])
-_POWER_STEPS: Final = 500
 
 
 def numincrby(ctx: Context, args: list[bytes], work: Work) -> bytes:
@@ -42,7 +42,7 @@ def numpowby(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
     def power(base: Value, exponent: Value) -> Value:
         if type(base) is float:
-            work.spend(_POWER_STEPS)
+            work.spend(JSON_POWER_STEPS)
             return _double_power(base, exponent)
         if exponent < 0 or (abs(base) > 1 and exponent >= UINT64_MAX.bit_length()):
             raise CommandError(_OVERFLOW)

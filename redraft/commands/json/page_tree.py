@@ -4,7 +4,7 @@ Interior pages record the number of rows under each child, so finding, inserting
 index touches one page per level.  The page format is defined in `pieces`.
 
 After `settle`, the root has its original number, only the root can be empty, and every interior page has
-between two and CHILDREN_MAX children.  Pages are split evenly and never merged.
+between two and JSON_PAGE_CHILDREN_MAX children.  Pages are split evenly and never merged.
 """
 
 from __future__ import annotations
@@ -13,16 +13,12 @@ import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, pairwise
-from typing import Final, Self
+from typing import Self
 
 from msgspec import Struct, field
 
-from redraft.commands.json.pieces import PIECE_BYTES, UPPER_PAGE, Pieces, name_of
-
-CHILDREN_MAX: Final = 64
-"""The maximum fan-out of an interior page.  Changing it requires a new semantics version."""
-_SEEK_STEPS: Final = 8
-"""The number of work steps charged for descending one level of the tree."""
+from redraft.base.apply_format import JSON_PAGE_CHILDREN_MAX, JSON_PIECE_BYTES, JSON_SEEK_STEPS
+from redraft.commands.json.pieces import UPPER_PAGE, Pieces, name_of
 
 Child = tuple[int, int]
 """A child page's number and the count of rows in its subtree."""
@@ -137,7 +133,7 @@ class PageTree:
             return self._leaf
         page, self._trail, self._start = self._page(self.number), [], 0
         while page.children:
-            self._pieces.work.spend(_SEEK_STEPS)
+            self._pieces.work.spend(JSON_SEEK_STEPS)
             ends = list(accumulate(page.counts))
             child = min(bisect_right(ends, index - self._start), len(ends) - 1)
             self._start += ends[child] - page.counts[child]
@@ -175,8 +171,8 @@ class PageTree:
     def _store_leaves(self, rows: list[bytes], number: int) -> list[Child]:
         size = sum(map(len, rows)) + len(rows)
         cuts = {0, len(rows)}
-        if size > PIECE_BYTES:
-            ends, count = list(accumulate(map((1).__add__, map(len, rows)))), size // PIECE_BYTES + 1
+        if size > JSON_PIECE_BYTES:
+            ends, count = list(accumulate(map((1).__add__, map(len, rows)))), size // JSON_PIECE_BYTES + 1
             # Split before the row that straddles each boundary, or after it if it is the first row.
             cuts.update(bisect_left(ends, size * each // count) or 1 for each in range(1, count))
         return [
@@ -190,7 +186,7 @@ class PageTree:
     def _store_upper(self, children: list[Child], number: int | None) -> list[Child]:
         if len(children) <= 1:
             return children
-        count, stored = -(-len(children) // CHILDREN_MAX), []
+        count, stored = -(-len(children) // JSON_PAGE_CHILDREN_MAX), []
         for each in range(count):
             own = children[len(children) * each // count : len(children) * (each + 1) // count]
             fields = list(chain.from_iterable(own))

@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_PIECES_MAX
+from redraft.base.apply_format import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_PIECES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
@@ -32,7 +32,7 @@ from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
 
 NAME: Final = b"ReJSON-RL"
 TYPES: Final = tuple(module_type(NAME, version) for version in (0, 2, 3, 4))
-_TREE, _WITH_INDEX, _PLAIN, _CBOR = TYPES
+_TREE, _WITH_INDEX, _PLAIN, _CBOR = TYPES  # Format
 
 
 def write(ctx: Context, key: bytes) -> bytes:

@@ -2,7 +2,7 @@ r"""The storage format of JSON documents, and a command's access to the pieces o
 
     body      = "J" 0x0001 text                      a small document
               | "j" header numbers values item       a large one: see `redraft.storage.engine.value_record`
-    item      = text | reference                     a value; text is compact JSON of at most PIECE_BYTES
+    item      = text | reference                     a value; text is compact JSON of at most JSON_PIECE_BYTES
     reference = NUL kind number NUL                  kind: "o" an object, "a" an array, "s" a string
 
 A large document is a collection whose members are called *pieces*:
@@ -26,20 +26,20 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
-from redraft.base.limits import JSON_PIECES_MAX
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.base.apply_format import (
+    JSON_BYTES_PER_STEP,
+    JSON_PIECES_MAX,
+    JSON_RANGE_STEPS,
+    JSON_READ_STEPS,
+    LOADED_MEMBER_BYTES,
+)
 
 if TYPE_CHECKING:
     from redraft.commands.json.paths.values import Work
 
-PIECE_BYTES: Final = 2048
-"""The size above which a JSON value or a leaf page is split.  Changing it needs a new semantics version."""
 REFERENCE: Final = b"\0"
 ARRAY_LEAF, STRING_LEAF, UPPER_PAGE = b"A", b"S", b"P"
 
-BYTES_PER_STEP: Final = 128
-"""The number of bytes of JSON text that can be copied for one work step."""
-_READ_STEPS, _RANGE_STEPS = 4, 16
 
 Changes = dict[bytes, bytes | None]
 """Maps the names of a document's pieces to their contents, or to None if they are absent."""
@@ -109,7 +109,7 @@ class Pieces:
         else:
             self.load((name,))
             piece = self.stored.get(name)
-        self.work.spend(_READ_STEPS + len(piece or b"") // BYTES_PER_STEP)
+        self.work.spend(JSON_READ_STEPS + len(piece or b"") // JSON_BYTES_PER_STEP)
         self.work.hold(3 * len(piece or b""))
         return piece
 
@@ -126,7 +126,7 @@ class Pieces:
             found = {name: piece for name, piece in merged.items() if piece is not None and name != own}
             names, pieces = list(found), list(found.values())
         size = sum(map(len, names)) + sum(map(len, pieces))
-        self.work.spend(_RANGE_STEPS + len(names) + size // BYTES_PER_STEP)
+        self.work.spend(JSON_RANGE_STEPS + len(names) + size // JSON_BYTES_PER_STEP)
         self.work.hold(3 * size + LOADED_MEMBER_BYTES * len(names))
         return names, pieces
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from redraft.base.apply_format import JSON_BYTES_PER_STEP
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
@@ -25,7 +26,6 @@ from redraft.commands.json.matches import (
     reply_for_each,
 )
 from redraft.commands.json.paths.values import Value, Work, equal, type_name
-from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.json.value_replies import as_resp
 from redraft.commands.reply import NIL, ZERO, array, bulk, bulk_array, integer
 
@@ -77,7 +77,7 @@ def type_(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
 def string_length(string: str, work: Work) -> bytes:
     """Return a string's length in UTF-8 bytes as an integer reply."""
-    work.spend(len(string) // BYTES_PER_STEP)
+    work.spend(len(string) // JSON_BYTES_PER_STEP)
     return integer(len(string) if string.isascii() else len(string.encode()))
 
 
@@ -109,7 +109,7 @@ def objkeys(ctx: Context, args: list[bytes], work: Work) -> bytes:
 
     def names(value: Value, document: Document) -> bytes:
         reply = bulk_array(list(map(str.encode, value)))
-        document.work.spend(len(value) // 2 + len(reply) // BYTES_PER_STEP)
+        document.work.spend(len(value) // 2 + len(reply) // JSON_BYTES_PER_STEP)
         return reply
 
     return _describe(ctx, args, work, OBJECT, names)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from itertools import accumulate
 from typing import Final
 
-from redraft.base.limits import JSON_DEPTH_MAX, JSON_INDENTED_BYTES_MAX, JSON_VALUES_MAX
+from redraft.base.apply_format import JSON_DEPTH_MAX, JSON_INDENTED_BYTES_MAX, JSON_VALUES_MAX, Local
 from redraft.base.resp import CommandError
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.json.paths.values import Value
@@ -26,7 +26,7 @@ from redraft.commands.json.text_errors import describe_error
 TOO_MANY_VALUES: Final = b"ERR The JSON text has more than %d values; write it in parts" % JSON_VALUES_MAX
 
 _WHITE_SPACE: Final = b" \t\r\n"
-_SHORT_BYTES: Final = 64
+_SHORT_BYTES: Final[Local] = 64
 _NUMBER_SHAPES: Final = bytes.maketrans(b"123456789E", b"000000000e")
 _LEVELS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{},"'))

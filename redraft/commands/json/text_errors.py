@@ -10,7 +10,7 @@ import math
 import re
 from typing import Final, NoReturn
 
-from redraft.base.limits import JSON_DESCRIBED_BYTES_MAX
+from redraft.base.apply_format import JSON_DESCRIBED_BYTES_MAX
 from redraft.commands.json.paths.values import NOT_UTF_8
 
 INVALID_FURTHER_ON: Final = (

@@ -5,18 +5,16 @@ from __future__ import annotations
 from itertools import chain
 from typing import Final
 
+from redraft.base.apply_format import JSON_BYTES_PER_STEP, JSON_REPLY_STEPS
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.json.document import Document
 from redraft.commands.json.paths.values import ARRAYS, CONTAINERS, OBJECTS, Value
-from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.reply import NIL, array, bulk, integer, mapping, simple
 
 FORMAT: Final = b"format"
 EXPAND, EXPAND_1 = b"EXPAND", b"EXPAND1"
-_REPLY_STEPS: Final = 2
-"""The number of work steps charged for each element of a structured reply."""
 
 
 def expansion_of(ctx: Context, word: bytes, plain: bytes) -> bytes:
@@ -72,5 +70,5 @@ def _scalar(ctx: Context, value: str | float | None) -> bytes:
 
 
 def _counted(reply: bytes, document: Document) -> bytes:
-    document.work.spend(_REPLY_STEPS + len(reply) // BYTES_PER_STEP)
+    document.work.spend(JSON_REPLY_STEPS + len(reply) // JSON_BYTES_PER_STEP)
     return reply

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import JSON_MERGE_STEPS
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, wrong_arity
@@ -16,8 +17,6 @@ from redraft.commands.reply import NIL, OK, ONE, ZERO, bulk, integer
 
 _NOT_AT_ROOT: Final = b"ERR new objects must be created at the root"
 _FLOAT_TYPES: Final = frozenset((b"bf16", b"fp16", b"fp32", b"fp64"))
-_MERGE_STEPS: Final = 3
-"""The number of work steps charged for each member of a merge patch."""
 
 # ---- JSON.SET, JSON.MSET and JSON.MERGE ----
 
@@ -118,7 +117,7 @@ def _merged(target: Value, patch: Value, work: Work) -> Value:
     """Apply a merge patch (RFC 7396) in place."""
     if type(patch) is not dict:
         return patch
-    work.spend(_MERGE_STEPS * len(patch))
+    work.spend(JSON_MERGE_STEPS * len(patch))
     if not isinstance(target, OBJECTS):
         target = {}
     for name, value in patch.items():

@@ -16,32 +16,29 @@ from collections.abc import Callable, Iterator
 from typing import Final, cast
 
 from redraft.accel.packed_search import entry_offset
+from redraft.base.apply_format import (
+    LIST_BATCH_SIZE,
+    LOADED_MEMBER_BYTES,
+    PACKED_ELEMENT_BYTES_MAX,
+    PACKED_ELEMENTS_MAX,
+    PACKED_MEMBERS_MAX,
+    Format,
+    Local,
+)
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.limits import KIB
 from redraft.commands.collections.collection import Collection
-from redraft.commands.collections.packed import (
-    PACKED_MEMBERS_MAX,
-    pack_strings,
-    string_at,
-    unpack_strings,
-)
+from redraft.commands.collections.packed import pack_strings, string_at, unpack_strings
 from redraft.commands.collections.splices import splices
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.storage.engine.value_record import LIST, body_of, collection_id, collection_of, collection_size
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
 
-PACKED_ELEMENTS_MAX: Final = 128
-PACKED_BYTES_MAX: Final = 255
-"""The maximum length of an element in a packed list."""
-
-FIRST_POSITION: Final = 1 << 63
-SPLICE_COST: Final = 16
+FIRST_POSITION: Final[Format] = 1 << 63
+SPLICE_COST: Final[Local] = 16
 """A command that searches a standby's list is sent only if it saves this many that set one element."""
-READ_BATCH_SIZE: Final = 1000
-"""The number of list elements that a search reads at a time.  Larger reads use a range scan."""
 
 _name: Final = struct.Struct(">Q").pack
 
@@ -110,7 +107,7 @@ class Elements(Collection):
     def _read(self, start: int, stop: int) -> list[bytes]:
         if self.packed:
             return unpack_strings(self.packed, start, stop - start)
-        if stop - start > READ_BATCH_SIZE:
+        if stop - start > LIST_BATCH_SIZE:
             return self.members.columns(*self.names_between(start, stop))[1]
         return cast("list[bytes]", self.members.get_many(self._names(start, stop)))
 
@@ -132,8 +129,8 @@ class Elements(Collection):
         """Yield the indexes of elements equal to `value`, examining at most `limit` from one end."""
         size = self.size
         end = size if limit is None else min(limit, size)
-        for done in range(0, end, READ_BATCH_SIZE):
-            count = min(READ_BATCH_SIZE, end - done)
+        for done in range(0, end, LIST_BATCH_SIZE):
+            count = min(LIST_BATCH_SIZE, end - done)
             start = size - done - count if backwards else done
             for first, values in self._read_slices(start, start + count, backwards=backwards):
                 if value in values:
@@ -278,7 +275,10 @@ class Elements(Collection):
 
     def _stays_packed(self, added: int, longest: int) -> bool:
         """Return True if the new elements fit in the packed list.  Otherwise unpack it and return False."""
-        if self.size + added <= packed_elements_max(self._keyspace.settings) and longest <= PACKED_BYTES_MAX:
+        if (
+            self.size + added <= packed_elements_max(self._keyspace.settings)
+            and longest <= PACKED_ELEMENT_BYTES_MAX
+        ):
             return True
         self.unpack(self._names(0, self.size), unpack_strings(self.packed, 0, self.size))
         return False

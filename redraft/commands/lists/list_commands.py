@@ -9,8 +9,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from redraft.base.apply_format import LONG_READ_BYTES
 from redraft.base.databases import name_of
-from redraft.base.limits import LONG_READ_BYTES
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments

@@ -26,10 +26,10 @@ from redraft.commands.rdb.compact_encodings import (
 from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.storage.engine.value_record import LIST
 
-_PLAIN, _ZIPLIST, _ZIPLISTS, _NODES = 1, 10, 14, 18
+_PLAIN, _ZIPLIST, _ZIPLISTS, _NODES = 1, 10, 14, 18  # Format
 TYPES: Final = (_PLAIN, _ZIPLIST, _ZIPLISTS, _NODES)
 
-_ONE, _PACKED = 1, 2
+_ONE, _PACKED = 1, 2  # Format
 _Part = tuple[int, bytes]
 """A quicklist node, as its container type and its data."""
 

@@ -32,22 +32,15 @@ from itertools import pairwise
 from typing import Final
 
 from redraft.accel.payload import encode_back_size, encode_elements
-from redraft.base.limits import MIB
+from redraft.base.apply_format import LISTPACK_ELEMENTS_MAX, LOADED_MEMBER_BYTES, Format
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
-ELEMENTS_MAX: Final = 16 * MIB
-"""The maximum number of elements in a listpack, a ziplist or a restored quicklist, since release 0.3.
-
-A two-byte element takes about fifty bytes once decoded, and LZF can compress forty elements into one byte.
-"""
-
-_END: Final = 0xFF
-_HEADER_BYTES: Final = 6
-_UNCOUNTED: Final = 0xFFFF
+_END: Final[Format] = 0xFF
+_HEADER_BYTES: Final[Format] = 6
+_UNCOUNTED: Final[Format] = 0xFFFF
 _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_WIDTHS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
-_LONG_SIZE: Final = 0xFE
+_LONG_SIZE: Final[Format] = 0xFE
 
 
 def _number(raw: bytes) -> bytes:
@@ -62,8 +55,10 @@ def declared_elements(data: bytes, *, is_ziplist: bool) -> int:
 
 def check_count(elements: int) -> None:
     """Raise LimitError if a compactly encoded value has too many elements."""
-    if elements > ELEMENTS_MAX:
-        raise LimitError(f"A listpack, a ziplist or a list of them is limited to {ELEMENTS_MAX} elements")
+    if elements > LISTPACK_ELEMENTS_MAX:
+        raise LimitError(
+            f"A listpack, a ziplist or a list of them is limited to {LISTPACK_ELEMENTS_MAX} elements"
+        )
 
 
 def read_listpack(data: bytes, payload: PayloadReader) -> list[bytes]:

@@ -16,13 +16,14 @@ import struct
 from typing import Final
 
 from redraft.accel.payload import encode_length, encode_string
+from redraft.base.apply_format import Format
 from redraft.commands.rdb.payload import MODULE_VALUE, FormatError, PayloadReader, SparseString
 
 _ALPHABET: Final = (string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_").encode()
-_VERSION_BITS: Final = 10
+_VERSION_BITS: Final[Format] = 10
 _SHIFTS: Final = range(58, _VERSION_BITS - 1, -6)
 """The bit offsets of the name's nine characters in a module type ID."""
-_END, _SIGNED, _UNSIGNED, _FLOAT, _DOUBLE, _STRING = range(6)
+_END, _SIGNED, _UNSIGNED, _FLOAT, _DOUBLE, _STRING = range(6)  # Format
 _NUMBERS: Final = {_FLOAT: struct.Struct("<f"), _DOUBLE: struct.Struct("<d")}
 
 

@@ -24,48 +24,51 @@ from typing import Any, Final, NamedTuple
 from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.accel.payload import encode_length
-from redraft.base.limits import KIB, VALUE_BYTES_MAX
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
+from redraft.base.apply_format import (
+    LOADED_MEMBER_BYTES,
+    RESTORED_BYTES_PER_STEP,
+    UNPACKED_BYTES_MAX,
+    Format,
+)
+from redraft.base.limits import KIB
+from redraft.storage.keyspace.budget import Budget
 
-VERSION: Final = 10
+VERSION: Final[Format] = 10
 """The RDB version of Redis 7.0, which DUMP writes unless the value's type requires a newer version."""
 
-VERSION_7_2: Final = 11
+VERSION_7_2: Final[Format] = 11
 """The newest RDB version that RESTORE accepts before the gate `NEWER_RDB_TYPES`."""
 
-VERSION_VALKEY_9: Final = 80
+VERSION_VALKEY_9: Final[Format] = 80
 """The first RDB version in which types newer than Redis 7.2 use Valkey's numbers instead of Redis's."""
 
-VERSION_MAX: Final = VERSION_VALKEY_9
+VERSION_MAX: Final[Format] = VERSION_VALKEY_9
 """The newest accepted RDB version.
 
 Redis 8.8 uses 14, but later versions only add types, and an unknown type is rejected anyway.
 """
 
-OF_VALKEY: Final = 1 << 8
+OF_VALKEY: Final[Format] = 1 << 8
 """A flag that distinguishes Valkey's RDB types from Redis's types with the same number."""
-_FIRST_TYPE_AFTER_7_2: Final = 22
+_FIRST_TYPE_AFTER_7_2: Final[Format] = 22
 _VERSION_OF_TYPE: Final = {22: VERSION_VALKEY_9, 24: 12, 26: 13, 27: 14}
 """Maps each newer RDB type that redraft writes to the RDB version that it requires."""
 
-UNPACKED_BYTES_MAX: Final = VALUE_BYTES_MAX
-"""The maximum size of a payload's contents after decompression."""
 
-MODULE_VALUE: Final = 7
+MODULE_VALUE: Final[Format] = 7
 """The RDB type byte that all module values share.  It is followed by the ID of the module's type."""
 
-_HELD_BYTES_PER_STEP: Final = 4
-_BLOCK_BYTES: Final = 64 * KIB
-_INT8, _INT16, _INT32, _LZF = 0xC0, 0xC1, 0xC2, 0xC3
-_LENGTH_32, _LENGTH_64 = 0x80, 0x81
+_BLOCK_BYTES: Final[Format] = 64 * KIB
+_INT8, _INT16, _INT32, _LZF = 0xC0, 0xC1, 0xC2, 0xC3  # Format
+_LENGTH_32, _LENGTH_64 = 0x80, 0x81  # Format
 _INTEGERS: Final = {
     _INT8: struct.Struct("<b"),
     _INT16: struct.Struct("<h"),
     _INT32: struct.Struct("<i"),
 }
 _FOOTER: Final = struct.Struct("<HQ")
-FOOTER_BYTES: Final = _FOOTER.size
-_CHECKSUM_BYTES: Final = 8
+FOOTER_BYTES: Final[Format] = _FOOTER.size
+_CHECKSUM_BYTES: Final[Format] = 8
 _WORD: Final = struct.Struct(">I")
 _LONG: Final = struct.Struct(">Q")
 
@@ -237,7 +240,7 @@ class PayloadReader:
         if self.budget is not None:
             self._held += size
             self.budget.need(self._held)
-            self.budget.steps_left -= size // _HELD_BYTES_PER_STEP
+            self.budget.steps_left -= size // RESTORED_BYTES_PER_STEP
 
     def reserve(self, size: int) -> None:
         """Account for decompressed bytes, and raise LimitError if the payload expands too much."""

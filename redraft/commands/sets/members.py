@@ -14,26 +14,21 @@ from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, NUMBER_BYTES, entry_rank, find_entry
 from redraft.accel.words import hashed_names
+from redraft.base.apply_format import TOGETHER_MIN, Format
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import parse_integer
-from redraft.commands.collections.collection import (
-    NAME_HASH_BYTES,
-    TOGETHER_MIN,
-    Collection,
-    deleted_members,
-    hashed_name,
-)
+from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, deleted_members, hashed_name
 from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings, unpack_strings
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.storage.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET, collection_of
 
-INTSET: Final = 0
-LISTPACK: Final = 1
-HASHTABLE: Final = 2
+INTSET: Final[Format] = 0
+LISTPACK: Final[Format] = 1
+HASHTABLE: Final[Format] = 2
 _ENCODINGS: Final = (b"intset", b"listpack", b"hashtable")
-_REBUILD_RATIO: Final = 5
+_REBUILD_RATIO: Final[Format] = 5
 """Redis rebuilds a set if SPOP leaves less than a fifth of what it removes."""
 
 _pack_integer: Final = struct.Struct(">q").pack

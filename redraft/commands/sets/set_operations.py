@@ -11,9 +11,10 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import compress, repeat
 from operator import attrgetter, is_not, not_
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from redraft.accel.words import hashed_names
+from redraft.base.apply_format import LOOKUP_BATCH_SIZE
 from redraft.base.long_reply import Reply
 from redraft.commands import arguments
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
@@ -24,9 +25,6 @@ from redraft.commands.errors import NEGATIVE_LIMIT
 from redraft.commands.gates import SMALL_SET_ORDER
 from redraft.commands.reply import bulk_members, integer, set_head
 from redraft.commands.sets.members import find_set, in_small_set_order, store_set
-
-LOOKUP_BATCH_SIZE: Final = 1000
-"""The number of members that an intersection looks up in the other sets at a time."""
 
 Combine = Callable[[list[Collection | None]], list[bytes]]
 """A set operation, which maps its input sets (None if missing) to the result's stored member names."""

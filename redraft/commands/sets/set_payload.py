@@ -20,7 +20,7 @@ from redraft.commands.rdb.compact_encodings import distinct, read_intset, read_l
 from redraft.commands.rdb.payload import PayloadReader
 from redraft.commands.sets.members import find_set, store_set
 
-_PLAIN, _INTSET, _LISTPACK = 2, 11, 20
+_PLAIN, _INTSET, _LISTPACK = 2, 11, 20  # Format
 TYPES: Final = (_PLAIN, _INTSET, _LISTPACK)
 
 

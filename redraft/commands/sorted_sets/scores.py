@@ -13,17 +13,18 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
+from redraft.base.apply_format import Format, Local
 from redraft.base.resp import CommandError
 from redraft.commands.errors import NOT_FLOAT
 
-SCORE_BYTES: Final = 8
+SCORE_BYTES: Final[Format] = 8
 
 _double: Final = struct.Struct(">d")
 _bits: Final = struct.Struct(">Q")
-_SIGN: Final = 1 << 63
-_ALL: Final = (1 << 64) - 1
+_SIGN: Final[Format] = 1 << 63
+_ALL: Final[Format] = (1 << 64) - 1
 _INVERTED_SIGN: Final = bytes(byte ^ 0x80 for byte in range(256))
-_PLAIN_DIGITS_MAX: Final = 15
+_PLAIN_DIGITS_MAX: Final[Local] = 15
 _DECIMAL: Final = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\Z")
 _HEXADECIMAL: Final = re.compile(
     rb"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)(?:[pP][+-]?[0-9]+)?\Z"

@@ -20,6 +20,7 @@ from typing import Final
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
 from redraft.accel.sorted_sets import score_names
 from redraft.accel.words import hashed_names, split_packed
+from redraft.base.apply_format import Format
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     Collection,
@@ -45,12 +46,12 @@ from redraft.storage.engine.value_record import PACKED_ZSET, ZSET, collection_of
 
 MEMBER_PREFIX: Final = b"m"
 SCORE_PREFIX: Final = b"s"
-MEMBER_AT: Final = len(SCORE_PREFIX) + SCORE_BYTES
+MEMBER_AT: Final[Format] = len(SCORE_PREFIX) + SCORE_BYTES
 """The offset of the member in a score index key."""
 
-LARGE: Final = 1
+LARGE: Final[Format] = 1
 
-_ENTRY_BYTES: Final = SCORE_BYTES + 1
+_ENTRY_BYTES: Final[Format] = SCORE_BYTES + 1
 """The length of a packed entry without its member."""
 _NEGATIVE_ZERO: Final = pack(-0.0)
 

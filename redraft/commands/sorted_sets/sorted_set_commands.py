@@ -14,11 +14,12 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.accel.doubles import double_text, encode_scored
+from redraft.base.apply_format import TOGETHER_MIN, Format
 from redraft.base.databases import name_of
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.collections.collection import TOGETHER_MIN, Collection, Columns, hashed_name
+from redraft.commands.collections.collection import Collection, Columns, hashed_name
 from redraft.commands.collections.long_read import count_range
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import count_and_option, pick, pick_many
@@ -52,7 +53,7 @@ from redraft.commands.sorted_sets.sorted_set import (
 )
 from redraft.storage.engine.value_record import ZSET
 
-_INTEGER_MAX: Final = 1 << 62
+_INTEGER_MAX: Final[Format] = 1 << 62
 _NOT_A_NUMBER: Final = b"ERR resulting score is not a number (NaN)"
 
 

@@ -24,7 +24,7 @@ from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import pack_many, parse_score
 
-_TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK = 3, 5, 12, 17
+_TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK = 3, 5, 12, 17  # Format
 TYPES: Final = (_TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK)
 
 _DOUBLE: Final = struct.Struct("<d")

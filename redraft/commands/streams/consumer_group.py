@@ -27,6 +27,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from redraft.base.apply_format import QUEUE_STEPS_MAX, Format
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.streams.stream import UNKNOWN, Stream
 from redraft.commands.streams.stream_id import ID_BYTES, MAX_ID, MIN_ID
@@ -42,14 +43,12 @@ _QUEUE_STATE: Final = struct.Struct(">16sQQ")
 _CONSUMER_VALUE: Final = struct.Struct(">QqQ")
 _PENDING_HEAD: Final = struct.Struct(">QQ")
 _PLACE: Final = struct.Struct(">BQ")
-_HELD, _RELEASED = 0x80, 0x81
+_HELD, _RELEASED = 0x80, 0x81  # Format
 _NUMBER: Final = struct.Struct(">Q")
 _LENGTH: Final = struct.Struct(">I")
 
-NEVER: Final = -1
+NEVER: Final[Format] = -1
 """The `active_ms` of a consumer that has never received an entry."""
-QUEUE_STEPS_MAX: Final = 5000
-"""The maximum number of entries that one CLAIM backfills into the claim queue, or drops from it."""
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import REDELIVERY_STEPS
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -246,9 +247,6 @@ def _with_delivery(entry: Entry, idle_ms: int, deliveries: int) -> bytes:
     return array([id_reply(entry[0]), entry[1], integer(idle_ms), integer(deliveries)])
 
 
-_REDELIVERY_STEPS: Final = 100
-
-
 def _history(
     ctx: Context, stream: Stream, group: ConsumerGroup, consumer: Consumer, start: bytes, limit: int | None
 ) -> bytes:
@@ -258,7 +256,7 @@ def _history(
         fields = stream.entry(pending.id)
         size += len(fields or b"")
         ctx.keyspace.budget.need(3 * size)
-        ctx.keyspace.budget.spend(_REDELIVERY_STEPS)
+        ctx.keyspace.budget.spend(REDELIVERY_STEPS)
         if fields is None:
             replies.append(array([id_reply(pending.id), NULL_ARRAY[ctx.proto]]))
             continue

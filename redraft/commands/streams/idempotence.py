@@ -10,8 +10,9 @@ A *producer* identifies each message by an idempotent ID, or *iid*.  The stream 
     "ia" newest-ms producer                     all producers in order of expiry
 
 Numbers are 8 bytes long.  An iid expires, and becomes invisible, `duration_s` after the time in its entry's
-ID, by the Raft group's clock.  Adding an iid deletes up to PURGED_MAX expired iids, and also the producer's
-oldest if it has more than `iids_max`.  A stream therefore never stores more iids than were ever live at once.
+ID, by the Raft group's clock.  Adding an iid deletes up to PURGED_IIDS_MAX expired iids, and also the
+producer's oldest if it has more than `iids_max`.  A stream therefore never stores more iids than were ever
+live at once.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Final
 from msgspec import Struct, field
 from xxhash import xxh3_128_intdigest
 
-from redraft.base.configuration.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.apply_format import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX, PURGED_IIDS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
@@ -31,8 +32,6 @@ from redraft.commands.reply import OK
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.stream import Stream
 from redraft.commands.streams.stream_id import ID_BYTES, UINT64_MAX
-
-PURGED_MAX: Final = 32
 
 _STATE, _PRODUCER, _BY_IID, _BY_PLACE, _BY_TIME, _BY_ACTIVITY = b"i", b"ip", b"ii", b"io", b"it", b"ia"
 _END: Final = b"j"
@@ -123,7 +122,7 @@ class Producers:
     def remember(self, producer: bytes, iid: bytes, entry_id: bytes) -> None:
         """Record the entry ID for an idempotent ID that is not currently tracked."""
         collection, members = self._collection, self._collection.members
-        for name, owner in members.range(_BY_TIME, _BY_TIME + self._alive_from, limit=PURGED_MAX):
+        for name, owner in members.range(_BY_TIME, _BY_TIME + self._alive_from, limit=PURGED_IIDS_MAX):
             self._forget(owner, name[-_NUMBER.size :])
         if (expired := members.get(_of(_BY_IID, producer) + iid)) is not None:
             self._forget(producer, expired[ID_BYTES:])

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from redraft.base.apply_format import AUTOCLAIM_ATTEMPTS, AUTOCLAIM_COUNT, PENDING_BATCH_SIZE, Format
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -22,13 +23,7 @@ from redraft.commands.streams.consumer_group import Consumer, ConsumerGroup, Pen
 from redraft.commands.streams.stream import Stream, entry_reply
 from redraft.commands.streams.stream_id import id_reply, next_id
 
-SCAN_BATCH_SIZE: Final = 1000
-"""The number of pending entries that XPENDING and XAUTOCLAIM read at a time."""
-
-_ATTEMPTS: Final = 10
-"""XAUTOCLAIM examines up to COUNT times this number of pending entries."""
-
-_CLAIMED_MAX: Final = INT64_MAX // 16
+_CLAIMED_MAX: Final[Format] = INT64_MAX // 16
 """Redis's maximum for XAUTOCLAIM's COUNT."""
 
 
@@ -62,7 +57,7 @@ def xpending(ctx: Context, args: list[bytes]) -> bytes:
     found: list[PendingEntry] = []
     at: bytes | None = start
     while at is not None and len(found) < count:
-        limit = SCAN_BATCH_SIZE if idle_ms else min(count - len(found), SCAN_BATCH_SIZE)
+        limit = PENDING_BATCH_SIZE if idle_ms else min(count - len(found), PENDING_BATCH_SIZE)
         if consumer is None:
             batch = group.all_pending(at, end, limit)
         else:
@@ -210,9 +205,11 @@ def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
     claimed: list[bytes] = []
     gone: list[bytes] = []
     at: bytes | None = start
-    attempts = count * _ATTEMPTS
+    attempts = count * AUTOCLAIM_ATTEMPTS
     while at is not None and attempts and len(claimed) + len(gone) < count:
-        batch = group.all_pending(at, limit=min(SCAN_BATCH_SIZE, attempts, count - len(claimed) - len(gone)))
+        batch = group.all_pending(
+            at, limit=min(PENDING_BATCH_SIZE, attempts, count - len(claimed) - len(gone))
+        )
         attempts -= len(batch)
         for pending in batch:
             fields = stream.entry(pending.id)
@@ -231,7 +228,7 @@ def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
 
 def _autoclaim_options(words: list[bytes]) -> tuple[int, bool]:
     """Parse XAUTOCLAIM's options COUNT and JUSTID.  Raises CommandError."""
-    count, just_id = 100, False
+    count, just_id = AUTOCLAIM_COUNT, False
     for option, argument in arguments.options(words, b"count", b"justid"):
         if option == b"justid":
             just_id = True

@@ -22,6 +22,7 @@ from __future__ import annotations
 import struct
 from typing import Final, Self
 
+from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
@@ -34,7 +35,7 @@ from redraft.storage.engine.value_record import STREAM, body_of, collection_of
 ENTRY: Final = b"e"
 _ENTRIES_END: Final = b"f"
 
-UNKNOWN: Final = -1
+UNKNOWN: Final[Format] = -1
 """The value of a consumer group's `entries_read` when it cannot be determined."""
 
 _EXTRA: Final = struct.Struct(">16s16s16sQQQ")

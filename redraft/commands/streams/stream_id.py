@@ -9,19 +9,20 @@ import re
 import struct
 from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.reply import bulk
 
-UINT64_MAX: Final = 2**64 - 1
-ID_BYTES: Final = 16
+UINT64_MAX: Final[Format] = 2**64 - 1
+ID_BYTES: Final[Format] = 16
 MIN_ID: Final = bytes(ID_BYTES)
 MAX_ID: Final = b"\xff" * ID_BYTES
 
 INVALID: Final = b"ERR Invalid stream ID specified as stream command argument"
 
-_TEXT_BYTES_MAX: Final = 127
-_SAFE_DIGITS: Final = 19
+_TEXT_BYTES_MAX: Final[Format] = 127
+_SAFE_DIGITS: Final[Format] = 19
 _LENIENT: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?)([0-9]+)")
 _ID: Final = struct.Struct(">QQ")
 

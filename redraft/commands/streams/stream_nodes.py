@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from redraft.base.apply_format import STREAM_NODE_BYTES_MAX, Format
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import Collection
@@ -31,11 +32,9 @@ _NODES_END: Final = b"o"
 _VALUE: Final = struct.Struct(">16sQQI")
 _NEWEST: Final = struct.Struct(">Q16s")
 
-_BYTES_MAX: Final = 1 << 30
-"""The maximum size of a stream node, regardless of `stream-node-max-bytes`."""
-_EMPTY_BYTES: Final = 11
+_EMPTY_BYTES: Final[Format] = 11
 """The fixed size of a node's listpack: header, terminator, deleted count and the 0 after the field names."""
-_FLAGS_BYTES: Final = 2
+_FLAGS_BYTES: Final[Format] = 2
 _NUMBER_BOUNDS: Final = (-(1 << 31), -(1 << 23), -(1 << 15), -4096, 0, 128, 4096, 1 << 15, 1 << 23, 1 << 31)
 _NUMBER_BYTES: Final = (10, 6, 5, 4, 3, 2, 3, 4, 5, 6, 10)
 _STRING_BOUNDS: Final = (64, 126, 4096, 16_378, 2_097_146, 268_435_450)
@@ -59,9 +58,9 @@ class Node(Struct):
     def has_room(self, words: list[bytes], settings: EntrySettings) -> bool:
         """Return whether Redis would append an entry to this node instead of starting a new node."""
         size = self.size + _number_bytes(self.entries) + sum(map(len, words))
-        return size < min(settings.stream_node_max_bytes or _BYTES_MAX, _BYTES_MAX) and not (
-            0 < settings.stream_node_max_entries <= self.entries
-        )
+        return size < min(
+            settings.stream_node_max_bytes or STREAM_NODE_BYTES_MAX, STREAM_NODE_BYTES_MAX
+        ) and not (0 < settings.stream_node_max_entries <= self.entries)
 
 
 class Nodes:

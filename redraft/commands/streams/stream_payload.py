@@ -33,7 +33,15 @@ from typing import Final
 
 from redraft.accel.payload import encode_length, encode_string
 from redraft.accel.words import split_request
-from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.apply_format import (
+    IDMP_DURATION_S_MAX,
+    IDMP_IIDS_MAX,
+    MEMBER_BYTES,
+    RESTORED_IID_BYTES,
+    RESTORED_WORD_BYTES,
+    Format,
+)
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import MIB
 from redraft.commands.arguments import INT64_MAX, parse_integer
 from redraft.commands.collections.collection import Collection
@@ -53,24 +61,21 @@ from redraft.commands.streams.consumer_group import (
 from redraft.commands.streams.idempotence import Producers, Remembered
 from redraft.commands.streams.stream import UNKNOWN, Stream
 from redraft.commands.streams.stream_id import ID_BYTES, MIN_ID, UINT64_MAX, pack, signed, unpack
-from redraft.storage.engine.value_record import MEMBER_BYTES, STREAM
+from redraft.storage.engine.value_record import STREAM
 
-_TYPE_5_0, _TYPE_7_0, _TYPE_7_2, _TYPE_8_6, _TYPE_8_8 = 15, 19, 21, 26, 27
+_TYPE_5_0, _TYPE_7_0, _TYPE_7_2, _TYPE_8_6, _TYPE_8_8 = 15, 19, 21, 26, 27  # Format
 NEWER_TYPES: Final = (_TYPE_8_6, _TYPE_8_8)
 TYPES: Final = (_TYPE_5_0, _TYPE_7_0, _TYPE_7_2, *NEWER_TYPES)
 
-_DELETED, _SAME_FIELDS = 1, 2
-_NODE_ENTRIES_MAX: Final = 100
-_NODE_BYTES_MAX: Final = 4096
+_DELETED, _SAME_FIELDS = 1, 2  # Format
+_NODE_ENTRIES_MAX: Final[Format] = 100
+_NODE_BYTES_MAX: Final[Format] = 4096
 """Redis's defaults of stream-node-max-entries and stream-node-max-bytes."""
 
-METADATA_BYTES_MAX: Final = 16 * MIB
+METADATA_BYTES_MAX: Final[Format] = 16 * MIB
 """The approximate size of the parts in which a stream's groups and producers are loaded if large."""
 
 _TIME: Final = struct.Struct("<q")
-_WORD_OVERHEAD_BYTES: Final = 16
-_IID_OVERHEAD_BYTES: Final = 3 * MEMBER_BYTES
-"""The memory overhead of one idempotent ID, which is stored as three members."""
 _NOTHING_REMEMBERED: Final = Remembered(
     DEFAULT_SETTINGS.stream_idmp_duration, DEFAULT_SETTINGS.stream_idmp_maxsize
 )
@@ -391,7 +396,7 @@ def _read_idmp(reader: PayloadReader) -> Remembered | None:
             if iid in ids:
                 raise FormatError
             # Each of an iid's three members repeats the producer's name.
-            reader.reserve(_IID_OVERHEAD_BYTES + 3 * len(producer))
+            reader.reserve(RESTORED_IID_BYTES + 3 * len(producer))
             ids[iid] = _read_id(reader)
     found.added, found.duplicates = reader.length(), reader.length()
     if found.duration_s > IDMP_DURATION_S_MAX or found.iids_max > IDMP_IIDS_MAX:
@@ -427,7 +432,7 @@ def _read_node(
             deleted -= 1
         else:
             count -= 1
-            reader.reserve(sum(map(len, words)) + _WORD_OVERHEAD_BYTES * len(words))
+            reader.reserve(sum(map(len, words)) + RESTORED_WORD_BYTES * len(words))
             entries.append((entry_id, words))
     if count or deleted:
         raise FormatError

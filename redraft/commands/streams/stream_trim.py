@@ -9,11 +9,11 @@ limit.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec import Struct
 
 from redraft.accel.words import split_request
+from redraft.base.apply_format import STREAM_ENTRY_BYTES, STREAM_VALUE_BYTES, TRIM_LIMIT_MAX, TRIM_LIMIT_NODES
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import INT64_MAX, integer
@@ -23,13 +23,6 @@ from redraft.commands.gates import DEFAULT_TRIM_LIMIT_CAP, STREAM_NODE_BYTES, TR
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.references import RULES, References, Rule
 from redraft.commands.streams.stream import Stream
-
-LIMIT_NODES: Final = 100
-DEFAULT_LIMIT_MAX: Final = 1_000_000
-"""Without LIMIT, trimming with `~` deletes at most LIMIT_NODES full nodes and at most this many entries."""
-_ENTRY_BYTES: Final = 8
-_VALUE_BYTES: Final = 3
-"""The approximate overhead of each value of an entry in a Redis stream node."""
 
 
 def _estimated_entries(ctx: Context, stream: Stream) -> int:
@@ -41,7 +34,7 @@ def _estimated_entries(ctx: Context, stream: Stream) -> int:
     if (oldest := stream.entry(stream.first_id)) is None:
         return entries
     values = split_request(oldest)[1::2]  # A node stores the field names only once.
-    size = _ENTRY_BYTES + sum(map(len, values)) + _VALUE_BYTES * len(values)
+    size = STREAM_ENTRY_BYTES + sum(map(len, values)) + STREAM_VALUE_BYTES * len(values)
     return max(1, min(entries, settings.stream_node_max_bytes // size))
 
 
@@ -55,8 +48,8 @@ def node_count(ctx: Context, stream: Stream) -> int:
 
 def default_limit(version: int, settings: EntrySettings) -> int:
     """Return the default LIMIT on the entries that approximate trimming deletes."""
-    limit = LIMIT_NODES * (settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries)
-    return min(limit, DEFAULT_LIMIT_MAX if version >= DEFAULT_TRIM_LIMIT_CAP else INT64_MAX)
+    limit = TRIM_LIMIT_NODES * (settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries)
+    return min(limit, TRIM_LIMIT_MAX if version >= DEFAULT_TRIM_LIMIT_CAP else INT64_MAX)
 
 
 class Trim(Struct, frozen=True):

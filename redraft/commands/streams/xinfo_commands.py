@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.apply_format import Format
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -28,7 +29,7 @@ from redraft.commands.streams.stream import UNKNOWN, Stream, entries_reply, entr
 from redraft.commands.streams.stream_id import id_reply
 from redraft.commands.streams.stream_trim import node_count
 
-_DEFAULT_COUNT: Final = 10
+_DEFAULT_COUNT: Final[Format] = 10
 """The default maximum length of each list of entries in XINFO STREAM FULL."""
 
 _HELP: Final = help_text(b"XINFO", (

@@ -12,17 +12,15 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.base.limits import VALUE_BYTES_MAX
+from redraft.base.apply_format import BYTES_PER_STEP, STRING_PIECE_STEPS, VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
-from redraft.commands.costs import STRING_PIECE_STEPS
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, array, integer
 from redraft.commands.strings.bitmaps import BAD_OFFSET, bit_offset
 from redraft.commands.strings.bits import read_field, write_field
 from redraft.commands.strings.string_value import find_value, overwrite
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 _BAD_TYPE: Final = (
     b"ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."

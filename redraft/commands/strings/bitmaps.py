@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from redraft.base.limits import VALUE_BYTES_MAX
+from redraft.base.apply_format import BYTES_PER_STEP, VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
@@ -17,7 +17,6 @@ from redraft.commands.gates import EARLY_BIT_RANGE_CHECK, NEWER_BITOPS
 from redraft.commands.reply import ONE, ZERO, integer
 from redraft.commands.strings import bits
 from redraft.commands.strings.string_value import FlatString, StringValue, find_value, overwrite, store_raw
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = b"ERR bit is not an integer or out of range"

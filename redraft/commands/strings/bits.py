@@ -12,7 +12,9 @@ from functools import reduce
 from itertools import pairwise
 from typing import Final
 
-CHUNK_BYTES: Final = 64 * 1024
+from redraft.base.apply_format import Local
+
+CHUNK_BYTES: Final[Local] = 64 * 1024
 """The number of bytes that are processed as one big integer, chosen to fit in the CPU cache."""
 
 Combine = Callable[[int, Iterable[int]], int]

@@ -10,7 +10,7 @@ from typing import Final
 
 from xxhash import xxh3_64
 
-from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.apply_format import LONG_READ_BYTES, Format
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands.collections.long_read import Slices, long_read
@@ -23,7 +23,7 @@ from redraft.commands.strings.string_value import StringValue, find_value, strin
 
 COMPARISONS: Final = frozenset((b"ifeq", b"ifne", b"ifdeq", b"ifdne"))
 _NEGATED: Final = frozenset((b"ifne", b"ifdne"))
-_DIGEST_BYTES: Final = 16
+_DIGEST_BYTES: Final[Format] = 16
 
 
 def holds(comparison: bytes, operand: bytes, string: StringValue | None) -> bool:

@@ -11,17 +11,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from redraft.base.apply_format import LCS_BYTES_MAX, LCS_CELLS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.reply import array, bulk, integer, mapping
 from redraft.commands.strings.string_commands import find_string
-
-CELLS_MAX: Final = 2**27
-"""The maximum size of the LCS table.  In Redis, its 4-byte cells must fit the default proto-max-bulk-len."""
-
-BYTES_MAX: Final = 2**18
-"""The maximum combined length of LCS's two strings, which bounds how long other commands wait."""
 
 _TOO_BIG: Final = b"ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
 
@@ -75,7 +70,7 @@ def matches(first: bytes, second: bytes) -> list[Match]:
 def lcs(ctx: Context, args: list[bytes]) -> bytes:
     """LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]."""
     try:
-        first, second = ((find_string(ctx, key, BYTES_MAX) or (b"", b""))[1] for key in args[1:3])
+        first, second = ((find_string(ctx, key, LCS_BYTES_MAX) or (b"", b""))[1] for key in args[1:3])
     except CommandError:
         raise CommandError(b"ERR The specified keys must contain string values") from None
     given, length_min = set(), 0
@@ -86,7 +81,7 @@ def lcs(ctx: Context, args: list[bytes]) -> bytes:
     if b"len" in given and b"idx" in given:
         raise CommandError(b"ERR If you want both the length and indexes, please just use IDX.")
     cells = (len(first) + 1) * (len(second) + 1)
-    if cells > CELLS_MAX or len(first) + len(second) > BYTES_MAX:
+    if cells > LCS_CELLS_MAX or len(first) + len(second) > LCS_BYTES_MAX:
         raise CommandError(_TOO_BIG)
     ctx.keyspace.budget.spend(cells // 128 + 8 * (len(first) + len(second)) + len(second) ** 2 // 1024)
     if b"len" in given:

@@ -1,7 +1,7 @@
 """Stores long strings in pieces, so that a command reads and writes only the pieces it needs.
 
 A long string is a collection whose members are named 0, 1, 2, ... in 4 big-endian bytes.  Every piece but the
-last is PIECE_BYTES long, and the string's length can be computed from its record.
+last is STRING_PIECE_BYTES long, and the string's length can be computed from its record.
 
 A string is converted to pieces when an edit makes it longer than FLAT_BYTES_MAX, or when it is uploaded in
 parts (`redraft.commands.strings.uploads`).  It is never converted back, because edits cannot shorten it.  A
@@ -16,29 +16,24 @@ from collections.abc import Iterable, Iterator
 from io import BytesIO
 from typing import Final, cast
 
+from redraft.base.apply_format import BYTES_PER_STEP, STRING_PIECE_BYTES, Format
 from redraft.commands.collections.collection import Collection
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.value_record import body_of, deadline_of, with_deadline
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
-PIECE_BYTES: Final = 64 * 1024
-"""The size of a long string's pieces.  Editing one byte copies a whole piece, which takes about 10 µs."""
-FLAT_BYTES_MAX: Final = PIECE_BYTES
-"""The length above which an edited string is stored in pieces, because it will probably be edited again."""
-
-_NAME_BYTES: Final = 4
+_NAME_BYTES: Final[Format] = 4
 _name: Final = struct.Struct(">I").pack
-_ZEROS: Final = bytes(PIECE_BYTES)
+_ZEROS: Final = bytes(STRING_PIECE_BYTES)
 
 
 def piece_bounds(start: int, end: int) -> Bounds:
     """Return the range of member names whose pieces cover bytes [start, end) of a long string."""
-    return _name(start // PIECE_BYTES), _name(-(-end // PIECE_BYTES))
+    return _name(start // STRING_PIECE_BYTES), _name(-(-end // STRING_PIECE_BYTES))
 
 
 def piece_offset(name: bytes) -> int:
     """Return the byte offset in a long string at which the named piece begins."""
-    return int.from_bytes(name) * PIECE_BYTES
+    return int.from_bytes(name) * STRING_PIECE_BYTES
 
 
 def _joined(pieces: Iterable[bytes | memoryview]) -> bytes:
@@ -73,8 +68,8 @@ class LongString(Collection):
     def views(self, start: int, end: int) -> Iterator[memoryview]:
         """Yield bytes [start, end) as one view per stored piece.  The range must lie within the string."""
         self._keyspace.budget.spend((end - start) // BYTES_PER_STEP // 2)
-        for number in range(start // PIECE_BYTES, -(-end // PIECE_BYTES)):
-            at = number * PIECE_BYTES
+        for number in range(start // STRING_PIECE_BYTES, -(-end // STRING_PIECE_BYTES)):
+            at = number * STRING_PIECE_BYTES
             piece = self.members.get(_name(number))
             assert piece is not None, "pieces are dense"
             yield memoryview(piece)[max(start - at, 0) : end - at]
@@ -87,11 +82,11 @@ class LongString(Collection):
     def pieces(self, start: int, end: int) -> list[bytes]:
         """Return a valid, non-empty range of the string as a list, without copying whole pieces."""
         self._keyspace.budget.need(end - start)
-        numbers = range(start // PIECE_BYTES, -(-end // PIECE_BYTES))
+        numbers = range(start // STRING_PIECE_BYTES, -(-end // STRING_PIECE_BYTES))
         # A long string has no missing pieces.
         pieces = cast("list[bytes]", self.members.get_many(list(map(_name, numbers))))
-        pieces[-1] = pieces[-1][: end - numbers[-1] * PIECE_BYTES]
-        pieces[0] = pieces[0][start % PIECE_BYTES :]
+        pieces[-1] = pieces[-1][: end - numbers[-1] * STRING_PIECE_BYTES]
+        pieces[0] = pieces[0][start % STRING_PIECE_BYTES :]
         return pieces
 
     def write(self, at: int, data: bytes | bytearray | memoryview) -> None:
@@ -99,13 +94,13 @@ class LongString(Collection):
         length = len(self)
         if at > length:
             self._append_zeros(length, at)
-        if type(data) is bytes and len(data) == PIECE_BYTES and at == self.size * PIECE_BYTES:
+        if type(data) is bytes and len(data) == STRING_PIECE_BYTES and at == self.size * STRING_PIECE_BYTES:
             self.put_new(_name(self.size), data)
             return
         rest = memoryview(data)
         while rest:
-            number, offset = divmod(at, PIECE_BYTES)
-            part = rest[: PIECE_BYTES - offset]
+            number, offset = divmod(at, STRING_PIECE_BYTES)
+            part = rest[: STRING_PIECE_BYTES - offset]
             name = _name(number)
             if number == self.size:
                 self.put_new(name, bytes(part))
@@ -120,11 +115,11 @@ class LongString(Collection):
     def _append_zeros(self, length: int, end: int) -> None:
         """Extend the string from `length` to `end`; pieces of only zeros share their memory."""
         self._keyspace.budget.need(end - length)
-        first = min(end - length, -length % PIECE_BYTES)
+        first = min(end - length, -length % STRING_PIECE_BYTES)
         if first:
             self.write(length, _ZEROS[:first])
-        for at in range(length + first, end, PIECE_BYTES):
-            self.put_new(_name(at // PIECE_BYTES), _ZEROS[: end - at])
+        for at in range(length + first, end, STRING_PIECE_BYTES):
+            self.put_new(_name(at // STRING_PIECE_BYTES), _ZEROS[: end - at])
 
     def set_deadline(self, deadline_ms: int | None) -> None:
         """Set or clear the key's expiry time.  The string must have been saved first."""

@@ -10,7 +10,7 @@ from collections.abc import Generator, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple, cast
 
-from redraft.base.limits import LONG_READ_BYTES, REPEATED_BYTES_MAX
+from redraft.base.apply_format import LONG_READ_BYTES, REPEATED_BYTES_MAX
 from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import error
 from redraft.commands.collections.key_reader import KeyReader

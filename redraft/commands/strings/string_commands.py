@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
+from redraft.base.apply_format import FLAT_BYTES_MAX, LONG_READ_BYTES, VALUE_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double
@@ -21,7 +21,7 @@ from redraft.commands.errors import (
 from redraft.commands.gates import CONDITIONAL_SET, LONG_STRINGS
 from redraft.commands.reply import EMPTY_BULK, NIL, OK, ONE, ZERO, array, array_head, bulk, integer
 from redraft.commands.strings import comparisons, set_options
-from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
+from redraft.commands.strings.long_string import LongString
 from redraft.commands.strings.long_string_reads import StringRange, read_strings, read_values
 from redraft.commands.strings.string_value import (
     StringValue,

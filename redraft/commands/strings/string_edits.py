@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.base.limits import KIB
 from redraft.commands.command import Words
 from redraft.commands.context import Context
@@ -13,9 +14,9 @@ from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.commands.strings.long_string import piece_offset
 from redraft.storage.engine.value_record import LONG_STRING, STRINGS, body_of, collection_id, payload, type_of
 
-EDITED_BYTES_MIN: Final = 2 * KIB
+EDITED_BYTES_MIN: Final[Local] = 2 * KIB
 """A shorter string is sent whole."""
-BLOCK_BYTES: Final = 256
+BLOCK_BYTES: Final[Local] = 256
 """Strings are compared and sent in blocks of this size."""
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from redraft.base.limits import MIB
+from redraft.base.apply_format import COPIED_BYTES_MAX, FLAT_BYTES_MAX, Format
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.gates import LONG_STRINGS
 from redraft.commands.reply import bulk
-from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
+from redraft.commands.strings.long_string import LongString
 from redraft.storage.engine.value_record import (
     BODY_AT,
     COMPUTED,
@@ -30,9 +30,7 @@ from redraft.storage.engine.value_record import (
 )
 from redraft.storage.keyspace.keyspace import Keyspace
 
-_EMBEDDED_BYTES_MAX: Final = 44
-COPIED_BYTES_MAX: Final = 4 * MIB
-"""The length above which setting a string's expiry time converts it to pieces, to avoid later copies."""
+_EMBEDDED_BYTES_MAX: Final[Format] = 44
 _NOTHING: Final = memoryview(b"")
 
 

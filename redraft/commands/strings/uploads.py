@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import UPLOAD_MS
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, error
 from redraft.commands.command import Command
@@ -29,8 +30,6 @@ from redraft.commands.strings.long_string import LongString
 from redraft.storage.engine.value_record import LONG_STRING, body_of, collection_id, deadline_of, string_body
 
 _PREFIX: Final = b"\0redraft upload "
-UPLOAD_MS: Final = 600_000
-"""The time to live of an unfinished upload.  A new part renews it once half of it has passed."""
 
 Execute = Callable[[Context, list[bytes]], Reply]
 """A function that executes one command, and undoes its writes if it fails."""

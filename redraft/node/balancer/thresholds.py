@@ -13,7 +13,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from redraft.base.limits import GIB, GROUPS_MAX, MIB
+from redraft.base.apply_format import GROUPS_MAX
+from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.plan import DecisionKind
 
 MINUTE_MS: Final = 60_000.0

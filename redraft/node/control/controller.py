@@ -19,8 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
+from redraft.base.apply_format import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.base.configuration.config import Config
-from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,

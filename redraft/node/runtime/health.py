@@ -11,8 +11,8 @@ from enum import IntFlag
 from operator import attrgetter
 from typing import Final
 
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
 from redraft.base.denial import IndexedPrefixes
-from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.stalls import Stalls

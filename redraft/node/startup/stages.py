@@ -48,8 +48,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_address
+from redraft.base.apply_format import NODES_MAX_0_2
 from redraft.base.errors import DirectoryError
-from redraft.base.limits import NODES_MAX_0_2
 from redraft.commands.gates import PROTECTED_MODE
 from redraft.node.startup.data_directory import (
     FORMAT,

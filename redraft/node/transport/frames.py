@@ -48,7 +48,8 @@ import msgspec
 from msgspec.structs import astuple
 
 from redraft.accel.frames import configure
-from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
+from redraft.base.apply_format import LONG_READ_BYTES
+from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES
 from redraft.base.long_reply import LongReply, Reply, join_replies, pieces_of, whole
 from redraft.node.transport.client_messages import ClientMessage, PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import CrashMessage, Decision, SetAside

@@ -50,8 +50,9 @@ import msgspec
 from msgspec import Meta
 
 from redraft.base.address import TlsPorts, join_host_port
+from redraft.base.apply_format import NODES_MAX
 from redraft.base.errors import PeerRefusedError
-from redraft.base.limits import ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX, NODES_MAX, PORT_MAX
+from redraft.base.limits import ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX, PORT_MAX
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.node.transport.frames import PROTOCOL_VERSION
 

@@ -26,7 +26,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from redraft.base.limits import GROUP_ID_MAX
+from redraft.base.apply_format import GROUP_ID_MAX
 from redraft.base.long_reply import Reply
 from redraft.topology.role import ClusterRole
 

@@ -17,7 +17,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from redraft.base.limits import CHUNK_BYTES, LONG_READ_BYTES
+from redraft.base.apply_format import LONG_READ_BYTES
+from redraft.base.limits import CHUNK_BYTES
 from redraft.node.transport.frames import (
     BATCH_REPLY,
     CHUNK,

@@ -21,25 +21,28 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.accel.scan import LOOSE, key_slot, scan_args
-from redraft.base.limits import PIPELINE_COMMANDS_MAX, REQUEST_STEPS_MAX, SHORT_TRANSACTION_COMMANDS
+from redraft.base.apply_format import (
+    BYTES_PER_STEP,
+    ELEMENT_BYTES_PER_STEP,
+    ESTIMATED_BYTES_PER_STEP,
+    MEMBER_BYTES,
+    PLAIN_TRANSACTION_COMMANDS,
+    REQUEST_STEPS_MAX,
+    SHORT_TRANSACTION_COMMANDS,
+    SLOTS_STEPS,
+    Format,
+)
 from redraft.commands import costs, semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
-from redraft.commands.costs import ESTIMATED_BYTES_PER_STEP, Edit, Estimate
+from redraft.commands.costs import Edit, Estimate
 from redraft.commands.gates import EDIT_FORECASTS, REVISED_COSTS
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
-from redraft.replica.state.rehearsal import (
-    ELEMENT_BYTES_PER_STEP,
-    SLOTS_STEPS,
-    client_commands,
-    joined_runs,
-    rehearse,
-)
-from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, collection_size, memory_bytes
-from redraft.storage.keyspace.budget import BYTES_PER_STEP
+from redraft.replica.state.rehearsal import client_commands, joined_runs, rehearse
+from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.keyspace import Keyspace
 
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
@@ -50,7 +53,7 @@ _ON_KEYS_AND_PLAIN: Final = frozenset(
     number for number in _COSTS.keys() - _NOT_PLAIN if COMMANDS[number & (LOOSE - 1)].key_specs
 )
 _WITH_OFFSET: Final = frozenset(number for number, cost in _COSTS.items() if cost.has_offset)
-_OFFSET_WORDS: Final = 4
+_OFFSET_WORDS: Final[Format] = 4
 
 _Repeated = tuple[Command, list[bytes], int]
 
@@ -82,7 +85,7 @@ def _is_light(numbers: list[int]) -> bool:
         return True
     if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
         return _NOT_LIGHT.isdisjoint(numbers)
-    return len(numbers) <= PIPELINE_COMMANDS_MAX and _NOT_PLAIN.isdisjoint(numbers)
+    return len(numbers) <= PLAIN_TRANSACTION_COMMANDS and _NOT_PLAIN.isdisjoint(numbers)
 
 
 def _plain_steps(keyspace: Keyspace, data: bytes) -> float:

@@ -13,6 +13,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.base.changes import Author, KeyChange, KeyEvent
 from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.base.prefix_map import PrefixMap
@@ -23,7 +24,7 @@ from redraft.storage.engine.value_record import STRING, deadline_of, with_deadli
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import KeyWatcher
 
-_NAME_BYTES: Final = 64
+_NAME_BYTES: Final[Local] = 64
 """The estimated memory overhead of keeping one key name in a list."""
 
 

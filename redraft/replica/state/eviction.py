@@ -12,17 +12,18 @@ from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import KEY_OVERHEAD_BYTES, Local
 from redraft.commands.strings.uploads import is_upload
 from redraft.storage.engine.interface import POSITION_END
 from redraft.storage.engine.value_record import deadline_of, memory_bytes
-from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
-EVICTED_KEYS_MAX: Final = 500
+EVICTED_KEYS_MAX: Final[Local] = 500
 """The maximum number of keys that one log entry evicts."""
-SAMPLE_MIN: Final = 64
-SAMPLE_MAX: Final = 2500
+SAMPLE_MIN: Final[Local] = 64
+SAMPLE_MAX: Final[Local] = 2500
 """The maximum number of keys to sample for one eviction entry, which takes a few milliseconds."""
-NAMES_BYTES_MAX: Final = 1 << 20
+NAMES_BYTES_MAX: Final[Local] = 1 << 20
 
 Score = Callable[[list[bytes]], Sequence[int]]
 """A function that scores each key for eviction.  The key with the highest score is evicted first."""
@@ -75,7 +76,7 @@ class Sampler:
         for key in keys[: min(EVICTED_KEYS_MAX, max(1, len(keys) // samples))]:
             chosen.append(key)
             names_bytes += len(key)
-            excess -= KEY_BYTES + len(key) + memory_bytes(_record(keyspace, key))
+            excess -= KEY_OVERHEAD_BYTES + len(key) + memory_bytes(_record(keyspace, key))
             if excess <= 0 or names_bytes > NAMES_BYTES_MAX:
                 break
         return chosen

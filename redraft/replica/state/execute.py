@@ -20,10 +20,10 @@ from itertools import islice
 from typing import Final
 
 from redraft.accel.scan import LOOSE, configure, scan_args
+from redraft.base.apply_format import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.databases import split_database
 from redraft.base.denial import Denial, has_any_prefix
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import transaction

@@ -10,21 +10,28 @@ from typing import Final, NamedTuple
 
 from redraft.accel.scan import scan_args
 from redraft.accel.table import Table
-from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
-from redraft.base.limits import (
+from redraft.base.apply_format import (
+    FLAT_BYTES_MAX,
     FREE_GROWTH_BYTES,
-    LARGE_REPLY_BYTES,
+    LIST_BATCH_SIZE,
+    LOADED_MEMBER_BYTES,
     LONG_READ_BYTES,
     LONG_READ_MEMBERS,
+    MEMBER_BYTES,
+    PACKED_ELEMENT_BYTES_MAX,
+    PACKED_ELEMENTS_MAX,
+    PACKED_MEMBERS_MAX,
+    PACKED_STRING_BYTES_MAX,
+    RANDOM_WINDOW,
+    RANKED_MEMBERS_MAX,
     REPEATED_BYTES_MAX,
     SHORT_TRANSACTION_COMMANDS,
     SMALL_REPLY_BYTES,
-    TRANSACTION_BYTES_MAX,
 )
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.commands import semantics
-from redraft.commands.collections import random_members
-from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
 from redraft.commands.context import Context
 from redraft.commands.gates import (
     CROSS_GROUP_TRANSACTIONS,
@@ -37,10 +44,7 @@ from redraft.commands.gates import (
 )
 from redraft.commands.lists import elements
 from redraft.commands.streams import stream_trim
-from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.commands.transaction import Segment
-from redraft.storage.engine.value_record import MEMBER_BYTES
-from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 
 class Limits(NamedTuple):
@@ -54,9 +58,9 @@ class Limits(NamedTuple):
     short_transaction: int = SHORT_TRANSACTION_COMMANDS
     read_members: int = LONG_READ_MEMBERS
     read_bytes: int = min(LONG_READ_BYTES, REPEATED_BYTES_MAX)
-    random_window: int = random_members.WINDOW
-    random_small_members: int = random_members.SMALL_MAX
-    search_members: int = elements.READ_BATCH_SIZE
+    random_window: int = RANDOM_WINDOW
+    random_small_members: int = RANKED_MEMBERS_MAX
+    search_members: int = LIST_BATCH_SIZE
     packed_members: int = PACKED_MEMBERS_MAX
     packed_bytes: int = PACKED_STRING_BYTES_MAX
     # These are the size limits of the compact encodings.
@@ -67,8 +71,8 @@ class Limits(NamedTuple):
     set_integers: int = DEFAULT_SETTINGS.set_max_intset_entries
     zset_members: int = DEFAULT_SETTINGS.zset_max_listpack_entries
     zset_bytes: int = DEFAULT_SETTINGS.zset_max_listpack_value
-    list_elements: int = elements.PACKED_ELEMENTS_MAX
-    list_bytes: int = elements.PACKED_BYTES_MAX
+    list_elements: int = PACKED_ELEMENTS_MAX
+    list_bytes: int = PACKED_ELEMENT_BYTES_MAX
     stream_node_entries: int = DEFAULT_SETTINGS.stream_node_max_entries
     stream_node_bytes: int = DEFAULT_SETTINGS.stream_node_max_bytes
     stream_trim_entries: int = stream_trim.default_limit(semantics.NEWEST, DEFAULT_SETTINGS)

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.apply_format import Format
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.collections.long_read import LongRead
@@ -37,7 +38,7 @@ Such an error fails the whole lookup, and each request is then retried on its ow
 """
 
 _HEAD: Final = b"*5\r\n" + bulk(b"REDRAFT") + bulk(NAME)
-_ERROR: Final = ord("-")
+_ERROR: Final[Format] = ord("-")
 
 
 class Found(msgspec.Struct, array_like=True):

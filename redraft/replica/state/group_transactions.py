@@ -69,8 +69,8 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.base.apply_format import KEPT_FREE_MS, REQUEST_STEPS_MAX
 from redraft.base.denial import Denial
-from redraft.base.limits import REQUEST_STEPS_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands import transaction
@@ -105,8 +105,6 @@ UNMET: Final = simple(b"UNMET")
 RESERVED: Final = simple(b"RESERVED")
 """The reply to PREPARE or LOCK if a key is reserved for a blocked client, which has priority."""
 
-KEPT_FREE_MS: Final = 50
-"""How long KEEPFREE bars new locks so that waiting commands can run.  Most existing locks end sooner."""
 
 Runs = list[tuple[int, list[bytes]]]
 """Consecutive requests, grouped as (RESP version of the replies, requests)."""
@@ -463,3 +461,8 @@ def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:
         return [(2, requests)] if requests else []
     marked = [(3 if at in resp3 else 2, request) for at, request in enumerate(requests)]
     return [(proto, [request for _, request in run]) for proto, run in groupby(marked, itemgetter(0))]
+
+
+# BEGIN OLD IMPORT PATHS
+__all__ = ["KEPT_FREE_MS"]
+# END OLD IMPORT PATHS

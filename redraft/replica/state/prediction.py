@@ -18,7 +18,8 @@ from collections.abc import Container, Sequence
 from typing import Final
 
 from redraft.accel.native import NATIVE
-from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
+from redraft.base.limits import KIB
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import error
 from redraft.commands.errors import REPLY_TOO_LARGE

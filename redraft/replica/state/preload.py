@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from redraft.accel.scan import LOOSE, key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import LONG_READ_MEMBERS, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.errors import RedraftError
-from redraft.base.limits import LONG_READ_MEMBERS, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.collections.key_reader import has_many_keys

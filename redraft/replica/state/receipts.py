@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from redraft.accel.words import split_request
+from redraft.base.apply_format import Format
 from redraft.base.resp import error
 from redraft.commands.errors import NO_QUORUM
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Session
@@ -26,7 +27,7 @@ from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Session
 UNDECIDED: Final = [b"!undecided\r\n"]
 """The replies to a recall that must be repeated, because the jobs' transaction has not ended."""
 
-RECEIPTS_AT: Final = 7
+RECEIPTS_AT: Final[Format] = 7
 """The position of the receipts among the words of a write set."""
 _WITH_RECEIPTS: Final = b"*%d\r\n$7\r\nREDRAFT\r\n$8\r\nWRITESET\r\n" % (RECEIPTS_AT + 1)
 

@@ -17,11 +17,18 @@ from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.table import Table
 from redraft.accel.words import split_request
-from redraft.base.databases import DATABASES_MAX, database_of, name_of, prefix_of, split_database
-from redraft.base.limits import (
-    LONG_REQUEST_BYTES,
+from redraft.base.apply_format import (
+    BYTES_PER_STEP,
+    DATABASES_MAX,
+    ELEMENT_BYTES_PER_STEP,
+    JOINED_REQUESTS_BYTES,
+    JOINED_REQUESTS_MAX,
+    LOADED_MEMBER_BYTES,
+    MEMBER_BYTES,
     REQUEST_MEMORY_BYTES_MIN,
+    SLOTS_STEPS,
 )
+from redraft.base.databases import database_of, name_of, prefix_of, split_database
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
@@ -32,8 +39,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import Member, OverlayEngine
-from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, collection_size, memory_bytes
-from redraft.storage.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
+from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
@@ -42,12 +48,6 @@ from redraft.storage.keyspace.slot_weights import SlotWeights
 if TYPE_CHECKING:
     from redraft.storage.engine.interface import Bounds, Engine
 
-JOINED_MAX: Final = 64
-"""The number of a transaction's pieces that are scanned together, so that it is never copied whole."""
-ELEMENT_BYTES_PER_STEP: Final = 1024
-"""A transaction is charged a further step for this many bytes of list elements that it searches or shifts."""
-SLOTS_STEPS: Final = 64 * 1024
-"""The work charged for a whole-keyspace command, which visits every slot however few keys there are."""
 
 _MODIFIED: Final = SlotNumbers()
 """A write-only dummy in which commands on overlays record the slots that they modify."""
@@ -99,10 +99,10 @@ def overlay_context(stored: Keyspace, overlay: OverlayEngine) -> Context:
 
 
 def joined_runs(requests: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the pieces of a transaction, with short ones joined JOINED_MAX at a time."""
-    for at in range(0, len(requests), JOINED_MAX):
-        run = requests[at : at + JOINED_MAX]
-        yield from [b"".join(run)] if sum(map(len, run)) < LONG_REQUEST_BYTES else run
+    """Yield the pieces of a transaction, with short ones joined JOINED_REQUESTS_MAX at a time."""
+    for at in range(0, len(requests), JOINED_REQUESTS_MAX):
+        run = requests[at : at + JOINED_REQUESTS_MAX]
+        yield from [b"".join(run)] if sum(map(len, run)) < JOINED_REQUESTS_BYTES else run
 
 
 def client_commands(requests: Sequence[bytes]) -> Iterator[tuple[Command, list[bytes], bytes]]:

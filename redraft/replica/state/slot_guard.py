@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Final
 
 from redraft.accel.scan import LOOSE, scan_args
+from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
 from redraft.commands.blocking.reserved_keys import PRIORITY, observed_keys
 from redraft.commands.context import Context
@@ -35,7 +36,7 @@ ExecuteStep = Callable[[Context, list[bytes]], bytes]
 """A function that executes one protocol step of a cross-group transaction."""
 
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
-_CRLF_BYTES: Final = 2
+_CRLF_BYTES: Final[Format] = 2
 
 
 class ScannedRequest:

@@ -15,7 +15,7 @@ from enum import IntEnum
 
 import msgspec
 
-from redraft.storage.keyspace.group_votes import CLAIM_MS
+from redraft.base.apply_format import CLAIM_MS
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership, SplitPoint
 from redraft.topology.slots import SlotRanges, slots_in

@@ -16,6 +16,7 @@ import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.apply_format import Format
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.long_reply import Reply, whole
@@ -32,7 +33,7 @@ from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.keyspace import Keyspace
 
 NAME: Final = b"FETCH"
-NOW: Final = -1
+NOW: Final[Format] = -1
 ALL_KEYS: Final = b"allkeys"
 """The name of a pseudo-command that counts keys like DBSIZE, but in all databases."""
 

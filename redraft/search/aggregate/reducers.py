@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, TypeAlias
 
+from redraft.base.apply_format import PREVIEW_BYTES_MAX
 from redraft.base.resp import CommandError
-from redraft.commands.errors import PREVIEW_BYTES_MAX
 from redraft.commands.splitmix import SplitMix64
 from redraft.search.expressions.values import Budget, Row, Value, as_number, elements, sort_key
 from redraft.search.model.limits import SAMPLE_VALUES_MAX

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeAlias
 from lark import Lark, UnexpectedInput
 from msgspec import Struct
 
+from redraft.base.apply_format import PREVIEW_BYTES_MAX
 from redraft.base.resp import CommandError
-from redraft.commands.errors import PREVIEW_BYTES_MAX
 from redraft.search.expressions.functions import FUNCTIONS, OPERATORS
 from redraft.search.expressions.values import Row, Value
 from redraft.search.model.limits import EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX

@@ -12,13 +12,13 @@ from typing import Any, Final
 from msgspec import Struct
 
 from redraft.accel.doubles import double_text
+from redraft.base.apply_format import JSON_BYTES_PER_STEP
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.json.document import Document as Json
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import ARRAYS, NUMBERS, Value, Work
-from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.sorted_sets.scores import parse_score
 from redraft.search.index.filters import passes_filter
 from redraft.search.index.vectors import vector_from_bytes, vector_from_json
@@ -95,7 +95,7 @@ def _find(ctx: Context, definition: Definition, key: bytes) -> Fields | Json | N
 def _from_hash(field: Field, text: bytes | None, work: Work) -> tuple[Any, ...] | None:
     if text is None:
         return None
-    work.spend(len(text) // BYTES_PER_STEP)
+    work.spend(len(text) // JSON_BYTES_PER_STEP)
     if isinstance(field, VectorField):
         return (vector_from_bytes(field, text),)
     _check_size(field, text)

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.address import Audience
+from redraft.base.apply_format import TOPOLOGY_VOTERS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.errors import subcommand_syntax, unknown_command, wrong_arity
 from redraft.commands.gates import SENTINEL_REPLICA_PORTS
@@ -34,7 +35,7 @@ from redraft.server.protocol.resp_encoder import Encoded, Status, Text, Value
 from redraft.server.pubsub.channels import Channels
 from redraft.topology.cluster_map import Member
 from redraft.topology.machines import by_machine
-from redraft.topology.state import TOPOLOGY_GROUP, TOPOLOGY_VOTERS_MAX
+from redraft.topology.state import TOPOLOGY_GROUP
 
 OWN_COMMANDS: Final = frozenset((b"info", b"role", b"sentinel"))
 """The commands that have Sentinel-specific replies.  They need no login if `sentinel_auth` is off."""

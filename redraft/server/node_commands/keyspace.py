@@ -16,10 +16,10 @@ from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.base.apply_format import SCAN_COUNT_MAX
 from redraft.base.databases import split_database
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
-from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
 from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.generic.keyspace_commands import (

@@ -9,7 +9,8 @@ from __future__ import annotations
 import resource
 from contextlib import suppress
 
-from redraft.base.limits import FILES_MAX, FILES_PER_NODE, FILES_RESERVED, NODES_MAX_0_2
+from redraft.base.apply_format import NODES_MAX_0_2
+from redraft.base.limits import FILES_MAX, FILES_PER_NODE, FILES_RESERVED
 
 
 def raise_limit() -> None:

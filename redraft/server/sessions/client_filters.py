@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
+from redraft.base.apply_format import PREVIEW_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
-from redraft.commands.errors import PREVIEW_BYTES_MAX, SYNTAX
+from redraft.commands.errors import SYNTAX
 from redraft.server.sessions.client_list import age_s, flags_of, idle_s
 from redraft.server.sessions.session import Services, Session
 

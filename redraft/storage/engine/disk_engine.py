@@ -28,6 +28,7 @@ import msgspec
 
 from redraft.accel.by_slot import SlotNumbers, by_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import Local
 from redraft.base.limits import SCAN_DELETED_MAX
 from redraft.storage.engine.checkpoint_batch import CheckpointBatch
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
@@ -71,31 +72,31 @@ from redraft.storage.engine.value_record import LABEL_BYTES
 from redraft.storage.stores.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.topology.slots import SLOTS
 
-MEMTABLE_BYTES_MAX: Final = 32 << 20
+MEMTABLE_BYTES_MAX: Final[Local] = 32 << 20
 """The default memtable size at which a checkpoint is due.  Writes stall at twice this size."""
-TOMBSTONES_MAX: Final = SLOTS
+TOMBSTONES_MAX: Final[Local] = SLOTS
 """The maximum number of tombstones that one `collect_garbage` call processes."""
-GARBAGE_STEP_BYTES: Final = 1 << 20
+GARBAGE_STEP_BYTES: Final[Local] = 1 << 20
 """The bytes of a checkpoint that add fewer rows than one step of garbage collection deletes."""
-DELETED_RATIO: Final = 8
+DELETED_RATIO: Final[Local] = 8
 """A slot is mostly deleted if its memtables have this many names for each of its keys."""
-SKIPPED_ROWS_MAX: Final = 100_000
+SKIPPED_ROWS_MAX: Final[Local] = 100_000
 """A checkpoint is due when reads have passed over this many deleted names, which takes about 0.1 s."""
-LAZY_COPY_BYTES_MIN: Final = 1 << 20
+LAZY_COPY_BYTES_MIN: Final[Local] = 1 << 20
 """The size from which a collection is copied lazily, by the next checkpoint, instead of immediately."""
-LAZY_COPIES_MAX: Final = 16
+LAZY_COPIES_MAX: Final[Local] = 16
 """The number of lazy copies that count as a full memtable, since each keeps old writes in memory."""
-COPY_LAYERS_MAX: Final = 8
+COPY_LAYERS_MAX: Final[Local] = 8
 """The number of layers at which a copy of a lazy copy is made eagerly, since each layer slows reads."""
-COLLECTIONS_BYTES_MAX: Final = 256 << 20
+COLLECTIONS_BYTES_MAX: Final[Local] = 256 << 20
 """The limit on an engine's cached collections under the node's shared budget.
 
 It bounds the pause when a single huge collection is evicted and freed at once.
 """
-MEMBERS_BYTES_MAX: Final = 32 << 20
+MEMBERS_BYTES_MAX: Final[Local] = 32 << 20
 """The limit on the member cache, which is cleared all at once.  That takes about 10 ms at this size."""
-HEADS_SHARE: Final = 4
-HEADS_BYTES_MIN: Final = 1 << 20
+HEADS_SHARE: Final[Local] = 4
+HEADS_BYTES_MIN: Final[Local] = 1 << 20
 """The minimum cache size for record heads and absent keys, enough for the entries waiting to be applied.
 
 Above this minimum, the cache may use 1/HEADS_SHARE of `memtable_bytes_max`.

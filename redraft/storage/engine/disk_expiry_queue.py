@@ -12,6 +12,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import ExpiryQueue
 from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.store_format import DEADLINES
@@ -20,11 +21,11 @@ from redraft.storage.engine.value_record import due_of
 from redraft.storage.stores.disk_store import PageRequest, prefix_end
 
 _DEADLINE: Final = struct.Struct(">Q")
-STALE_BOUNDS_MAX: Final = 1024
+STALE_BOUNDS_MAX: Final[Local] = 1024
 """The number of stale items that the heap of expiry bounds may always hold without being rebuilt."""
 
-LOADED_BOUNDS_MIN: Final = 20
-RAISED_BOUNDS_MAX: Final = 64
+LOADED_BOUNDS_MIN: Final[Local] = 20
+RAISED_BOUNDS_MAX: Final[Local] = 64
 """The number of slots whose expiry bound is refreshed in one step, which takes about 4 ms."""
 
 Entry = tuple[int, int, bytes]

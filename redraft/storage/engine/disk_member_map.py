@@ -12,15 +12,16 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from redraft.base.apply_format import Local
 from redraft.storage.engine.hash_engine import TableMemberMap
 from redraft.storage.engine.interface import UNLIMITED, Bounds, MemberMap, Rows
 from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.memtable import MISSING
 
-CACHED_RANGE_MAX: Final = 1000
+CACHED_RANGE_MAX: Final[Local] = 1000
 """The longest range read, in members, that goes through the member cache."""
 
-COPY_BATCH_SIZE: Final = 1000
+COPY_BATCH_SIZE: Final[Local] = 1000
 """The number of members that `copy_from` reads and writes at a time."""
 
 

@@ -12,6 +12,7 @@ from itertools import repeat
 from typing import Final, cast
 
 from redraft.accel.table import Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import (
     KEYS,
     UNLIMITED,
@@ -30,13 +31,13 @@ from redraft.storage.engine.interface import (
 from redraft.storage.engine.memtable import key_rank
 from redraft.storage.engine.python_table import PythonTable
 
-LAZY_FREE_MAX: Final = 5000
+LAZY_FREE_MAX: Final[Local] = 5000
 """The number of keys or members that one `lazy_free` call frees, which takes about 1 ms."""
-RELOCATE_WORK: Final = 100_000
+RELOCATE_WORK: Final[Local] = 100_000
 """The work in one step of `relocate`: at most 8,000 items or 3 MB, which take a few milliseconds."""
-READ_AHEAD: Final = 1000
+READ_AHEAD: Final[Local] = 1000
 """The number of keys that `items` copies at a time, since its caller may stop early."""
-CHUNK_BYTES_MAX: Final = 4 << 20
+CHUNK_BYTES_MAX: Final[Local] = 4 << 20
 """The size limit of a chunk of records that is read from the table."""
 
 

@@ -25,6 +25,7 @@ import msgspec
 
 from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
+from redraft.base.apply_format import Format, Local
 from redraft.base.limits import SCAN_DELETED_MAX
 
 T = TypeVar("T")
@@ -36,14 +37,14 @@ ScanStart = tuple[int, int, int]
 KeyPage = tuple[list[bytes], list[bytes], int, int]
 """Scanned keys, their records' labels, the last slot scanned or -1, and the position to continue it from."""
 
-KEYS: Final = 0
+KEYS: Final[Format] = 0
 """The pseudo collection id that stands for the keys of a slot."""
-UNLIMITED: Final = 1 << 62
+UNLIMITED: Final[Local] = 1 << 62
 """A number of names or bytes that is never reached."""
 
-POSITION_BYTES: Final = 4
+POSITION_BYTES: Final[Format] = 4
 pack_position: Final = struct.Struct(">I").pack
-POSITION_END: Final = 1 << 32
+POSITION_END: Final[Format] = 1 << 32
 """The scan position that marks the end of a slot, being larger than any CRC-32."""
 
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 
 from redraft.accel.table import Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.lazy_copy import Layer, LazyCopy, StoredLayer, newest_of
 from redraft.storage.engine.member_cache import MemberCache
@@ -23,9 +24,9 @@ from redraft.storage.engine.store_format import HEAD_LENGTH_BYTES, HEADS, STATE_
 from redraft.storage.engine.store_reader import StoreReader
 from redraft.storage.stores.disk_store import DiskStore, StoreView, Write
 
-SCAN_NAMES_MAX: Final = 2000
+SCAN_NAMES_MAX: Final[Local] = 2000
 """The maximum number of names that one `slice` reads, which takes about 2 ms."""
-SKIPPED_ROWS_FREE: Final = 100
+SKIPPED_ROWS_FREE: Final[Local] = 100
 """The deleted names that each range read may pass over without bringing the next checkpoint closer."""
 
 

@@ -15,15 +15,16 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import Bounds, Rows, rank_range
 from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES, MISSING
 
-READ_AHEAD_MIN: Final = 16
-READ_AHEAD_MAX: Final = 256
+READ_AHEAD_MIN: Final[Local] = 16
+READ_AHEAD_MAX: Final[Local] = 256
 """The maximum number of members to read ahead.  The read-ahead doubles whenever a cached range grows."""
-READ_AHEAD_SHARE: Final = 2000
+READ_AHEAD_SHARE: Final[Local] = 2000
 """A single read stops once it has filled 1/READ_AHEAD_SHARE of the member cache."""
-COLLECTION_BYTES: Final = 800
+COLLECTION_BYTES: Final[Local] = 800
 """The memory of an empty `KnownMembers`."""
 
 ReadRange = Callable[[bytes, bytes | None, bool], Iterator[tuple[bytes, bytes]]]

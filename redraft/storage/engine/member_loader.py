@@ -6,18 +6,19 @@ from collections.abc import Sequence
 from typing import Final
 
 from redraft.accel.table import Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import MemberMap
 
-MISSES_MIN: Final = 16
-NAMES_PER_MISS: Final = 8
+MISSES_MIN: Final[Local] = 16
+NAMES_PER_MISS: Final[Local] = 8
 """A collection is loaded after `MISSES_MIN` cache misses plus one for every this many members.
 
 By then, running its commands in Python has cost about as much as loading it will.
 """
-COUNTED_MAX: Final = 4096
+COUNTED_MAX: Final[Local] = 4096
 """The maximum number of collections whose cache misses are tracked."""
-STEP_NAMES_MAX: Final = 32
-STEP_BYTES_MAX: Final = 64 << 10
+STEP_NAMES_MAX: Final[Local] = 32
+STEP_BYTES_MAX: Final[Local] = 64 << 10
 """The most bytes of a collection that one cache miss loads.
 
 Steps are small because a batch may contain hundreds of misses, during which other clients wait.

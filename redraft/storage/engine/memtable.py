@@ -9,17 +9,18 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from redraft.accel.table import Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import KEYS, POSITION_BYTES, UNLIMITED, scan_name
 from redraft.storage.stores.disk_store import Write
 
 MISSING: Final[Any] = object()
 """The result of looking up a name that a memtable or cache does not cover.  None means known absence."""
 
-ITEM_OVERHEAD_BYTES: Final = 72
+ITEM_OVERHEAD_BYTES: Final[Local] = 72
 """The memory of an item in C besides its name and value: its header, and entries in cache and memtable."""
-ENTRY_OVERHEAD_BYTES: Final = 200
+ENTRY_OVERHEAD_BYTES: Final[Local] = 200
 """The measured memory overhead of a name and its value in a Python dict."""
-READ_NAMES_MAX: Final = 64
+READ_NAMES_MAX: Final[Local] = 64
 """The number of names that an iterator copies out of a memtable at a time."""
 
 

@@ -13,13 +13,14 @@ import weakref
 from typing import Any, Final
 
 from redraft.accel.table import Overlay, Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.hash_engine import TableMemberMap
 from redraft.storage.engine.interface import KEYS, UNLIMITED, MemberMap
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.overlay import WRITE_BYTES, Changes, OverlayEngine, OverlayMembers, Source
 from redraft.storage.engine.value_record import collection_id, collection_size
 
-IDLE_TABLES_MAX: Final = 4
+IDLE_TABLES_MAX: Final[Local] = 4
 """The number of idle cache and memtable pairs kept for reuse, each of which takes up to 1.2 MB."""
 
 

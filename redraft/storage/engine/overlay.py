@@ -16,12 +16,13 @@ from typing import Final, Protocol
 from sortedcontainers import SortedList
 
 from redraft.accel.table import Table
+from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import Bounds, ExpiryQueue, MemberMap
 from redraft.storage.engine.value_record import collection_id
 
-WRITE_BYTES: Final = 32
+WRITE_BYTES: Final[Local] = 32
 """The overhead in bytes that a script is charged for each key or member that it writes."""
-READ_AHEAD: Final = 8
+READ_AHEAD: Final[Local] = 8
 """The number of extra members that a range reads from the source, in case the overlay deleted some."""
 
 Member = tuple[bytes, bytes]

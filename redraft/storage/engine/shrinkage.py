@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
-GRADUAL_SHARE: Final = 4
-GRADUAL_BYTES_MIN: Final = 4 << 20
+from redraft.base.apply_format import Local
+
+GRADUAL_SHARE: Final[Local] = 4
+GRADUAL_BYTES_MIN: Final[Local] = 4 << 20
 """Space is reclaimed once the data has shrunk by 1/GRADUAL_SHARE, and by at least this many bytes."""
-SUDDEN_SHARE: Final = 32
-SUDDEN_BYTES_MIN: Final = 16 << 20
+SUDDEN_SHARE: Final[Local] = 32
+SUDDEN_BYTES_MIN: Final[Local] = 16 << 20
 """Space is reclaimed if the data shrinks by 1/SUDDEN_SHARE and this many bytes between two samples.
 
 Such a drop usually comes from a huge collection or from whole slots, whose keys are adjacent in the store.

@@ -37,36 +37,37 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.apply_format import Format, Local
 from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk
 from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINED
 from redraft.storage.stores.disk_store import StoreView, prefix_end
 
-DEADLINES: Final = (1 << 64) - 2
+DEADLINES: Final[Format] = (1 << 64) - 2
 """The pseudo collection id that stands for the expiry times of a slot."""
 
 _PREFIX: Final = struct.Struct(">IHc")
 """The start of every data key in the store: slot version, slot and kind of map."""
 _ID: Final = struct.Struct(">Q")
-SLOT_BYTES: Final = _PREFIX.size - 1
+SLOT_BYTES: Final[Format] = _PREFIX.size - 1
 """The length of the prefix that a slot's keys, members and deadlines share."""
-KEY_AT: Final = _PREFIX.size + POSITION_BYTES
+KEY_AT: Final[Format] = _PREFIX.size + POSITION_BYTES
 TOMBSTONE: Final = b"\xffj"
 CHECKPOINT_KEY: Final = b"\xffc"
 STATE_KEY: Final = b"\xffs"
 RECLAIM_KEY: Final = b"\xffr"
 
-VIEW_BYTES_MAX: Final = 4 << 20
+VIEW_BYTES_MAX: Final[Local] = 4 << 20
 """The limit on the bytes that a read view returns per call, except that a record is never split."""
 
 HEADS: Final = b"\xffh"
-HEAD_LENGTH_BYTES: Final = 4
-HEADED_BYTES_MIN: Final = 1000
+HEAD_LENGTH_BYTES: Final[Format] = 4
+HEADED_BYTES_MIN: Final[Format] = 1000
 """The length from which a record gets a separate head.  Shorter records are about as cheap to read whole.
 
 This is part of the format, because it determines which records have heads.
 """
-WITH_HEADS: Final = 1
-WITHOUT_HEADS: Final = 2
+WITH_HEADS: Final[Format] = 1
+WITHOUT_HEADS: Final[Format] = 2
 """The flag of a slot that may contain records without a separately stored head."""
 
 

@@ -18,31 +18,32 @@ from itertools import repeat
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeVar
 
+from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.errors import StorageFailedError
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.store_format import HEADS, SLOT_BYTES
 from redraft.storage.stores.disk_store import DiskStore, Page, PageRequest
 
-AT_ONCE_KEYS_MAX: Final = 512
+AT_ONCE_KEYS_MAX: Final[Local] = 512
 """The most keys that the main thread reads in one batch, which takes about 4 ms from the page cache."""
-AT_ONCE_WRITTEN_KEYS_MAX: Final = 8192
+AT_ONCE_WRITTEN_KEYS_MAX: Final[Local] = 8192
 """The most keys that the main thread reads for a batch of writes, which take as long again to execute."""
-CHUNK_KEYS_MAX: Final = 32
-CHUNK_BYTES: Final = 1 << 20
+CHUNK_KEYS_MAX: Final[Local] = 32
+CHUNK_BYTES: Final[Local] = 1 << 20
 """The target size of one multi-key read from the store, estimated from the size of recent values."""
-AT_ONCE_BYTES_MAX: Final = 8 << 20
-PAGE_ROWS_MIN: Final = 16
-AT_ONCE_ROWS_MAX: Final = 256
-PAGE_ROWS_MAX: Final = 4096
-PAGE_GROWTH: Final = 4
+AT_ONCE_BYTES_MAX: Final[Local] = 8 << 20
+PAGE_ROWS_MIN: Final[Local] = 16
+AT_ONCE_ROWS_MAX: Final[Local] = 256
+PAGE_ROWS_MAX: Final[Local] = 4096
+PAGE_GROWTH: Final[Local] = 4
 """The factor by which each page of a range read has more rows than the previous page."""
-SLOW_MS: Final = 0.2
-KEY_MS: Final = 0.03
-ROW_MS: Final = 0.005
+SLOW_MS: Final[LocalFloat] = 0.2
+KEY_MS: Final[LocalFloat] = 0.03
+ROW_MS: Final[LocalFloat] = 0.005
 """A read counts as slow beyond SLOW_MS, plus KEY_MS for each key or ROW_MS for each row of a range."""
-COLD_FACTOR: Final = 200
-COLD_MS_MIN: Final = 250.0
-COLD_MS_MAX: Final = 5000.0
+COLD_FACTOR: Final[Local] = 200
+COLD_MS_MIN: Final[LocalFloat] = 250.0
+COLD_MS_MAX: Final[LocalFloat] = 5000.0
 """The longest time for which one slow read marks a store as cold.
 
 Between the limits, that time is COLD_FACTOR times the duration of the read.

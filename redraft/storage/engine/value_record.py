@@ -45,35 +45,37 @@ import struct
 from string import ascii_lowercase, ascii_uppercase
 from typing import Final, NamedTuple
 
-STRING: Final = ord("$")
-INTEGER: Final = ord(":")
-EDITED: Final = ord("r")
-COMPUTED: Final = ord("e")
-EXPIRING: Final = ord("T")
+from redraft.base.apply_format import MEMBER_BYTES, Format
 
-DEADLINE_BYTES: Final = 8
-BODY_AT: Final = 1 + DEADLINE_BYTES
+STRING: Final[Format] = ord("$")
+INTEGER: Final[Format] = ord(":")
+EDITED: Final[Format] = ord("r")
+COMPUTED: Final[Format] = ord("e")
+EXPIRING: Final[Format] = ord("T")
+
+DEADLINE_BYTES: Final[Format] = 8
+BODY_AT: Final[Format] = 1 + DEADLINE_BYTES
 """The offset of the body in a record with a deadline."""
 
-HASH: Final = ord("h")
-LIST: Final = ord("l")
-SET: Final = ord("s")
-ZSET: Final = ord("z")
-STREAM: Final = ord("x")
-LONG_STRING: Final = ord("b")
+HASH: Final[Format] = ord("h")
+LIST: Final[Format] = ord("l")
+SET: Final[Format] = ord("s")
+ZSET: Final[Format] = ord("z")
+STREAM: Final[Format] = ord("x")
+LONG_STRING: Final[Format] = ord("b")
 """A string that is stored in pieces (`redraft.commands.strings.long_string`)."""
 
 STRINGS: Final = frozenset((STRING, INTEGER, EDITED, COMPUTED))
 """The first bytes of the bodies that hold a whole string."""
 
-PACKED_HASH: Final = ord("H")
-PACKED_LIST: Final = ord("L")
-PACKED_SET: Final = ord("S")
-PACKED_INTEGERS: Final = ord("I")
-PACKED_ZSET: Final = ord("Z")
+PACKED_HASH: Final[Format] = ord("H")
+PACKED_LIST: Final[Format] = ord("L")
+PACKED_SET: Final[Format] = ord("S")
+PACKED_INTEGERS: Final[Format] = ord("I")
+PACKED_ZSET: Final[Format] = ord("Z")
 
-EXPIRING_HASH: Final = ord("v")
-PACKED_EXPIRING_HASH: Final = ord("V")
+EXPIRING_HASH: Final[Format] = ord("v")
+PACKED_EXPIRING_HASH: Final[Format] = ord("V")
 EXPIRING_HASHES: Final = frozenset((EXPIRING_HASH, PACKED_EXPIRING_HASH))
 
 PACKED_TYPES: Final = {
@@ -87,11 +89,9 @@ _TYPES: Final = PACKED_TYPES | dict.fromkeys(EXPIRING_HASHES, HASH)
 SELF_CONTAINED: Final = STRINGS.union(PACKED_TYPES)
 """The type bytes of records that contain their whole value, with no separately stored members."""
 
-MEMBER_BYTES: Final = 150
-"""The memory of a member besides its name and value (measured on the engine `hash`)."""
 
 _HEADER: Final = struct.Struct(">BBQQQ")
-HEADER_BYTES: Final = _HEADER.size
+HEADER_BYTES: Final[Format] = _HEADER.size
 pack_header: Final = _HEADER.pack
 """Encodes (letter, flags, id, size, bytes) as the header of a collection's body."""
 unpack_header: Final = _HEADER.unpack_from
@@ -102,13 +102,13 @@ packed_header: Final = _PACKED_HEADER.pack
 """Encodes (letter, count) as the header of a packed collection."""
 
 _SIZE_AND_BYTES: Final = struct.Struct(">QQ")
-_ID_AT: Final = 2
-_SIZE_AT: Final = 10
+_ID_AT: Final[Format] = 2
+_SIZE_AT: Final[Format] = 10
 
-NEVER: Final = (1 << 64) - 1
-_DEADLINE_MAX: Final = (1 << 63) - 1
+NEVER: Final[Format] = (1 << 64) - 1
+_DEADLINE_MAX: Final[Format] = (1 << 63) - 1
 _TIMES: Final = struct.Struct(">QQQq")
-TIMES_BYTES: Final = _TIMES.size
+TIMES_BYTES: Final[Format] = _TIMES.size
 
 
 class HashTimes(NamedTuple):
@@ -144,7 +144,7 @@ def with_deadline(body: bytes, deadline_ms: int) -> bytes:
     return b"T" + deadline_ms.to_bytes(DEADLINE_BYTES, "big") + body
 
 
-LABEL_BYTES: Final = BODY_AT + 1
+LABEL_BYTES: Final[Format] = BODY_AT + 1
 """The length of a record's *label*: its first bytes, which tell its type and when it is due to expire."""
 
 

@@ -21,14 +21,17 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from redraft.base.limits import BATCH_STEPS, MIB, REQUEST_MEMORY_BYTES_MIN, REQUEST_STEPS_MAX
+from redraft.base.apply_format import (
+    BATCH_STEPS,
+    BYTES_PER_STEP,
+    REQUEST_MEMORY_BYTES_MIN,
+    REQUEST_STEPS_MAX,
+    Format,
+)
+from redraft.base.limits import MIB
 from redraft.base.resp import CommandError
 
-UNLIMITED: Final = 1 << 62
-BYTES_PER_STEP: Final = 16
-"""The number of bytes that a command can build or search for one step of its work budget."""
-LOADED_MEMBER_BYTES: Final = 100
-"""The memory overhead of a member that a command has read, in addition to two copies of its bytes."""
+UNLIMITED: Final[Format] = 1 << 62
 
 EXCEEDED: Final = b"exceeds the request budget"
 TOO_MUCH_WORK: Final = b"ERR This request %b for work; not executed. Send less at a time" % EXCEEDED

@@ -12,10 +12,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
+from redraft.base.apply_format import EXPIRE_FIELDS_PER_COMMAND, MEMBER_BYTES
 from redraft.storage.engine.value_record import (
     HASH,
-    MEMBER_BYTES,
     has_expired,
     has_expiring_fields,
     next_expiry_of,

@@ -12,14 +12,11 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
+from redraft.base.apply_format import CLAIM_MS, Format, Local
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.long_reply import Reply
 
-CLAIM_MS: Final = 1000
-"""How long a transaction keeps its place in the lock queue without renewing it."""
-
-
-PART_BYTES: Final = 1024 * 1024
+PART_BYTES: Final[Local] = 1024 * 1024
 """The approximate size of each snapshot block of transaction votes."""
 
 
@@ -119,7 +116,7 @@ class TransactionId(NamedTuple):
         return TransactionId(origin, incarnation, number)
 
 
-NOBODY: Final = 0
+NOBODY: Final[Format] = 0
 """The node id, used by no real node, of lock queue entries that only keep transactions off some slots."""
 
 
@@ -329,3 +326,7 @@ class GroupVotes:
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]
+
+# BEGIN OLD IMPORT PATHS
+__all__ = ["CLAIM_MS"]
+# END OLD IMPORT PATHS

@@ -26,9 +26,15 @@ from operator import itemgetter
 from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
+from redraft.base.apply_format import (
+    DEADLINE_OVERHEAD_BYTES,
+    EXPIRE_FIELDS_PER_COMMAND,
+    KEY_OVERHEAD_BYTES,
+    NAMED_KEYS_MAX,
+    Local,
+)
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
-from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
 from redraft.base.long_reply import Reply
 from redraft.raft.history import ORIGIN, Timeline
 from redraft.storage.engine.interface import Engine, MemberMap
@@ -61,15 +67,6 @@ from redraft.storage.keyspace.observers import (
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
-
-KEY_BYTES: Final = 136
-"""The estimated memory overhead of a key, measured as two bytes objects and a dict entry."""
-
-DEADLINE_BYTES: Final = 80
-"""The estimated memory of a key's entry in the expiry queue."""
-
-NAMED_KEYS_MAX: Final = 1000
-"""The most keys that FLUSHALL marks as changed one by one.  With more, it marks their whole slots."""
 
 NO_SINGLE_SLOT: Final = (-1, -2)
 """The pseudo slots that the native scan reports for a request with no keys, or keys in several slots."""
@@ -253,13 +250,19 @@ class Keyspace:
             outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
             slots = [slot for each in outgoing if each.split is not None for slot in each.slots]
             expiring, size = self.weights.of(slots)
-            self._split_off_bytes = size + self.count(slots) * KEY_BYTES + expiring * DEADLINE_BYTES
+            self._split_off_bytes = (
+                size + self.count(slots) * KEY_OVERHEAD_BYTES + expiring * DEADLINE_OVERHEAD_BYTES
+            )
         return self.stored_bytes - self._split_off_bytes
 
     @property
     def stored_bytes(self) -> int:
         """The estimated size of the keys, the same on every engine."""
-        return self.data_bytes + self.key_count * KEY_BYTES + self.expiring_count * DEADLINE_BYTES
+        return (
+            self.data_bytes
+            + self.key_count * KEY_OVERHEAD_BYTES
+            + self.expiring_count * DEADLINE_OVERHEAD_BYTES
+        )
 
     # ---- slots ----
 
@@ -796,3 +799,8 @@ class Keyspace:
                 self._count_key(slot, key, record, 1)
                 if record[0] == EXPIRING:
                     self._count_deadline(slot, key, record, 1)
+
+
+# BEGIN OLD IMPORT PATHS
+KEY_BYTES: Final[Local] = KEY_OVERHEAD_BYTES
+# END OLD IMPORT PATHS

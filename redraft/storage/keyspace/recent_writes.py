@@ -21,17 +21,9 @@ from enum import IntEnum
 from typing import Final
 
 from redraft.accel.key_indexes import BUCKET_SHIFT, DUMPED, KeyIndexes
+from redraft.base.apply_format import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS, Local
 
-RECENT_KEYS: Final = 100_000
-"""The number of written keys that fill one generation of WATCH history, which then takes 2 MiB."""
-SMALL_GROUP_RECENT_KEYS: Final = 25_000
-SMALL_GROUP_SLOTS: Final = 2048
-"""A group with fewer slots than this keeps a shorter write history.
-
-A node may host hundreds of such groups, but at most eight larger ones.
-"""
-
-KEY_BYTES: Final = 21
+KEY_BYTES: Final[Local] = 21
 """The memory per key in a full table of recent writes."""
 
 Generations = tuple[int, bytes, bytes]

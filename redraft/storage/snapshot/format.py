@@ -34,21 +34,23 @@ from typing import Final
 import msgspec
 
 from redraft.accel.record import crc32c
+from redraft.base.apply_format import Format, Local
 from redraft.raft.history import History
 from redraft.storage.engine.interface import Chunk
 
 MAGIC: Final = b"rdrsnap1"
+# Format
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE, FIELDS = range(1, 11)
-HISTORY_ORIGIN: Final = -1
+HISTORY_ORIGIN: Final[Format] = -1
 """The origin of a pseudo session whose only reply is the group's `History`, once that has a timeline.
 
 The backup tool of release 0.4 preserves it.  That tool would reject a new block, and drop a new field.
 """
-BLOCK_BYTES: Final = 256 * 1024
+BLOCK_BYTES: Final[Local] = 256 * 1024
 """The target size of a snapshot block.  A larger record gets a block of its own."""
-PIECE_BYTES: Final = 2 << 20
+PIECE_BYTES: Final[Local] = 2 << 20
 """The size of the pieces in which a very large block is encoded, to keep each step short."""
-BLOCK_BYTES_MAX: Final = (1 << 30) + (64 << 20)
+BLOCK_BYTES_MAX: Final[Format] = (1 << 30) + (64 << 20)
 
 _BLOCK: Final = struct.Struct("<IIB3x")
 _KEYS: Final = struct.Struct("<II")

@@ -18,6 +18,7 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
+from redraft.base.apply_format import Local
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.files import fsync_path
 
@@ -40,7 +41,7 @@ class PageRequest(NamedTuple):
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
 """The (key, value) rows of a range read, and whether they reach the end of the range."""
-PAGE_BYTES_MAX: Final = 1 << 20
+PAGE_BYTES_MAX: Final[Local] = 1 << 20
 
 
 def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tuple[bytes, bytes]]) -> Page:

@@ -15,9 +15,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from redraft.base.apply_format import DATABASES_MAX, REQUEST_MEMORY_BYTES_MIN, VALUE_BYTES_MAX
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
-from redraft.base.databases import DATABASES_MAX, has_prefix
-from redraft.base.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN, VALUE_BYTES_MAX
+from redraft.base.databases import has_prefix
+from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.base.long_reply import all_whole
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST, OLDEST

@@ -12,8 +12,8 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from redraft.accel.loading import ExpiryRule
+from redraft.base.apply_format import FIELD_DEADLINE_MS_MAX
 from redraft.commands.hashes import hash_payload
-from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.rdb.payload import add_footer
 from redraft.tools.client import Client, Command, TransferError
 from redraft.tools.transfer.rdb_file import RdbFile

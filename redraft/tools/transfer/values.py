@@ -16,7 +16,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
-from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
+from redraft.base.limits import KIB
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.data_type import PART, DataType
 from redraft.commands.generic.data_types import BY_RDB_TYPE

@@ -11,10 +11,15 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import NamedTuple
 
-from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, LONG_REQUEST_BYTES, MIB
+from redraft.base.apply_format import (
+    FIELD_DEADLINE_MS_MAX,
+    JSON_BYTES_MAX,
+    JSON_DEPTH_MAX,
+    JSON_VALUES_MAX,
+    LAYERS_MAX,
+)
+from redraft.base.limits import LONG_REQUEST_BYTES, MIB
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.bloom.layout import LAYERS_MAX
-from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.streams.stream_id import MAX_ID, format_id
 from tests.support.transfer.real_redis import LATER_MS
 

@@ -10,10 +10,9 @@ from itertools import pairwise
 
 import pytest
 
-from redraft.accel.bloom import PIECE_BYTES
+from redraft.base.apply_format import BLOOM_PIECE_BYTES, LAYERS_MAX
 from redraft.commands import semantics
 from redraft.commands.bloom import bloom_filter, layout
-from redraft.commands.bloom.layout import LAYERS_MAX
 from redraft.commands.context import Context
 from redraft.commands.rdb.payload import add_footer
 from redraft.tools.transfer.records import KeyRecord
@@ -154,7 +153,7 @@ def test_filter_of_a_gigabyte_costs_only_the_pieces_of_its_items(ctx: Context) -
     assert ask(ctx, "BF.INFO f SIZE")[0] > 1 << 30
     assert ask(ctx, "MEMORY USAGE f") < 300
     assert ask(ctx, "BF.ADD f a") == ask(ctx, "BF.EXISTS f a") == 1
-    assert 8 * PIECE_BYTES < ask(ctx, "MEMORY USAGE f") < 10 * PIECE_BYTES
+    assert 8 * BLOOM_PIECE_BYTES < ask(ctx, "MEMORY USAGE f") < 10 * BLOOM_PIECE_BYTES
     payload = ask(ctx, "DUMP f")
     assert (ask(ctx, "RESTORE g 0", payload), ask(ctx, "BF.EXISTS g a")) == (b"OK", 1)
     ctx.begin(now_ms=1000, write=True, version=semantics.RELEASE_0_3)
@@ -165,7 +164,7 @@ def test_limits_refuse_a_command_and_change_nothing(ctx: Context, monkeypatch: p
     assert ask(ctx, "BF.RESERVE f 1e-9 1000000000") == "ERR could no"
     ask(ctx, "BF.MADD f", *items(b"", 90))
     before = ask(ctx, "DUMP f")
-    for limit, value in (("PROBES_MAX", 5000), ("PIECES_MAX", 2)):
+    for limit, value in (("PROBES_MAX", 5000), ("BLOOM_PIECES_MAX", 2)):
         with monkeypatch.context() as patched:
             patched.setattr(bloom_filter, limit, value)
             assert ask(ctx, "BF.MADD f", *items(b"more", 500)) == "ERR That is "

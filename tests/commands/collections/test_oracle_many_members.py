@@ -7,7 +7,7 @@ from itertools import chain
 
 import pytest
 
-from redraft.commands.collections.collection import TOGETHER_MIN
+from redraft.base.apply_format import TOGETHER_MIN
 from tests.support.campaign import seeds
 from tests.support.commands.oracle import Oracle, compare, without_small_sets
 

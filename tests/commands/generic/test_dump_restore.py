@@ -10,15 +10,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from redraft.accel.payload import encode_length, encode_string
+from redraft.base.apply_format import UNPACKED_BYTES_MAX
 from redraft.commands import semantics
 from redraft.commands.rdb import compact_encodings
-from redraft.commands.rdb.payload import (
-    UNPACKED_BYTES_MAX,
-    FormatError,
-    PayloadReader,
-    SparseString,
-    add_footer,
-)
+from redraft.commands.rdb.payload import FormatError, PayloadReader, SparseString, add_footer
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import MIN_ID
 from redraft.commands.strings.string_payload import TYPES
@@ -154,7 +149,7 @@ def test_restore_limits_packed_elements(monkeypatch: pytest.MonkeyPatch, content
     """A few compressed megabytes can have hundreds of millions.  Entries of older semantics take them."""
     beyond = b"-ERR A listpack, a ziplist or a list of them is limited to %d elements\r\n" % (count - 1)
     for limit, reply in ((count, b"+OK\r\n"), (count - 1, beyond)):
-        monkeypatch.setattr(compact_encodings, "ELEMENTS_MAX", limit)
+        monkeypatch.setattr(compact_encodings, "LISTPACK_ELEMENTS_MAX", limit)
         assert (restored(add_footer(contents)), restored_as_before(add_footer(contents))) == (
             reply,
             b"+OK\r\n",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.base.apply_format import VERTICES_MAX
 from redraft.commands.geo import polygon
 from tests.support.commands.oracle import context, items_of, requests_of, run
 
@@ -32,10 +33,10 @@ def test_any_stops_at_the_count() -> None:
 
 def test_work_and_vertices_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each ray crosses all edges of a zigzag; the same number of edges in an outline costs little."""
-    monkeypatch.setattr(polygon, "STEPS_MAX", 5000)
+    monkeypatch.setattr(polygon, "POLYGON_EDGES_MAX", 5000)
     zigzag = " ".join(f"{number} {85 if number % 2 else -85}" for number in range(100))
     outline = " ".join(f"{number} {-85 if number in {0, 99} else 85}" for number in range(100))
     assert searched(f"100 {zigzag}").startswith(b"-ERR The polygon is too intricate")
     assert searched(f"100 {outline}").startswith(b"*170\r\n")
-    count = polygon.VERTICES_MAX + 1
+    count = VERTICES_MAX + 1
     assert searched(f"{count}{' 1 1' * count}").endswith(b"at most 50000 vertices\r\n")

@@ -12,7 +12,7 @@ import hiredis
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND, EXPIRE_KEYS_MAX
+from redraft.base.apply_format import EXPIRE_FIELDS_PER_COMMAND, EXPIRE_KEYS_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics

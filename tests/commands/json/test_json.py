@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from redraft.base.limits import JSON_DEPTH_MAX
+from redraft.base.apply_format import JSON_DEPTH_MAX, JSON_PIECE_BYTES
 from redraft.base.long_reply import whole
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
 from redraft.commands.json.matches import COST
-from redraft.commands.json.pieces import PIECE_BYTES, Pieces
+from redraft.commands.json.pieces import Pieces
 from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.reply import bulk
@@ -234,7 +234,7 @@ def test_expiry_time_survives_each_change_of_form() -> None:
     """From one record to pieces, to other pieces, and back."""
     ctx = with_document('"a"')
     ask(ctx, "PEXPIRE k 500")
-    long = text_of("x" * 3 * PIECE_BYTES)
+    long = text_of("x" * 3 * JSON_PIECE_BYTES)
     for line in ("JSON.STRAPPEND k", "JSON.STRAPPEND k", "JSON.SET k $", "JSON.SET k $ 1 FORMAT"):
         assert ask(ctx, line, b"JSON" if "FORMAT" in line else long) in {
             "OK",
@@ -266,7 +266,7 @@ def test_small_edit_reads_and_writes_few_pieces(monkeypatch: pytest.MonkeyPatch)
     ):  # fmt: skip
         assert not str(ask(ctx, line)).startswith("-"), line
         pieces = counted.pop()
-        assert sum(map(len, filter(None, changes(pieces).values()))) < 3 * PIECE_BYTES, line
+        assert sum(map(len, filter(None, changes(pieces).values()))) < 3 * JSON_PIECE_BYTES, line
         assert len(pieces.stored) < 10 or "STRAPPEND" in line, line
 
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from redraft.base.limits import JSON_CACHED_PATHS_MAX, JSON_PATH_NESTING_MAX, JSON_STEPS_MAX
+from redraft.base.apply_format import JSON_PATH_NESTING_MAX, JSON_STEPS_MAX
+from redraft.base.limits import JSON_CACHED_PATHS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths import parser, path
 from redraft.commands.json.paths.path import parse_path

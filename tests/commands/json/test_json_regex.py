@@ -9,7 +9,7 @@ from unicodedata import ucd_3_2_0
 
 import pytest
 
-from redraft.base.limits import JSON_STEPS_MAX
+from redraft.base.apply_format import JSON_STEPS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths.characters import case_variants
 from redraft.commands.json.paths.regex import matches

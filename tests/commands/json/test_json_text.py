@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import pytest
 
-from redraft.base.limits import JSON_DEPTH_MAX, JSON_DESCRIBED_BYTES_MAX, JSON_VALUES_MAX
+from redraft.base.apply_format import JSON_DEPTH_MAX, JSON_DESCRIBED_BYTES_MAX, JSON_VALUES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.json import text, text_errors

@@ -7,7 +7,8 @@ import random
 import pytest
 from hypothesis import given
 
-from redraft.commands.lists.elements import FIRST_POSITION, READ_BATCH_SIZE, find_list
+from redraft.base.apply_format import LIST_BATCH_SIZE
+from redraft.commands.lists.elements import FIRST_POSITION, find_list
 from redraft.commands.reply import array, bulk, bulk_array
 from tests.support.commands.executors import without_packing
 from tests.support.commands.oracle import Oracle, compare, context, execute_one, generated, requests_of
@@ -40,7 +41,7 @@ def test_lpos_refuses_the_smallest_rank() -> None:
     assert reply.startswith(b"-ERR value is out of range, value must between")
 
 
-@pytest.mark.parametrize("size", [3, READ_BATCH_SIZE, 2 * READ_BATCH_SIZE + 5])
+@pytest.mark.parametrize("size", [3, LIST_BATCH_SIZE, 2 * LIST_BATCH_SIZE + 5])
 @without_packing()
 def test_changes_in_the_middle_equal_those_of_a_python_list(size: int) -> None:
     """Over several batches of reads; positions remain without gaps."""

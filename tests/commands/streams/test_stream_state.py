@@ -10,10 +10,11 @@ import hiredis
 import pytest
 
 from redraft.accel.payload import encode_string
+from redraft.base.apply_format import PURGED_IIDS_MAX
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
 from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
-from redraft.commands.streams import consumer_group, idempotence
+from redraft.commands.streams import consumer_group
 from redraft.commands.streams.stream import Stream
 from redraft.replica.request_batch import decode_header, encode_payload
 from tests.support.campaign import seeds
@@ -164,13 +165,13 @@ def test_iids_expire_by_the_clock_of_entries() -> None:
 def test_producers_that_never_return_are_forgotten() -> None:
     """Each message of another deletes a bounded number of them."""
     state = State()
-    state.do("|".join(f"XADD a MAXLEN 0 IDMP p{n} 1 * f v" for n in range(2 * idempotence.PURGED_MAX)))
+    state.do("|".join(f"XADD a MAXLEN 0 IDMP p{n} 1 * f v" for n in range(2 * PURGED_IIDS_MAX)))
     state.now_ms += 100_000
     sizes = []
     for number in range(2):
-        state.do(f"XADD a MAXLEN 0 IDMP p{2 * idempotence.PURGED_MAX - 1} {1 + number} * f v")
+        state.do(f"XADD a MAXLEN 0 IDMP p{2 * PURGED_IIDS_MAX - 1} {1 + number} * f v")
         sizes.append(state.members()["i"])
-    assert sizes == [1 + 5 * idempotence.PURGED_MAX, 1 + 2 + 3 * 2]
+    assert sizes == [1 + 5 * PURGED_IIDS_MAX, 1 + 2 + 3 * 2]
 
 
 def test_damaged_payload_of_redis_8_8_is_refused_or_usable() -> None:

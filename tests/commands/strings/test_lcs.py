@@ -7,7 +7,8 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.commands.strings.lcs import BYTES_MAX, matches, rows
+from redraft.base.apply_format import LCS_BYTES_MAX
+from redraft.commands.strings.lcs import matches, rows
 from tests.support.commands.oracle import context, run
 
 WORDS = st.text("abc", max_size=30).map(str.encode)
@@ -47,7 +48,7 @@ def test_lcs_matches_are_common_and_longest(first: bytes, second: bytes) -> None
 def test_lcs_refuses_long_strings() -> None:
     """A request must not block others for long."""
     requests = [
-        [b"MSET", b"a", b"x" * BYTES_MAX, b"b", b"y"],
+        [b"MSET", b"a", b"x" * LCS_BYTES_MAX, b"b", b"y"],
         [b"LCS", b"a", b"b"],
         [b"LCS", b"a", b"b", b"LEN"],
     ]

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import COPIED_BYTES_MAX
 from redraft.base.limits import MIB
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.commands.reply import ONE
-from redraft.commands.strings import string_value
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import BODY_AT, LONG_STRING
@@ -113,7 +113,7 @@ def test_entries_of_version_1_store_whole_strings() -> None:
 def test_expire_puts_a_very_long_string_into_pieces() -> None:
     """SET has stored it whole, as in a transaction; now it is copied once, and later not at all."""
     ctx = context()
-    value = b"v" * (string_value.COPIED_BYTES_MAX + 1)
+    value = b"v" * (COPIED_BYTES_MAX + 1)
     execute(ctx, b"SET", b"k", value)
     assert execute(ctx, b"EXPIRE", b"k", b"100") == ONE
     record = ctx.keyspace.engine.get(key_slot(b"k"), b"k")

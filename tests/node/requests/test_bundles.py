@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.base.limits import LONG_READ_MEMBERS
+from redraft.base.apply_format import LONG_READ_MEMBERS
 from redraft.commands.reply import bulk
 from redraft.replica.request import Request
 from tests.support.node.cluster_in_memory import Cluster, RecordedRequest

@@ -8,6 +8,7 @@ from typing import cast
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import UPLOAD_MS
 from redraft.base.long_reply import head_of, whole
 from redraft.base.resp import encode_request
 from redraft.commands.strings import long_string, string_value, uploads
@@ -39,7 +40,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_writes, "ARGUMENT_BYTES_MIN", LONG)
     monkeypatch.setattr(large_writes, "PART_BYTES", PART)
     monkeypatch.setattr(large_writes, "PARTS_MAX", 2)
-    monkeypatch.setattr(long_string, "PIECE_BYTES", 16)
+    monkeypatch.setattr(long_string, "STRING_PIECE_BYTES", 16)
     monkeypatch.setattr(long_string, "_ZEROS", bytes(16))
     monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 16)
     set_native_limits(monkeypatch, flat_string_bytes=16)
@@ -248,7 +249,7 @@ def test_upload_of_a_lost_node_expires(monkeypatch) -> None:
     cluster.crash(origin)
     assert cluster.call(leader, [b"KEYS", b"*"], write=False) == [b"*0\r\n"]
     assert keyspace.key_count == 1
-    assert cluster.run(uploads.UPLOAD_MS + 1000, until=lambda: not keyspace.key_count)
+    assert cluster.run(UPLOAD_MS + 1000, until=lambda: not keyspace.key_count)
 
 
 class PiecesRequest(RecordedRequest):

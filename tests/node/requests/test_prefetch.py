@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from redraft.accel.native import NATIVE
+from redraft.base.apply_format import FLAT_BYTES_MAX
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
-from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.runtime.scheduler import Scheduler

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.reserved_keys import ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition
@@ -16,7 +17,6 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
-    KEPT_FREE_MS,
     LOCKED,
     NO,
     RESERVED,
@@ -30,7 +30,7 @@ from redraft.replica.state.group_transactions import (
 )
 from redraft.storage.engine.value_record import LIST
 from redraft.storage.keyspace import group_votes
-from redraft.storage.keyspace.group_votes import CLAIM_MS, Branch, GroupVotes, TransactionId
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, TransactionId
 from redraft.topology.slots import SLOTS, encode_ranges
 from redraft.transactions.split_commands import for_slots
 from tests.rules import checks, transaction_rules

@@ -430,7 +430,7 @@ def test_migrated_slots_equal_those_of_a_single_group(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every request is executed once, by one of the groups, and nothing is lost or left over."""
-    monkeypatch.setattr(long_string, "PIECE_BYTES", 64)
+    monkeypatch.setattr(long_string, "STRING_PIECE_BYTES", 64)
     monkeypatch.setattr(long_string, "_ZEROS", bytes(64))
     monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 64)
     set_native_limits(monkeypatch, flat_string_bytes=64)

@@ -4,9 +4,8 @@ import json
 
 import pytest
 
+from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.node.runtime.questions import send
-from redraft.replica.state.group_transactions import KEPT_FREE_MS
-from redraft.storage.keyspace.group_votes import CLAIM_MS
 from tests.rules import checks, cluster_rules
 from tests.support.backup.site import Site
 from tests.support.node.cluster_in_memory import Link

@@ -11,13 +11,12 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.apply_format import FLAT_BYTES_MAX, LONG_READ_BYTES
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.command import CommandKind
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.reply import REFUSED
-from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
 from redraft.replica.state.execute import execute_batch

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction

@@ -28,8 +28,8 @@ Place = tuple[Any, Any]
 def use_small_pieces(monkeypatch: pytest.MonkeyPatch, size: int = 24) -> None:
     """Let documents of a few hundred bytes have pieces, and arrays with several levels of pages."""
     for module in ("large_values", "page_tree"):
-        monkeypatch.setattr(f"redraft.commands.json.{module}.PIECE_BYTES", size)
-    monkeypatch.setattr("redraft.commands.json.page_tree.CHILDREN_MAX", 3)
+        monkeypatch.setattr(f"redraft.commands.json.{module}.JSON_PIECE_BYTES", size)
+    monkeypatch.setattr("redraft.commands.json.page_tree.JSON_PAGE_CHILDREN_MAX", 3)
 
 
 def text_of(value: Any) -> bytes:

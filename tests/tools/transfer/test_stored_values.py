@@ -10,8 +10,9 @@ import tracemalloc
 import pytest
 
 from redraft.accel.payload import encode_length
+from redraft.base.apply_format import JSON_BYTES_MAX, JSON_PIECES_MAX, JSON_VALUES_MAX
 from redraft.base.databases import prefix_of
-from redraft.base.limits import JSON_BYTES_MAX, JSON_PIECES_MAX, JSON_VALUES_MAX, MIB
+from redraft.base.limits import MIB
 from redraft.commands.json import large_values, text
 from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import LimitError, PayloadReader, add_footer

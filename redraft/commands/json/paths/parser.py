@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
-from redraft.base.limits import JSON_PATH_NESTING_MAX
+from redraft.base.apply_format import JSON_PATH_NESTING_MAX, Format
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths import filters, selectors
 from redraft.commands.json.paths.selectors import Condition, Query, Selector
@@ -38,7 +38,7 @@ _UNESCAPED: Final = {"'": re.compile(r"[^'\\]*"), '"': re.compile(r'[^"\\]*')}
 _ESCAPES: Final = dict(zip("bfnrt/\\'\"", "\b\f\n\r\t/\\'\"", strict=True))
 _UTF_16: Final = re.compile(r"(?ai:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|(?!d[89a-f])[0-9a-f]{4})")
 _CONSTANTS: Final = {"true": True, "false": False, "null": None}
-_INTEGER_DIGITS_MAX: Final = 20
+_INTEGER_DIGITS_MAX: Final[Format] = 20
 
 
 def parse_query(text: str) -> Query:

@@ -9,14 +9,14 @@ from __future__ import annotations
 import functools
 from typing import Final
 
-from redraft.base.limits import JSON_CACHED_PATH_BYTES_MAX, JSON_CACHED_PATHS_MAX, JSON_PATH_BYTES_MAX
+from redraft.base.apply_format import JSON_PATH_BYTE_STEPS, JSON_PATH_BYTES_MAX
+from redraft.base.limits import JSON_CACHED_PATH_BYTES_MAX, JSON_CACHED_PATHS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths.parser import parse_query
 from redraft.commands.json.paths.selectors import Child, Query, location_of
 from redraft.commands.json.paths.values import NOT_UTF_8, Location, Value, Work
 
 TOO_LONG: Final = b"ERR The path is longer than %d bytes" % JSON_PATH_BYTES_MAX
-_STEPS_PER_BYTE: Final = 4
 
 
 class Path:
@@ -65,7 +65,7 @@ def parse_path(word: bytes, work: Work) -> Path:
     """
     if len(word) > JSON_PATH_BYTES_MAX:
         raise CommandError(TOO_LONG)
-    work.spend(_STEPS_PER_BYTE * len(word))
+    work.spend(JSON_PATH_BYTE_STEPS * len(word))
     return _parse_cached(word) if len(word) <= JSON_CACHED_PATH_BYTES_MAX else _parse(word)
 
 

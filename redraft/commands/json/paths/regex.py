@@ -9,6 +9,13 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from redraft.base.apply_format import (
+    REGEX_CHARACTERS_PER_STEP,
+    REGEX_CHUNK_CHARACTERS,
+    REGEX_PATTERN_STEPS,
+    REGEX_TRANSITION_STEPS,
+    Format,
+)
 from redraft.commands.json.paths import characters
 from redraft.commands.json.paths.regex_syntax import (
     Alternatives,
@@ -21,17 +28,11 @@ from redraft.commands.json.paths.regex_syntax import (
 )
 from redraft.commands.json.paths.values import Work
 
-_STEPS_PER_PATTERN_CHARACTER: Final = 8
-_STEPS_PER_TRANSITION: Final = 16
-_CHARACTERS_PER_STEP: Final = 8
-_CHUNK_CHARACTERS: Final = 1024
-"""The number of characters whose matching is charged at once, so that an early match costs less."""
-
 # Anchors distinguish these kinds of character on either side of a position.
-_EDGE, _NEWLINE, _WORD, _OTHER = range(4)
-_ACCEPT: Final = 0
+_EDGE, _NEWLINE, _WORD, _OTHER = range(4)  # Local
+_ACCEPT: Final[Format] = 0
 """The number of both the NFA's accepting instruction and the DFA's accepting state."""
-_START: Final = 1
+_START: Final[Format] = 1
 
 
 class _Instruction(NamedTuple):
@@ -48,7 +49,7 @@ def matches(pattern: str, text: str, work: Work, *, whole: bool = False) -> bool
     """
     work.spend_on_string(pattern)
     if (pattern, whole) not in work.regexes:
-        work.spend(_STEPS_PER_PATTERN_CHARACTER * (1 + len(pattern)))
+        work.spend(REGEX_PATTERN_STEPS * (1 + len(pattern)))
         try:
             expression = parse_pattern(pattern)
         except InvalidPatternError:
@@ -71,9 +72,9 @@ class _Automaton:
 
     def search(self, text: str, work: Work) -> bool:
         transitions, state = self._transitions, _START
-        for start in range(0, len(text), _CHUNK_CHARACTERS):
-            chunk = text[start : start + _CHUNK_CHARACTERS]
-            work.spend(3 + len(chunk) // _CHARACTERS_PER_STEP)
+        for start in range(0, len(text), REGEX_CHUNK_CHARACTERS):
+            chunk = text[start : start + REGEX_CHUNK_CHARACTERS]
+            work.spend(3 + len(chunk) // REGEX_CHARACTERS_PER_STEP)
             for character in chunk:
                 state = transitions[state].get(character) or self._follow(state, character, work)
                 if state == _ACCEPT:
@@ -115,7 +116,7 @@ class _Automaton:
     def _follow(self, state: int, character: str, work: Work) -> int:
         """Compute and cache the DFA transition for a character, or for "" at the end of the text."""
         if character not in self._transitions[state]:
-            work.spend(_STEPS_PER_TRANSITION)
+            work.spend(REGEX_TRANSITION_STEPS)
             following = self._advance(*self._states[state], character, work)
             if following not in self._numbers:
                 self._numbers[following] = len(self._states)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
-from redraft.base.limits import JSON_PATH_NESTING_MAX
+from redraft.base.apply_format import JSON_PATH_NESTING_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths import characters
 from redraft.commands.json.paths.characters import Characters

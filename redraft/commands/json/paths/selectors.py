@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
+from redraft.base.apply_format import JSON_COMPARED_PER_STEP
 from redraft.commands.json.paths.values import (
     ARRAYS,
-    COMPARED_PER_STEP,
     CONTAINERS,
     MISSING,
     OBJECTS,
@@ -126,7 +126,7 @@ class Query:
         self.selectors = selectors
         keys = tuple(selector.key for selector in selectors if isinstance(selector, Child))
         self.keys = keys if len(keys) == len(selectors) else None
-        self._key_steps = 1 + len(keys) + sum(len(str(key)) for key in keys) // COMPARED_PER_STEP
+        self._key_steps = 1 + len(keys) + sum(len(str(key)) for key in keys) // JSON_COMPARED_PER_STEP
 
     def nodes(self, start: Value, root: Value, work: Work) -> list[Node]:
         """Return the nodes that the query selects, beginning at the value `start`."""

@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
-from redraft.base.limits import JSON_STEPS_MAX, JSON_VALUES_MAX
+from redraft.base.apply_format import JSON_COMPARED_PER_STEP, JSON_STEPS_MAX, JSON_VALUES_MAX
 from redraft.base.resp import CommandError
 from redraft.storage.keyspace.budget import Budget
 
@@ -25,8 +25,6 @@ MISSING: Final = object()
 
 NOT_UTF_8: Final = b"ERR Couldn't parse as UTF-8 string"
 TOO_MUCH_WORK: Final = b"ERR The command would take too many steps; use a path that visits fewer values"
-COMPARED_PER_STEP: Final = 256
-"""The number of characters of a string comparison that count as one work step."""
 
 
 class LazyObject:
@@ -104,7 +102,7 @@ class Work:
 
     def spend_on_string(self, string: str) -> None:
         """Charge for the work of comparing a string."""
-        self.spend(len(string) // COMPARED_PER_STEP)
+        self.spend(len(string) // JSON_COMPARED_PER_STEP)
 
 
 def parsed_bytes(text: bytes) -> int:

@@ -50,6 +50,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.apply_format import CLAIM_MS
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
@@ -63,7 +64,7 @@ from redraft.replica.state.migration.imported_keys import (
     imported_counts,
     shift_deadlines,
 )
-from redraft.storage.keyspace.group_votes import CLAIM_MS, Phase
+from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import (
     ImportDecision,
