@@ -32,7 +32,7 @@ typedef struct {
     PyObject *observed, *resume, *handler;
     bool checks_slots;
 
-    /* Copies of the attributes of Context, Keyspace and Budget.  They are written back before a handler runs. */
+    /* Copies of attributes of Context, Keyspace and RequestBudget.  They are written back before a handler runs. */
     PyObject *context, *keyspace, *budget;
     bool is_loaded, may_write;
     int64_t now_ms, clock_offset_ms, index, steps_left, bytes_left, batch_end;

@@ -30,7 +30,7 @@ from redraft.commands.gates import (
 )
 from redraft.commands.reply import double
 from redraft.commands.splitmix import SplitMix64
-from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget, UnslicedBudget
+from redraft.storage.keyspace.budget import UNLIMITED, OlderBudget, RequestBudget, UnslicedBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 REPLY_BYTES_UNLIMITED: Final[Local] = 1 << 62
@@ -140,7 +140,7 @@ class Context:
         """The node's LRU and LFU statistics.  None in log entries, where all replicas must reply alike."""
         self._entry_random = None
         if version >= SLICED_REMOVALS:
-            self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
+            self.keyspace.budget = RequestBudget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
         elif version >= REQUEST_BUDGET:
             self.keyspace.budget = UnslicedBudget(REQUEST_STEPS_MAX, memory_bytes_max)
         else:

@@ -10,7 +10,7 @@ from typing import cast
 
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.context import Context
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 
@@ -20,7 +20,7 @@ class KeyspaceView:
     journal = ()
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace, self.engine, self.budget = keyspace, keyspace.engine, Budget()
+        self._keyspace, self.engine, self.budget = keyspace, keyspace.engine, RequestBudget()
 
     @property
     def settings(self) -> EntrySettings:

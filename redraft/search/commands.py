@@ -27,7 +27,7 @@ from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
 from redraft.search.cluster.group_query import TOO_SLOW
 from redraft.search.cluster.groups import Groups
 from redraft.search.cluster.query_memory import QueryMemory
-from redraft.search.expressions.values import Budget
+from redraft.search.expressions.values import AggregationMemory
 from redraft.search.index.filters import filter_inputs
 from redraft.search.info import info_reply
 from redraft.search.model.arguments import Arguments
@@ -106,7 +106,7 @@ class Search:
         """Return the reply to FT.AGGREGATE."""
         plan = Plan(definition, words, self.groups.pause, self._options())
 
-        def reply(select: Select, budget: Budget) -> Reply:
+        def reply(select: Select, budget: AggregationMemory) -> Reply:
             return encode_page(aggregate(plan, select, self.cursors, budget), proto, self.groups.pause)
 
         try:
@@ -122,7 +122,7 @@ class Search:
         now_ms = self._coordinator.node.now_ms
         began_ms, plan = now_ms(), HybridPlan(definition, words, self.groups.pause, self._options())
 
-        def reply(select: Select, budget: Budget) -> Reply:
+        def reply(select: Select, budget: AggregationMemory) -> Reply:
             return hybrid_reply(*plan.run(select, budget), proto, budget, lambda: now_ms() - began_ms)
 
         return self._run(plan, reply)
@@ -142,7 +142,7 @@ class Search:
         first, *rest = pieces_of([head, result, between, profile])
         return LongReply.of(first, rest) if rest else bytes(first)
 
-    def _run(self, plan: Plan, work: Callable[[Select, Budget], _Result]) -> _Result:
+    def _run(self, plan: Plan, work: Callable[[Select, AggregationMemory], _Result]) -> _Result:
         """Do an aggregation's work within its timeout and the node's memory limit."""
         now_ms = self._coordinator.node.now_ms
         until_ms = self._begin(plan.definition, plan.options)
@@ -151,7 +151,7 @@ class Search:
             def select(selection: Selection) -> Found:
                 return self.groups.select(plan.definition, selection, max(1, until_ms - now_ms()), need)
 
-            return work(select, Budget(partial(self._pause_until, until_ms), need))
+            return work(select, AggregationMemory(partial(self._pause_until, until_ms), need))
 
         return self._memory.run(run, until_ms)
 

@@ -116,7 +116,7 @@ def test_too_many_rows_are_refused_before_they_are_loaded(reader, limits, monkey
 
 def test_the_elements_of_lists_count_as_memory():
     sizes = []
-    values.Budget(lambda: None, sizes.append).charge((bytes(2 << 20),))
+    values.AggregationMemory(lambda: None, sizes.append).charge((bytes(2 << 20),))
     assert sizes[-1] > 2 << 20
 
 

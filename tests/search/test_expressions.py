@@ -11,7 +11,7 @@ import pytest
 from redraft.base.resp import CommandError
 from redraft.search.expressions.compiler import Compiler
 from redraft.search.expressions.functions import FUNCTIONS, OPERATORS
-from redraft.search.expressions.values import Budget, as_text
+from redraft.search.expressions.values import AggregationMemory, as_text
 
 ROW = {b"n": 3.0, b"s": b"Hello", b"t": 1709230599.0, b"long": b"a," * 400_000, "é".encode(): b"7"}
 VALUES = {
@@ -96,4 +96,4 @@ def test_no_argument_raises_anything_but_a_command_error():
 @pytest.mark.parametrize("reverse", [False, True])
 def test_sorting_in_blocks_is_stable(reverse):
     items, options = list(range(5000)), {"key": lambda item: item % 7, "reverse": reverse}
-    assert Budget(lambda: None).sorted(items, **options) == sorted(items, **options)
+    assert AggregationMemory(lambda: None).sorted(items, **options) == sorted(items, **options)

@@ -20,7 +20,7 @@ from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.reply import OK
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 
 if TYPE_CHECKING:
     from redraft.commands.command import Command
@@ -76,7 +76,7 @@ class ReservedKeys:
         keyspace = self._reader.keyspace
         before = keyspace.now_ms, keyspace.writing, keyspace.budget
         keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(condition.key)
-        keyspace.budget = Budget()
+        keyspace.budget = RequestBudget()
         try:
             return count_available(self._reader, condition) > 0
         finally:

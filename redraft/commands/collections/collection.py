@@ -53,7 +53,7 @@ from redraft.storage.engine.value_record import (
     unpack_header,
     with_body_of,
 )
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 NAME_HASH_BYTES: Final[Format] = 4
@@ -213,7 +213,7 @@ class Collection:
         return limit if is_within or self.budget.is_waived else refused
 
     @property
-    def budget(self) -> Budget:
+    def budget(self) -> RequestBudget:
         return self._keyspace.budget
 
     @property

@@ -31,7 +31,7 @@ from redraft.base.apply_format import (
     Format,
 )
 from redraft.base.limits import KIB
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 
 VERSION: Final[Format] = 10
 """The RDB version of Redis 7.0, which DUMP writes unless the value's type requires a newer version."""
@@ -112,7 +112,7 @@ class PayloadReader:
         self._at = 0
         self._room = room
         self._held = 0
-        self.budget: Budget | None = None
+        self.budget: RequestBudget | None = None
         """The budget of the RESTORE request that is parsing this payload, or None for no limit."""
 
     @property

@@ -41,7 +41,7 @@ from redraft.node.control.topology_client import TopologyClient
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.pacer import Budget
+from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.questions import Answer, Submit, ask, send
 from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait
 from redraft.replica.replica import Replica
@@ -129,7 +129,7 @@ class SlotMigration:
         replicas: Mapping[int, Replica],
         submit: Submit,
         client: TopologyClient,
-        budget: Budget,
+        budget: TokenBucket,
         prefetcher: Prefetcher,
         index_health: IndexHealth,
     ) -> None:

@@ -69,8 +69,8 @@ PEER_FLOOR_MS: Final = 3000.0
 """How long a snapshot's minimum rate stays in force.  A lower minimum can replace it after half this time."""
 
 
-class Budget:
-    """A token bucket for one kind of background work.  Work while `available` is positive, and `spend`."""
+class TokenBucket:
+    """The bytes left for one kind of background work.  Work while `available` is positive, and `spend`."""
 
     __slots__ = ("_bytes", "_is_capped", "_pacer", "_pins_log", "_refilled_ms")
 
@@ -82,7 +82,7 @@ class Budget:
 
     @property
     def bytes_per_s(self) -> float:
-        """The budget's current rate limit, or infinity if there is none."""
+        """The bucket's current rate limit, or infinity if there is none."""
         return self._pacer.limit(pins_log=self._pins_log, is_capped=self._is_capped)
 
     @property
@@ -155,13 +155,13 @@ class Pacer:
         """Maps each group to its command count and log size at the start of the period."""
         self._log_bytes_per_s = self._peer_floor = 0.0
 
-    def budget(self, *, pins_log: bool = True, is_capped: bool = True) -> Budget:
+    def budget(self, *, pins_log: bool = True, is_capped: bool = True) -> TokenBucket:
         """Return a token bucket for one kind of background work.
 
         `pins_log` means that the work blocks log compaction, and `is_capped` that the operator's limit
         applies.
         """
-        return Budget(self, pins_log=pins_log, is_capped=is_capped)
+        return TokenBucket(self, pins_log=pins_log, is_capped=is_capped)
 
     @property
     def bytes_per_s(self) -> float:

@@ -12,7 +12,7 @@ from typing import Final
 
 from redraft.base.limits import MIB
 from redraft.node.peers.peer_links import Links
-from redraft.node.runtime.pacer import Budget
+from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import Event, Task, wait
 from redraft.node.transport.snapshot_messages import SnapshotOffer
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
@@ -38,7 +38,7 @@ class IncomingSnapshot:
         replica: Replica,
         offer: SnapshotOffer,
         links: Links,
-        budget: Budget,
+        budget: TokenBucket,
         *,
         all_incoming: Mapping[int, IncomingSnapshot],
     ) -> None:

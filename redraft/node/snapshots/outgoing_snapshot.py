@@ -19,7 +19,7 @@ from redraft.base.plurals import counted
 from redraft.commands.gates import SNAPSHOT_OFFERS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
-from redraft.node.runtime.pacer import Budget
+from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import wait
 from redraft.node.snapshots.snapshot_sources import SnapshotSource
 from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer
@@ -75,7 +75,7 @@ class OutgoingSnapshot:
         peer: int,
         source: SnapshotSource,
         links: Links,
-        budget: Budget,
+        budget: TokenBucket,
         *,
         all_outgoing: Iterable[OutgoingSnapshot],
     ) -> None:

@@ -29,7 +29,7 @@ from redraft.replica.state.group_transactions import runs_of
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import OverlayEngine
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Branch, Vote, locks_of
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -57,7 +57,7 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[by
     stage, replies = overlay_context(keyspace, overlay), []
     stage.begin(now_ms=vote.clock_ms, write=True, reply_bytes_max=PREDICTED_BYTES_MAX)
     stage.semantics, stage.clock_offset_ms, stage.keyspace.settings = vote.terms
-    stage.keyspace.budget = budget = Budget(PREDICTED_STEPS_MAX, REQUEST_MEMORY_BYTES_MIN)
+    stage.keyspace.budget = budget = RequestBudget(PREDICTED_STEPS_MAX, REQUEST_MEMORY_BYTES_MIN)
     try:
         for proto, requests in runs_of(vote.branches, left_out):
             replies += execute_served(stage, b"".join(requests), [(len(requests), proto)])

@@ -19,7 +19,14 @@ from redraft.search.aggregate.cursors import Cursor, Cursors, Page
 from redraft.search.aggregate.plan import SCORE, Plan
 from redraft.search.aggregate.reducers import count_rows
 from redraft.search.aggregate.steps import Apply, Arrange, Group, Step
-from redraft.search.expressions.values import KEY, VALUE_OVERHEAD_BYTES, Budget, Row, as_text, check_rows
+from redraft.search.expressions.values import (
+    KEY,
+    VALUE_OVERHEAD_BYTES,
+    AggregationMemory,
+    Row,
+    as_text,
+    check_rows,
+)
 from redraft.search.model.limits import AGGREGATE_ROWS_MAX, CURSOR_IDLE_MS_MAX
 from redraft.search.model.selection import Found, Hit, Selection
 from redraft.search.queries.search_command import RESP3_HEAD, RESP3_TAIL
@@ -29,7 +36,7 @@ PROBE_ROWS: Final = 1000
 Select = Callable[[Selection], Found]
 
 
-def aggregate(plan: Plan, select: Select, cursors: Cursors, budget: Budget) -> Page:
+def aggregate(plan: Plan, select: Select, cursors: Cursors, budget: AggregationMemory) -> Page:
     """Run an aggregation and return all its rows, or only the first page if it requests a cursor."""
     match plan.steps:
         case [Group([], reducers), *steps] if set(reducers.values()) == {count_rows}:
@@ -49,7 +56,9 @@ def aggregate(plan: Plan, select: Select, cursors: Cursors, budget: Budget) -> P
     return Page(total, packed) if plan.cursor is None else cursors.add(cursor_of(plan, total, packed))
 
 
-def run_steps(steps: list[Step], total: int, rows: list[Row], budget: Budget) -> tuple[int, list[Row]]:
+def run_steps(
+    steps: list[Step], total: int, rows: list[Row], budget: AggregationMemory
+) -> tuple[int, list[Row]]:
     """Pass rows through steps, and return the total that the reply reports and the resulting rows."""
     for step in steps:
         rows = step.run(rows, budget)
@@ -102,7 +111,7 @@ def _select_all(selection: Selection, select: Select) -> Found:
     return found
 
 
-def row_of(plan: Plan, hit: Hit, budget: Budget, given: Row | None = None) -> Row:
+def row_of(plan: Plan, hit: Hit, budget: AggregationMemory, given: Row | None = None) -> Row:
     """Return a hit's loaded values and the `given` ones, which by default are its distances and score."""
     if given is None:
         given = {**hit.distances, SCORE: hit.score} if plan.selection.scorer else {**hit.distances}
@@ -121,11 +130,11 @@ def row_of(plan: Plan, hit: Hit, budget: Budget, given: Row | None = None) -> Ro
 
 def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> Reply:
     """Encode a page of rows as a RESP reply."""
-    first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause)))
+    first, *rest = pieces_of(_reply_parts(page, proto, AggregationMemory(pause)))
     return LongReply.of(first, rest) if rest else bytes(first)
 
 
-def encode_row(row: Row, proto: int, budget: Budget) -> bytes:
+def encode_row(row: Row, proto: int, budget: AggregationMemory) -> bytes:
     def encode(value: Any) -> bytes:
         budget.pause()
         if isinstance(value, list | tuple):
@@ -135,7 +144,7 @@ def encode_row(row: Row, proto: int, budget: Budget) -> bytes:
     return reply.mapping(proto, ((reply.bulk(name), encode(value)) for name, value in row.items()))
 
 
-def _reply_parts(page: Page, proto: int, budget: Budget) -> Iterator[bytes]:
+def _reply_parts(page: Page, proto: int, budget: AggregationMemory) -> Iterator[bytes]:
     yield b"" if page.cursor_id is None else reply.array_head(2)
     count = len(page.rows)
     yield RESP3_HEAD % count if proto == 3 else reply.array_head(count + 1) + reply.integer(page.total)

@@ -18,7 +18,7 @@ from redraft.commands import reply
 from redraft.search.aggregate.execution import Select, encode_row, row_of, run_steps
 from redraft.search.aggregate.plan import SCORE, Plan
 from redraft.search.aggregate.steps import Arrange
-from redraft.search.expressions.values import KEY, Budget, Row
+from redraft.search.expressions.values import KEY, AggregationMemory, Row
 from redraft.search.model.arguments import Arguments, unsupported
 from redraft.search.model.limits import HYBRID_WINDOW_MAX, QUERY_WEIGHT_MAX
 from redraft.search.model.query import And, Nearest, Query, VectorRange, distance_aliases
@@ -160,12 +160,12 @@ class HybridPlan(Plan):
             query = replace(query, filter=And((query.filter, VectorRange(name, vector, self._radius))))
         return Selection(query, count, sort_by=_DISTANCE)
 
-    def run(self, select: Select, budget: Budget) -> tuple[int, list[Row]]:
+    def run(self, select: Select, budget: AggregationMemory) -> tuple[int, list[Row]]:
         """Return the number of results and the requested page of them."""
         rows = self._fuse(select(self.selection).hits, budget)
         return run_steps([*self.steps, self._page], len(rows), rows, budget)
 
-    def _fuse(self, hits: list[Hit], budget: Budget) -> list[Row]:
+    def _fuse(self, hits: list[Hit], budget: AggregationMemory) -> list[Row]:
         """Return a row for each document in either ranking, by descending fused score and then by key."""
         rows: dict[bytes, Row] = {}
         fused: dict[bytes, float] = {}
@@ -192,7 +192,7 @@ def _expect(arguments: Arguments, keyword: bytes) -> None:
 
 
 def hybrid_reply(
-    total: int, rows: list[Row], proto: int, budget: Budget, elapsed_ms: Callable[[], float]
+    total: int, rows: list[Row], proto: int, budget: AggregationMemory, elapsed_ms: Callable[[], float]
 ) -> Reply:
     """Consume the rows, and return the reply to FT.HYBRID."""
 

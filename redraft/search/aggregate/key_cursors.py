@@ -20,11 +20,11 @@ from redraft.search.aggregate.execution import Select, cursor_of, narrowed, row_
 from redraft.search.aggregate.plan import Plan
 from redraft.search.aggregate.steps import Apply, Arrange, Filter
 from redraft.search.cluster.query_memory import is_too_large
-from redraft.search.expressions.values import Budget, TooManyRowsError
+from redraft.search.expressions.values import AggregationMemory, TooManyRowsError
 from redraft.search.model.limits import CURSOR_READ_BYTES_MAX, CURSOR_READ_ROWS_MAX
 from redraft.search.model.selection import Hit
 
-Run = Callable[[Callable[[Select, Budget], Any]], Any]
+Run = Callable[[Callable[[Select, AggregationMemory], Any]], Any]
 """Runs a function as one query, with its own timeout and memory limit."""
 
 _decode_hit = msgpack.Decoder(Hit).decode
@@ -61,7 +61,7 @@ class KeyCursor:
         cursor.rows, cursor.unloaded = self.load(cursor.count)[::-1], self
         return cursor
 
-    def _select_keys(self, select: Select, budget: Budget) -> int:
+    def _select_keys(self, select: Select, budget: AggregationMemory) -> int:
         selection = narrowed(self._plan)
         found = select(replace(selection, loads=(), loads_all=False))
         self._hits = [pack(replace(hit, sort_value=None)) for hit in budget.drain(found.hits)]
@@ -74,7 +74,7 @@ class KeyCursor:
         rows: list[bytes] = self._run(partial(self._next_rows, count))
         return rows
 
-    def _next_rows(self, count: int, select: Select, budget: Budget) -> list[bytes]:
+    def _next_rows(self, count: int, select: Select, budget: AggregationMemory) -> list[bytes]:
         rows: list[bytes] = []
         while self._hits and not rows:
             tried, budget.used_bytes = min(count, self._count_max, len(self._hits)), 0
@@ -86,7 +86,7 @@ class KeyCursor:
                 self._count_max = tried // 2
         return rows
 
-    def _take(self, count: int, select: Select, budget: Budget) -> list[bytes]:
+    def _take(self, count: int, select: Select, budget: AggregationMemory) -> list[bytes]:
         """Load the next `count` hits, and consume as many of them as fit into a page."""
         plan, hits = self._plan, list(map(_decode_hit, budget.each(reversed(self._hits[-count:]))))
         query, keys = replace(plan.selection.query, nearest=None), tuple(hit.key for hit in hits)

@@ -10,11 +10,11 @@ from msgspec import Struct
 from redraft.base.resp import CommandError
 from redraft.search.aggregate.reducers import Reducer
 from redraft.search.expressions.compiler import Expression
-from redraft.search.expressions.values import Budget, Row, Value, check_rows, elements, sort_key
+from redraft.search.expressions.values import AggregationMemory, Row, Value, check_rows, elements, sort_key
 from redraft.search.index.sorted_rows import untracked
 
 
-def _evaluate(expression: Expression, row: Row, rows: list[Row], budget: Budget) -> Value:
+def _evaluate(expression: Expression, row: Row, rows: list[Row], budget: AggregationMemory) -> Value:
     """Evaluate an expression on `row`.  On an error, free all `rows` incrementally before re-raising."""
     try:
         return expression(row)
@@ -29,7 +29,7 @@ class Apply(Struct):
     expression: Expression
     name: bytes
 
-    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+    def run(self, rows: list[Row], budget: AggregationMemory) -> list[Row]:
         for row in rows:
             row[self.name] = budget.charge(_evaluate(self.expression, row, rows, budget))
         return rows
@@ -38,7 +38,7 @@ class Apply(Struct):
 class Replace(Apply):
     """An APPLY that leaves a row as it is if the expression is null."""
 
-    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+    def run(self, rows: list[Row], budget: AggregationMemory) -> list[Row]:
         for row in budget.each(rows):
             if (value := self.expression(row)) is not None:
                 row[self.name] = value
@@ -50,7 +50,7 @@ class Filter(Struct):
 
     expression: Expression
 
-    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+    def run(self, rows: list[Row], budget: AggregationMemory) -> list[Row]:
         verdicts = [bool(_evaluate(self.expression, row, rows, budget)) for row in budget.each(rows)]
         return list(compress(budget.drain(rows), verdicts))
 
@@ -66,7 +66,7 @@ class Arrange(Struct):
     offset: int = 0
     count: int = 10
 
-    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+    def run(self, rows: list[Row], budget: AggregationMemory) -> list[Row]:
         for name, is_descending in reversed(self.order):
             rows[:] = budget.sorted(rows, partial(sort_key, name, is_descending), reverse=is_descending)
         return [row for at, row in enumerate(budget.drain(rows), -self.offset) if 0 <= at < self.count]
@@ -78,7 +78,7 @@ class Group(Struct):
     names: list[bytes]
     reducers: dict[bytes, Reducer] = {}
 
-    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+    def run(self, rows: list[Row], budget: AggregationMemory) -> list[Row]:
         groups: dict[tuple[Value, ...], list[Row]] = {}
         for row in budget.drain(rows):
             for key in product(*(elements(row.get(name)) or (None,) for name in self.names)):
@@ -89,7 +89,7 @@ class Group(Struct):
                 groups[key].append(row)
         return [self._reduce(key, groups.pop(key), budget) for key in budget.drain(list(groups))]
 
-    def _reduce(self, key: tuple[Value, ...], rows: list[Row], budget: Budget) -> Row:
+    def _reduce(self, key: tuple[Value, ...], rows: list[Row], budget: AggregationMemory) -> Row:
         result = dict(zip(self.names, map(budget.charge, key), strict=True))
         result |= {name: budget.charge(reduce(rows, budget)) for name, reduce in self.reducers.items()}
         budget.discard(rows)

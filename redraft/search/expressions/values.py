@@ -85,7 +85,7 @@ def check_rows(count: int) -> None:
         )
 
 
-class Budget:
+class AggregationMemory:
     """Memory accounting for one aggregation, and loop helpers that yield to the node's other work."""
 
     def __init__(self, pause: Callable[[], None], need: Callable[[int], None] = lambda _size: None) -> None:

@@ -46,7 +46,7 @@ def too_much_memory(bytes_max: int) -> bytes:
     return b"OOM This request %b of %d MiB (request_memory); not executed" % (EXCEEDED, bytes_max // MIB)
 
 
-class Budget:
+class RequestBudget:
     """The work and memory that the current request may still use.  Exceeding either raises CommandError."""
 
     __slots__ = (
@@ -127,7 +127,7 @@ class Budget:
             raise CommandError(error)
 
 
-class UnslicedBudget(Budget):
+class UnslicedBudget(RequestBudget):
     """The budget of entries of release 0.4, whose commands load all the members that they remove."""
 
     __slots__ = ()

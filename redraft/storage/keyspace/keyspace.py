@@ -53,7 +53,7 @@ from redraft.storage.engine.value_record import (
     next_expiry_of,
     with_id,
 )
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.database_counts import DatabaseCounts, totals
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.observers import (
@@ -194,7 +194,7 @@ class Keyspace:
         """The replicated count of expired hash fields that have been removed."""
         self.counts_expired = False
         """Whether `expired_keys` also counts the keys that commands find expired."""
-        self.budget = Budget()
+        self.budget = RequestBudget()
         self.index = 0
         self.digest_requested = False
         """Whether the last entry requested a digest of the state, which must start before the next entry."""

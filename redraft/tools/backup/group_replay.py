@@ -22,7 +22,7 @@ from redraft.replica.snapshot_conversion import SnapshotLoader
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
 from redraft.tools.backup.log_footprint import LogFootprint
@@ -177,7 +177,7 @@ class GroupReplay:
     def _reader(self) -> Context:
         """Return a context that sees expired keys, and has no budget to exceed."""
         keyspace, context = self.keyspace, self._context(0, write=False)
-        keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
+        keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, RequestBudget()
         return context
 
     def _context(self, now_ms: int, *, write: bool) -> Context:

@@ -33,7 +33,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, find_row
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.migration.migration_commands import ACCEPTED
 from redraft.storage.engine.value_record import collection_id, deadline_of, has_expiring_fields
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Phase, TransactionId
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
@@ -187,7 +187,7 @@ class Propagation:
         """Within the block, let `_reader` see expired keys and read without using the entry's work budget."""
         keyspace = self._keyspace
         before = keyspace.now_ms, keyspace.writing, keyspace.budget
-        keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, Budget()
+        keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, RequestBudget()
         self._reader.clock_offset_ms = ctx.clock_offset_ms
         try:
             yield

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from redraft.base.apply_format import JSON_COMPARED_PER_STEP, JSON_STEPS_MAX, JSON_VALUES_MAX
 from redraft.base.resp import CommandError
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 
 Value: TypeAlias = Any
 Key: TypeAlias = str | int
@@ -79,8 +79,8 @@ class Work:
 
     __slots__ = ("_budget", "_held_bytes", "regexes", "steps_left")
 
-    def __init__(self, steps: int = JSON_STEPS_MAX, budget: Budget | None = None) -> None:
-        self._budget = budget or Budget()
+    def __init__(self, steps: int = JSON_STEPS_MAX, budget: RequestBudget | None = None) -> None:
+        self._budget = budget or RequestBudget()
         self._held_bytes = 0
         self.steps_left = steps
         self.regexes: dict[tuple[str, bool], Any] = {}

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from redraft.replica.state.migration.imported_keys import Operation
-from redraft.replica.state.migration.write_tracker import Budget, WriteTracker, copy_members
+from redraft.replica.state.migration.write_tracker import CopyQuota, WriteTracker, copy_members
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import scan_name
 from redraft.storage.engine.store_reader import PAGE_ROWS_MAX, NotCachedError
@@ -79,7 +79,7 @@ class SlotCopier:
         """
         self._tracker.note_read()
         self.missed, self._may_wait = None, may_wait
-        budget, cursor = Budget(keys_max, bytes_max), self.cursor
+        budget, cursor = CopyQuota(keys_max, bytes_max), self.cursor
         operations: list[Operation] = []
         slots_left = STEP_SLOTS_MAX
         while not budget.spent and not self.finished:
@@ -103,7 +103,7 @@ class SlotCopier:
         if self._keyspace.engine.slot_size(cursor.slot):
             cursor.low = b""
 
-    def _copy_keys(self, low: bytes, operations: list[Operation], budget: Budget) -> None:
+    def _copy_keys(self, low: bytes, operations: list[Operation], budget: CopyQuota) -> None:
         """Copy the slot's next keys.  A collection that exceeds the budget is left in the cursor."""
         cursor = self.cursor
         keys_max = min(self._read_keys, budget.keys)
@@ -127,7 +127,7 @@ class SlotCopier:
             self._read_keys = min(READ_KEYS_MAX, 2 * self._read_keys)
 
     def _take_with_members(
-        self, found: list[tuple[bytes, bytes]], operations: list[Operation], budget: Budget
+        self, found: list[tuple[bytes, bytes]], operations: list[Operation], budget: CopyQuota
     ) -> int:
         """Copy the members of the `found` keys within the budget, and return the number of keys reached."""
         for count, (key, record) in enumerate(found, start=1):
@@ -140,7 +140,7 @@ class SlotCopier:
                 return count
         return len(found)
 
-    def _continue_collection(self, operations: list[Operation], budget: Budget) -> None:
+    def _continue_collection(self, operations: list[Operation], budget: CopyQuota) -> None:
         """Resume copying a collection, unless its key was replaced, which the write tracker handles."""
         cursor = self.cursor
         assert cursor.collection is not None
@@ -153,7 +153,7 @@ class SlotCopier:
         else:
             self._copy_members(operations, budget)
 
-    def _copy_members(self, operations: list[Operation], budget: Budget) -> None:
+    def _copy_members(self, operations: list[Operation], budget: CopyQuota) -> None:
         cursor = self.cursor
         assert cursor.collection is not None
         key, number, low = cursor.collection
@@ -161,7 +161,7 @@ class SlotCopier:
         if copied := self._try(partial(copy_members, members, low, operations, budget), budget):
             cursor.collection = (key, number, copied[1]) if copied[1] is not None else None
 
-    def _try(self, read: Callable[[], T], budget: Budget) -> T | None:
+    def _try(self, read: Callable[[], T], budget: CopyQuota) -> T | None:
         """Return the result of `read`, or end the step and return None if the data must be fetched first."""
         engine = self._keyspace.engine
         if not isinstance(engine, DiskEngine):

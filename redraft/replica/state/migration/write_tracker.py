@@ -25,7 +25,7 @@ COLLECTION_COST: Final = 4
 """The cost of opening a collection, measured in keys, because a disk engine has to seek to it."""
 
 
-class Budget:
+class CopyQuota:
     """The keys (or members) and bytes that a copy step may still use.  The last item may overdraw it."""
 
     __slots__ = ("bytes", "keys")
@@ -176,7 +176,7 @@ class WriteTracker:
         be empty even though writes remain.
         """
         self.note_read()
-        budget = Budget(keys_max, bytes_max)
+        budget = CopyQuota(keys_max, bytes_max)
         operations: list[Operation] = []
         while self._changes and not budget.spent:
             slot, changes = next(iter(self._changes.items()))
@@ -186,7 +186,7 @@ class WriteTracker:
         return operations
 
     def _take_slot(
-        self, slot: int, changes: _SlotChanges, operations: list[Operation], budget: Budget
+        self, slot: int, changes: _SlotChanges, operations: list[Operation], budget: CopyQuota
     ) -> None:
         """Add the operations of one slot: deletions first, then what replaces the deleted keys."""
         if changes.emptied:
@@ -218,7 +218,7 @@ class WriteTracker:
             budget.take(len(key) + len(record or b""))
 
     def _take_members(
-        self, members: MemberMap, names: dict[bytes, None], operations: list[Operation], budget: Budget
+        self, members: MemberMap, names: dict[bytes, None], operations: list[Operation], budget: CopyQuota
     ) -> None:
         puts: tuple[list[bytes], list[bytes]] = ([], [])
         deleted: list[bytes] = []
@@ -249,7 +249,7 @@ class WriteTracker:
         changes: _SlotChanges,
         full: _FullCopy,
         operations: list[Operation],
-        budget: Budget,
+        budget: CopyQuota,
     ) -> None:
         copied, next_low = copy_members(members, full.low, operations, budget)
         if next_low is None:
@@ -261,7 +261,7 @@ class WriteTracker:
 
 
 def copy_members(
-    members: MemberMap, low: bytes, operations: list[Operation], budget: Budget
+    members: MemberMap, low: bytes, operations: list[Operation], budget: CopyQuota
 ) -> tuple[int, bytes | None]:
     """Append an import operation for a collection's members from the name `low` on, within the budget.
 
