@@ -32,7 +32,7 @@ typedef struct {
     PyObject *observed, *resume, *handler;
     bool checks_slots;
 
-    /* Copies of the attributes of Context, Keyspace and Budget.  They are written back before a handler runs. */
+    /* Copies of attributes of Context, Keyspace and RequestBudget.  They are written back before a handler runs. */
     PyObject *context, *keyspace, *budget;
     bool is_loaded, may_write;
     int64_t now_ms, clock_offset_ms, index, steps_left, bytes_left, batch_end;
@@ -74,7 +74,7 @@ typedef PyObject *command_function(batch *b, const value *v, const slice *args, 
                              __attribute__((unused)) const slice *args, __attribute__((unused)) int count)
 
 /* A request that exceeds these limits goes to its Python handler, which knows how to store long values. */
-enum { WORDS_MAX = 1024, REQUEST_BYTES_MAX = 64 * 1024 };
+/* Local */ enum { WORDS_MAX = 1024, REQUEST_BYTES_MAX = 64 * 1024 };
 
 /* batch.c */
 void init_batches(void);

@@ -16,20 +16,21 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.reply import OK
-from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import RequestBudget
 
 if TYPE_CHECKING:
     from redraft.commands.command import Command
     from redraft.commands.context import Context
 
 PRIORITY: Final = b"OVERTAKE"
-RESERVED_MS_MAX: Final = 250.0
+RESERVED_MS_MAX: Final[LocalFloat] = 250.0
 """The longest time that an element stays reserved for a woken client, delaying other commands."""
-RESERVED_KEYS_MAX: Final = 1024
-RESERVED_BYTES_MAX: Final = 256 * 1024
+RESERVED_KEYS_MAX: Final[Local] = 1024
+RESERVED_BYTES_MAX: Final[Local] = 256 * 1024
 """The maximum total length of the reserved keys in one log entry."""
 
 
@@ -75,7 +76,7 @@ class ReservedKeys:
         keyspace = self._reader.keyspace
         before = keyspace.now_ms, keyspace.writing, keyspace.budget
         keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(condition.key)
-        keyspace.budget = Budget()
+        keyspace.budget = RequestBudget()
         try:
             return count_available(self._reader, condition) > 0
         finally:
