@@ -14,7 +14,6 @@ from typing import Final
 from redraft.base.apply_format import (
     EXPIRE_KEYS_MAX,
     PLAIN_TRANSACTION_COMMANDS,
-    REQUEST_STEPS_MAX,
     TRANSACTION_REPLIES_BYTES_MAX,
     VALUE_BYTES_MAX,
     Format,
@@ -321,7 +320,3 @@ assert PIPELINE_COMMANDS_MAX <= PLAIN_TRANSACTION_COMMANDS, "plain ones from the
 assert EXPIRE_KEYS_ON_DISK <= EXPIRE_KEYS_MAX
 assert 2 * TRANSACTION_BYTES_MAX <= REQUEST_BYTES_MAX, "a transaction fits into an entry like any request"
 assert DIAL_BACKOFF_FIRST_MS <= DIAL_BACKOFF_LAST_MS
-
-# BEGIN OLD IMPORT PATHS
-__all__ = ["EXPIRE_KEYS_MAX", "REQUEST_STEPS_MAX", "TRANSACTION_REPLIES_BYTES_MAX"]
-# END OLD IMPORT PATHS

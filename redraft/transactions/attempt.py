@@ -22,8 +22,8 @@ from typing import Final
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
+from redraft.commands.gates import PREPARE_TIME_LIMITS
 from redraft.commands.reply import OK
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.state.stored_reads import ConflictError
@@ -123,7 +123,7 @@ class Attempt:
             self._store(workspace, writes, keys, author, delegated)
         else:
             # Before release 0.4, PREPARE can't check the time.
-            if latest_ms and self._steps.node.semantics < RELEASE_0_4:
+            if latest_ms and self._steps.node.semantics < PREPARE_TIME_LIMITS:
                 _confirm(reads)
                 latest_ms = {}
             commit = locks or self._new_commit()

@@ -38,7 +38,7 @@ from redraft.commands.errors import (
     SLOT_UNSERVED,
     locked_for_group,
 )
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.commands.gates import EARLY_UNLOCK, PREDICTED_REPLIES
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
@@ -252,7 +252,7 @@ class Commit:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
         assert self._phase is CommitPhase.LOCKED
         # Older releases lack UNLOCK, so only a vote can confirm the locks.
-        if self._node.semantics < RELEASE_0_3:
+        if self._node.semantics < EARLY_UNLOCK:
             self.vote({})
             self.commit()
             return
@@ -311,7 +311,7 @@ class Commit:
             self._latch_keys(branches)
         self._latch.delays_peers = self.goes_first
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
-        leased_mode = WRITES if frees_reads and self._node.semantics >= RELEASE_0_3 else LOCKED
+        leased_mode = WRITES if frees_reads and self._node.semantics >= EARLY_UNLOCK else LOCKED
         groups = b",".join([b"%d" % group for group in branches])
         steps = {
             group: [
@@ -380,7 +380,7 @@ class Commit:
         assert self._phase is CommitPhase.DECIDED
         node, voted, replies = self._node, self._steps.lock_waits.voted, {}
         may_predict = (
-            node.semantics >= RELEASE_0_4
+            node.semantics >= PREDICTED_REPLIES
             and self._branches.keys() <= node.replicas.keys()
             and self.may_answer_early
             and all(map(is_worth_predicting, self._branches.values()))

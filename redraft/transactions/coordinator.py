@@ -19,7 +19,7 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4, RELEASE_0_5
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, DELEGATION, SHARED_LOOKUPS
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
@@ -206,7 +206,9 @@ class Coordinator:
             read.slot_map = node.group_of_slot
             read.plan = read.make_plan()
         plan = read.plan
-        may_share = read.is_batched and read.conflicts < reads.LOOKUP_TRIES and node.semantics >= RELEASE_0_4
+        may_share = (
+            read.is_batched and read.conflicts < reads.LOOKUP_TRIES and node.semantics >= SHARED_LOOKUPS
+        )
         if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
             self._lookups.add((plan.proto, self.quorums_of(plan.by_group)), [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
@@ -214,7 +216,7 @@ class Coordinator:
         elif plan is None or any(each.row.has_patterns for each in read.commands):
             # SORT with patterns needs a workspace too, because only named keys can be watched.
             self._start_on_workspace(read)
-        elif node.semantics >= RELEASE_0_2 and (
+        elif node.semantics >= CROSS_GROUP_TRANSACTIONS and (
             read.waits_for_locks or any(each.row.all_groups for each in read.commands)
         ):
             node.scheduler.spawn(self._try_read, reads.read_locked, read)
@@ -234,7 +236,7 @@ class Coordinator:
     def _start_on_workspace(self, transaction: Transaction) -> None:
         if isinstance(transaction, BundleTransaction):  # A workspace can't execute a bundle.
             transaction.fall_apart()
-        elif self.node.semantics < RELEASE_0_2:
+        elif self.node.semantics < CROSS_GROUP_TRANSACTIONS:
             transaction.then(Failed(error(CROSSSLOT)))
         else:
             self._queue_on_workspace([transaction], 1, 0)
@@ -272,7 +274,7 @@ class Coordinator:
         """Queue the jobs that a peer has sent to this node as the leader of a group, or decline them."""
         delegation = Delegation(self.node, peer, group, message)
         payload = delegation.payload
-        if self.node.semantics < RELEASE_0_5 or not self.node.gateways[group].writes.admits_jobs_of(peer):
+        if self.node.semantics < DELEGATION or not self.node.gateways[group].writes.admits_jobs_of(peer):
             delegation.decline()
             return
         self.steps.contended.add(payload.contended)

@@ -26,8 +26,8 @@ from msgspec import Struct, msgpack
 
 from redraft.accel.words import slots_of_keys
 from redraft.commands.blocking.reserved_keys import encode_priority
+from redraft.commands.gates import DELEGATION
 from redraft.commands.reply import OK, bulk
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, Question
 from redraft.node.runtime.scheduler import Event
@@ -106,7 +106,7 @@ _decode_results: Final = msgpack.Decoder(Results).decode
 
 def is_possible(node: NodeApi) -> bool:
     """Return whether this node may delegate jobs at all."""
-    return node.semantics >= RELEASE_0_5 and not (node.role.is_standby or node.drains_writes)
+    return node.semantics >= DELEGATION and not (node.role.is_standby or node.drains_writes)
 
 
 def session_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:

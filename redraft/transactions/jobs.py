@@ -10,8 +10,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
+from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.denial import Denial
-from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
 from redraft.node.runtime.scheduler import pause_if_due

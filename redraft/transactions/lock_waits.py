@@ -14,15 +14,16 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
+from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
+from redraft.commands.gates import CONTENTION_NOTICES, CROSS_GROUP_TRANSACTIONS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import local_reads
 from redraft.replica.replica import Replica
-from redraft.replica.state.group_transactions import KEPT_FREE_MS, YES
+from redraft.replica.state.group_transactions import YES
 from redraft.replica.state.prediction import is_worth_predicting
 from redraft.storage.keyspace.group_votes import NOBODY, TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
@@ -41,6 +42,9 @@ BREAK_MS: Final = 25
 
 Expiry and eviction skip locked slots, so back-to-back transactions must leave regular gaps for them.
 """
+
+assert 3 * RENEW_MS <= CLAIM_MS, "a place in a lock queue outlasts two lost renewals"
+assert KEPT_FREE_MS < LOCK_WAIT_MS_MAX, "a transaction can wait out one KEEPFREE"
 
 Keys = Collection[bytes] | None
 """The keys that a lock covers, or None for all keys in its slots."""
@@ -66,7 +70,7 @@ class LockWaits:
     def contend(self, group: int) -> None:
         """Tell all coordinators, through a group's log, that a command is waiting for its locked keys."""
         node = self._node
-        if node.semantics >= RELEASE_0_4 and node.now_ms() >= self._contends_at_ms.get(group, 0):
+        if node.semantics >= CONTENTION_NOTICES and node.now_ms() >= self._contends_at_ms.get(group, 0):
             self._contends_at_ms[group] = node.now_ms() + CONTENDED_MS / 2
             self._send_step(group, [b"CONTEND", b"%d" % CONTENDED_MS])
 
@@ -83,13 +87,13 @@ class LockWaits:
                 or votes.contended_until_ms > replica.applier.clock_ms
             ):
                 return True
-        return node.semantics < RELEASE_0_4 or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
+        return node.semantics < CONTENTION_NOTICES or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
 
     def is_locked(self, group: int, slots: Collection[int], keys: Keys) -> bool:
         """Return whether a transaction has locked any of `keys`.  Without a local replica, assume so."""
         replica = self._node.replicas.get(group)
         if replica is None:
-            return self._node.semantics >= RELEASE_0_2
+            return self._node.semantics >= CROSS_GROUP_TRANSACTIONS
         return replica.transactions.locks(slots, keys)
 
     def stalled_by(self, group: int, slots: Collection[int], keys: Keys) -> int:

@@ -12,10 +12,11 @@ from collections.abc import Callable
 
 from msgspec import Struct, field
 
+from redraft.base.apply_format import CLAIM_MS
 from redraft.node.runtime.questions import Round, send_all
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
-from redraft.storage.keyspace.group_votes import CLAIM_MS, TransactionId
+from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.topology.slots import slots_in
 from redraft.transactions.batches import Done
 from redraft.transactions.coordinator import Coordinator

@@ -23,11 +23,12 @@ from msgspec import Struct, field
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import KEY_OVERHEAD_BYTES
 from redraft.base.limits import SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
+from redraft.commands.gates import LEADER_VIEWS
 from redraft.commands.generic.data_types import data_type_of
-from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.replica import local_reads
@@ -47,7 +48,6 @@ from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
-from redraft.storage.keyspace.keyspace import KEY_BYTES
 from redraft.transactions.plan import WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
 
@@ -161,7 +161,7 @@ class ReadSet:
         if not self._may_skip_round or not group or group in self._failures:
             return False
         time = self._node.leader_time(group)
-        if time is None or self._node.semantics < RELEASE_0_3:
+        if time is None or self._node.semantics < LEADER_VIEWS:
             return False
         self._add_view(group, local_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
         return True
@@ -217,7 +217,7 @@ class ReadSet:
             else:
                 record = self.fetch({group: Records([key], [] if is_own else [key])})[0][0]
             view.records[key] = record
-        self.size += KEY_BYTES + len(key) + len(record or b"")
+        self.size += KEY_OVERHEAD_BYTES + len(key) + len(record or b"")
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(self.too_large)
         return shifted(record, view.shift_ms) if view.shift_ms and record else record

@@ -13,9 +13,10 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final
 
+from redraft.base.apply_format import CLAIM_MS
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, left_out_by
-from redraft.storage.keyspace.group_votes import CLAIM_MS, NOBODY, Claim, Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import NOBODY, Claim, Phase, TransactionId, Vote
 from redraft.transactions.commit import Steps
 from redraft.transactions.step_results import Result, StepAnswer, groups_with, other_than
 

@@ -22,19 +22,20 @@ from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.table import Overlay
 from redraft.accel.usage import COUNTER_NEW, count_use, uses_of
 from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.apply_format import REQUEST_STEPS_MAX
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
-from redraft.base.limits import REQUEST_STEPS_MAX, TRANSACTION_BYTES_MAX
+from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.gates import REMOTE_KEY_USAGE
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
 from redraft.node.node_api import NodeApi
@@ -472,7 +473,7 @@ class WorkspaceUsage:
 
     def _recorded(self, key: bytes) -> tuple[int | None, int | None]:
         node, group = self._node, self._reads.slot_map[key_slot(key)]
-        if group in node.replicas or node.semantics < RELEASE_0_4:
+        if group in node.replicas or node.semantics < REMOTE_KEY_USAGE:
             return KeyUse(key).look_up(node.key_usage)
         node.key_usage.flush()
         seconds, frequency = self._reads.fetch({group: KeyUse(key)})[0]

@@ -20,19 +20,6 @@ KINDS = {
     if name.isupper()
 }
 USERS = [module for module in MODULES if module not in {TABLE, "redraft.commands.semantics"}]
-# BEGIN NOT YET CONVERTED
-NOT_YET_CONVERTED = (
-    "redraft.node.requests.", "redraft.transactions.", "redraft.server.scripts.", "redraft.server.clients.",
-    "redraft.server.execution.",
-)  # fmt: skip
-USERS = [module for module in USERS if not module.startswith(NOT_YET_CONVERTED)]
-NOT_YET_READ = """
-    BLOCKING_IN_SCRIPTS CANCELLED_READS CONTENTION_NOTICES DEFERRED_READS DELEGATION EARLY_UNLOCK
-    EXPIRY_OF_NAMED_KEYS LEADER_VIEWS POSTPONED_READS PREPARE_TIME_LIMITS REMOTE_KEY_USAGE SHARED_LOOKUPS
-    UPLOADS
-"""
-KINDS = {name: kind for name, kind in KINDS.items() if name not in NOT_YET_READ.split()}
-# END NOT YET CONVERTED
 FIXED_RELEASES = {
     ("redraft.replica.state.admission", "_fits_in_release_0_4"): "It uses the costs of that release.",
     ("redraft.replica.state.request_slots", "_slot_of_cursor"): "All entries must get the same answer.",

@@ -17,9 +17,10 @@ from itertools import islice
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import EXPIRE_KEYS_MAX, KIB
+from redraft.base.apply_format import EXPIRE_KEYS_MAX
+from redraft.base.limits import KIB
 from redraft.base.resp import encode_request
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.gates import EXPIRY_OF_NAMED_KEYS
 from redraft.node.runtime.questions import Submit, send
 from redraft.node.runtime.scheduler import Event, Task, defer, wait
 from redraft.node.transport.node_messages import ExpireRequest
@@ -207,7 +208,7 @@ class Expiry:
         """
         data = bytes(read.data)
         named = keys_of_lookup(data) or keys_of_requests(data) or []
-        if self._node.context.semantics < RELEASE_0_3:
+        if self._node.context.semantics < EXPIRY_OF_NAMED_KEYS:
             named = []
         expired = (key for key in named if replica.is_expired(key, clock_ms))
         keys = list(islice(expired, replica.expired_keys_per_entry))

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
-from redraft.commands.semantics import RELEASE_0_5, RELEASE_0_6
+from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.holds import QueueHolds
@@ -247,13 +247,13 @@ class GroupGateway(GroupQueues):
         self.writes.time_out(now_ms)
         forwarded = [*self.read_queue.forwarded.values()]
         self.reads.time_out(now_ms)
-        if forwarded and self.route is not None and self._services.context.semantics >= RELEASE_0_5:
+        if forwarded and self.route is not None and self._services.context.semantics >= CANCELLED_READS:
             self._cancel_abandoned(forwarded, self.route.leader)
         self._work.touch(self)
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
         """Stop the forwarded reads that have just timed out or lost their clients, or defer them."""
-        links, may_defer = self._services.links, self._services.context.semantics >= RELEASE_0_6
+        links, may_defer = self._services.links, self._services.context.semantics >= DEFERRED_READS
         for batch in forwarded:
             has_timed_out = batch.batch_id not in self.read_queue.forwarded
             if has_timed_out or all(request.is_abandoned for request in batch.requests):

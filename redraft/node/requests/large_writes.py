@@ -19,8 +19,8 @@ from redraft.accel.scan import key_slot, scan_buffer_args
 from redraft.base.limits import KIB, MIB
 from redraft.base.long_reply import Reply
 from redraft.base.resp import encode_request, error
-from redraft.commands import semantics
 from redraft.commands.errors import UPLOAD_LOST
+from redraft.commands.gates import UPLOADS
 from redraft.commands.reply import OK, POSTPONED, REFUSED
 from redraft.commands.strings.uploads import Upload, encode_uploaded, upload_name
 from redraft.commands.table.all_commands import COMMANDS, ids_of
@@ -88,7 +88,7 @@ class LargeWrites:
         """Start uploading a write if it has long arguments, and return whether the upload was started."""
         if not request.write or request.group == TOPOLOGY_GROUP:
             return False
-        if self._context.semantics < semantics.RELEASE_0_2:
+        if self._context.semantics < UPLOADS:
             return False
         command = _first_long(request.data)
         if command is not None:

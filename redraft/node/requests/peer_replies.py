@@ -9,8 +9,8 @@ from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX, PEER_REPLIES_BYTES_MA
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
+from redraft.commands.gates import POSTPONED_READS
 from redraft.commands.reply import POSTPONED, REFUSED
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.questions import Submit
@@ -56,7 +56,7 @@ class ForwardedRead(Request):
     def is_backed_up(self) -> bool:
         """Whether the peer should retry the read later, because too many bytes are queued for that peer."""
         links, peer = self._links, self._peer
-        return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= RELEASE_0_2
+        return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= POSTPONED_READS
 
     def complete(self, replies: Sequence[Reply]) -> None:
         """Send the replies to the peer that forwarded the reads."""
@@ -67,7 +67,7 @@ class ForwardedRead(Request):
 
     def complete_part(self, replies: Sequence[Reply]) -> None:
         """Send the replies so far and postpone the rest, or keep collecting for a peer of release 0.1."""
-        if self._links.semantics(self._peer) >= RELEASE_0_2:
+        if self._links.semantics(self._peer) >= POSTPONED_READS:
             self.complete([*replies] + [POSTPONED] * (self.count - len(replies)))
             return
         self._replies += replies

@@ -461,8 +461,3 @@ def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:
         return [(2, requests)] if requests else []
     marked = [(3 if at in resp3 else 2, request) for at, request in enumerate(requests)]
     return [(proto, [request for _, request in run]) for proto, run in groupby(marked, itemgetter(0))]
-
-
-# BEGIN OLD IMPORT PATHS
-__all__ = ["KEPT_FREE_MS"]
-# END OLD IMPORT PATHS

@@ -34,8 +34,8 @@ from redraft.base.resp import encode_request, error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
+from redraft.commands.gates import KEY_RESERVATIONS, STORED_READS
 from redraft.commands.reply import NULL_ARRAY, REFUSED
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
@@ -225,7 +225,7 @@ class BlockedClient(LightTask):
             if answer.is_bulk and not any(decode_answer(answer.reply).found):
                 self._unchecked.difference_update(keys)
 
-        for group, place in list(self._registered.items()) if self._node.semantics >= RELEASE_0_2 else ():
+        for group, place in list(self._registered.items()) if self._node.semantics >= STORED_READS else ():
             keys = [each.key for each in place.command.conditions]
             request = encode_fetch(NOW, Records(keys, keys))
             self._node.submit(Question(group, request, partial(then, keys), write=False))
@@ -252,7 +252,7 @@ class BlockedClient(LightTask):
             return (yield from self._ask(woken_at, shares[woken_at], has_priority))
         elif command.reads_streams or command.blocks.moves:
             reply = yield from self._transact(command, has_priority)
-        elif self._node.semantics < RELEASE_0_2:
+        elif self._node.semantics < STORED_READS:
             for group, share in shares.items():
                 reply = yield from self._ask(group, share, has_priority)
                 if reply not in NULL_REPLIES or self._is_leaving():
@@ -337,7 +337,7 @@ class BlockedClient(LightTask):
         return (
             self._final_reply is not None
             and self._node.now_ms() - self._refused_ms > RESERVED_MS_MAX
-            and self._node.semantics >= RELEASE_0_2
+            and self._node.semantics >= KEY_RESERVATIONS
         )
 
     def _is_final(self, reply: bytes) -> bool:

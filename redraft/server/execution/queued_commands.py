@@ -18,7 +18,8 @@ from typing import Final
 
 from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_args
 from redraft.accel.words import split_request
-from redraft.base.limits import TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.limits import TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import (
@@ -34,8 +35,8 @@ from redraft.commands.errors import (
     several_groups,
     wrong_arity,
 )
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, array_head
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, OBJECT, ids_of, reads_usage
 from redraft.commands.table.unsupported import missing_command
 from redraft.commands.transaction import encode_exec
@@ -240,7 +241,7 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
         return error(SLOT_UNSERVED)
     queue.runs_as_script = not numbers.isdisjoint(script_calls.CALLS) or (
         OBJECT in numbers
-        and connection.front.node.semantics >= RELEASE_0_2
+        and connection.front.node.semantics >= CROSS_GROUP_TRANSACTIONS
         and (port.splits_commands or len(slots) == len(groups) == 1)
         and any(reads_usage(each.number, each.request) for each in remote)
     )

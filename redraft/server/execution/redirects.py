@@ -27,18 +27,18 @@ from typing import Final
 from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
+from redraft.base.apply_format import KEPT_FREE_MS
 from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX, REPLIES_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import CROSSSLOT, NOT_EXECUTED, SLOT_UNSERVED
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED, array, bulk
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.replica.request import TRYAGAIN, Request
-from redraft.replica.state.group_transactions import KEPT_FREE_MS
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 from redraft.server.clients.pipeline import Part, fan_out, single_commands
 from redraft.topology.slots import SLOTS
@@ -271,7 +271,7 @@ class _Redirection(LightTask):
     def _execute_in_several_groups(self, command: ClientCommand) -> Pausing[bytes]:
         """Execute a command whose keys now span several groups, and return its reply."""
         row, words, slot_map = command.row, command.words, self._node.group_of_slot
-        has_transactions = self._node.semantics >= RELEASE_0_2
+        has_transactions = self._node.semantics >= CROSS_GROUP_TRANSACTIONS
         if row.name == b"redraft":  # The syntax is REDRAFT SLOTS ranges command.
             return (yield from self._merge(words[3].lower(), split_by_slot(words, slot_map)))
         if row.name in SPLIT_BY_KEY and not has_transactions:

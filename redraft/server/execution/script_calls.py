@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import integer

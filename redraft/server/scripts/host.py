@@ -18,8 +18,8 @@ from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, READ_ONLY
+from redraft.commands.gates import BLOCKING_IN_SCRIPTS
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
-from redraft.commands.semantics import RELEASE_0_6
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
 from redraft.commands.table.unsupported import with_reason
@@ -68,7 +68,7 @@ def _plain(version: int, may_write: bool) -> _Rules:
         row
         for row in COMMANDS
         if row.name in _ALLOWED - ALWAYS_REWRITTEN
-        and (version >= RELEASE_0_6 or row.name not in _BLOCKING)
+        and (version >= BLOCKING_IN_SCRIPTS or row.name not in _BLOCKING)
         and (row.kind is CommandKind.READ or (may_write and row.kind is CommandKind.WRITE))
         and row.semantics <= version
         and not row.subcommands
@@ -276,7 +276,11 @@ class ScriptHost(Host[Job]):
                 return OVER_MEMORY
             if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
                 raise AbortError(error(FULL_INDEXES))
-        if self._node.semantics < RELEASE_0_6 and name in _BLOCKING and block_timeout_ms(words) is not None:
+        if (
+            self._node.semantics < BLOCKING_IN_SCRIPTS
+            and name in _BLOCKING
+            and block_timeout_ms(words) is not None
+        ):
             return "ERR Scripts can call blocking commands once all nodes run release 0.6"
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 

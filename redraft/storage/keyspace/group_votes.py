@@ -326,7 +326,3 @@ class GroupVotes:
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]
-
-# BEGIN OLD IMPORT PATHS
-__all__ = ["CLAIM_MS"]
-# END OLD IMPORT PATHS

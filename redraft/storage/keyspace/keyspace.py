@@ -31,7 +31,6 @@ from redraft.base.apply_format import (
     EXPIRE_FIELDS_PER_COMMAND,
     KEY_OVERHEAD_BYTES,
     NAMED_KEYS_MAX,
-    Local,
 )
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
@@ -799,8 +798,3 @@ class Keyspace:
                 self._count_key(slot, key, record, 1)
                 if record[0] == EXPIRING:
                     self._count_deadline(slot, key, record, 1)
-
-
-# BEGIN OLD IMPORT PATHS
-KEY_BYTES: Final[Local] = KEY_OVERHEAD_BYTES
-# END OLD IMPORT PATHS
