@@ -14,7 +14,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.node.parts import NodeParts
-from redraft.node.requests.turns import Turn
+from redraft.node.requests.barriers import Barrier
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import Clients, Transactions
 from redraft.node.runtime.machine_share import MachineShare
@@ -106,16 +106,16 @@ class NodeApi:
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
 
-    def turn_in(
+    def barrier_in(
         self, groups: Iterable[int], keys: list[bytes], has_priority: bool, is_gathered: Callable[[], bool]
-    ) -> Turn | None:
-        """Return a turn for work on `keys`, or None unless this node leads all their `groups`."""
+    ) -> Barrier | None:
+        """Return a barrier for work on `keys`, or None unless this node leads all their `groups`."""
         replicas = [self.replicas.get(group) if group else None for group in sorted(groups)]
         led = [replica for replica in replicas if replica is not None and replica.can_propose]
         if len(led) < len(replicas):
             return None
-        return Turn(
-            [self.gateways[replica.group.group_id].holds.turns for replica in led],
+        return Barrier(
+            [self.gateways[replica.group.group_id].holds.barriers for replica in led],
             lambda: all(local_reads.are_free(replica, keys, has_priority) for replica in led),
             is_gathered,
         )

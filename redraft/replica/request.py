@@ -70,7 +70,7 @@ class Request:
     """
 
     goes_first = False
-    """Whether the request begins the leader's next entry (`redraft.node.requests.turns`)."""
+    """Whether the request begins the leader's next entry (`redraft.node.requests.barriers`)."""
 
     is_search = False
     """Whether the request is a search query, which is forwarded on its own and answered by a task."""

@@ -62,14 +62,14 @@ class Attempt:
         self.slot_map, self.denial = node.group_of_slot, node.denial
         self.until_ms = inf
         """The time on the request clock at which the attempt stops waiting for locks and leaders."""
-        self.has_turn = False
-        """Whether the attempt began with a turn in its groups (`redraft.node.requests.turns`)."""
+        self.has_barrier = False
+        """Whether the attempt began at an open barrier in its groups (`redraft.node.requests.barriers`)."""
         self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
 
     def _new_commit(self) -> Commit:
         commit = Commit(self._steps, self._retries, self._latch)
-        commit.until_ms, commit.goes_first = self.until_ms, self.has_turn
+        commit.until_ms, commit.goes_first = self.until_ms, self.has_barrier
         return commit
 
     def lock(self, keys: Collection[bytes] | None) -> None:
@@ -155,7 +155,7 @@ class Attempt:
                 view.index, checked[group], own, events, latest_ms, expired_fields=expired, carried=carried
             )
         answers = send_all(
-            self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_turn
+            self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_barrier
         )
         if requests and self.on_sent is not None:
             self.on_sent()

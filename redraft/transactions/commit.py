@@ -216,7 +216,7 @@ class Commit:
         """The task that renews the lock leases, or None if there are none or it has given them up."""
         self._phase = CommitPhase.NEW
         self.goes_first = False
-        """Whether PREPARE is sent during a turn (`redraft.node.requests.turns`)."""
+        """Whether PREPARE is sent at an open barrier (`redraft.node.requests.barriers`)."""
         self.until_ms = math.inf
         """The time on the request clock at which the attempt stops waiting for locks."""
         self.locked: set[int] = set()

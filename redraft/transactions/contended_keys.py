@@ -1,6 +1,6 @@
 """Remembers the keys on which this node's transactions and scripts have conflicted with other clients.
 
-Work on such keys goes to their leader (`redraft.transactions.delegation`), where it takes turns with plain
+Work on such keys goes to their leader (`redraft.transactions.delegation`), where it alternates with plain
 writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a minute.
 """
 

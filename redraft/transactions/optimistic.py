@@ -6,7 +6,7 @@ aborts, it gets its error and the others run again without it.
 
 A batch that writes goes to the leader of its keys if it can (`redraft.transactions.delegation`), so the
 leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
-runs batches on them in turns with plain writes (`redraft.node.requests.turns`).  Locks are the last resort.
+runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  Locks are the last resort.
 
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
@@ -60,7 +60,7 @@ from redraft.transactions.outcomes import (
 )
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import EXTRA_TRIES, TURN_TRIES, WORKSPACE_WRITE_TRIES, Retries
+from redraft.transactions.transaction import BARRIER_TRIES, EXTRA_TRIES, WORKSPACE_WRITE_TRIES, Retries
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
 
 log = logging.getLogger("redraft.transactions")
@@ -202,7 +202,7 @@ class Batch(Generic[JobT]):
                 self._answer(position - answered, [outcome_of_error(error(LEADER_WENT_SILENT))])
 
     def _line_up(self, tries: _Tries, read: list[bytes]) -> bool:
-        """Wait until an optimistic attempt is likely to succeed, and return whether it has a turn.
+        """Wait until an optimistic attempt is likely to succeed, and return whether a barrier is open for it.
 
         `read` has the keys that the last attempt wanted.  Jobs that arrive during the wait join the batch,
         which lets a queue's workers share each round of replication.
@@ -214,26 +214,28 @@ class Batch(Generic[JobT]):
         is_latched = len(groups) > 1 or bool(latches.by_key and latches.holder(keys))
         if is_latched:
             latch.acquire(keys)
-        turn = node.turn_in(groups, keys, self._has_priority, running.is_gathered) if contended else None
-        if turn is None and not (is_latched or contended):
+        barrier = (
+            node.barrier_in(groups, keys, self._has_priority, running.is_gathered) if contended else None
+        )
+        if barrier is None and not (is_latched or contended):
             return False
-        if turn is not None:
-            tries.optimistic_tries = TURN_TRIES
-            latch.delays_peers, turn.give_way = is_latched, latch.release
-            turn.take(latches.patience_ms())
+        if barrier is not None:
+            tries.optimistic_tries = BARRIER_TRIES
+            latch.delays_peers, barrier.give_way = is_latched, latch.release
+            barrier.wait_until_open(latches.patience_ms())
         else:
             latch.take(keys)
             latch.settle(groups, node.has_leader)
         if not self._has_begun and (late := running.take_waiting()):
             self._jobs += late
             keys = keys + _keys_of(late)
-            had_turn = turn is not None and not turn.is_over
+            was_open = barrier is not None and not barrier.is_over
             self._expects_writes |= self._kind.prepare(late)
-            if had_turn and turn is not None and turn.is_over:
-                turn.take(latches.patience_ms())
+            if was_open and barrier is not None and barrier.is_over:
+                barrier.wait_until_open(latches.patience_ms())
         if is_latched:
             latch.take(keys)
-        return turn is not None and not turn.is_over
+        return barrier is not None and not barrier.is_over
 
     # ---- attempts ----
 
@@ -253,9 +255,9 @@ class Batch(Generic[JobT]):
         while self._jobs and not has_ended:
             self._enter(BatchPhase.LINING_UP)
             steps.lined_up += 1
-            has_turn = to_lock is not None and not tries.waits_for_locks and self._line_up(tries, read)
+            has_barrier = to_lock is not None and not tries.waits_for_locks and self._line_up(tries, read)
             steps.lined_up -= 1
-            attempt = self._begin_attempt(tries, has_turn=has_turn)
+            attempt = self._begin_attempt(tries, has_barrier=has_barrier)
             if to_lock is not None and tries.waits_for_locks:
                 to_lock |= dict.fromkeys(read + _keys_of(self._jobs))
             reads = self._new_reads(tries, attempt, to_lock)
@@ -276,7 +278,7 @@ class Batch(Generic[JobT]):
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
             attempt.release()
 
-    def _begin_attempt(self, tries: _Tries, *, has_turn: bool) -> Attempt:
+    def _begin_attempt(self, tries: _Tries, *, has_barrier: bool) -> Attempt:
         self._enter(BatchPhase.RUNNING)
         round_ms, self._has_begun = self._node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)
@@ -287,14 +289,14 @@ class Batch(Generic[JobT]):
                 self._hand_back([each])
         if delegations or any(map(_HAS_FALLBACK, self._jobs)):
             attempt.until_ms = tries.patient_until_ms
-        attempt.has_turn = has_turn
-        self._running.allow_for(round_ms if has_turn else 0)
+        attempt.has_barrier = has_barrier
+        self._running.allow_for(round_ms if has_barrier else 0)
         if round_ms >= LONG_ROUND_MS and not tries.conflicts:  # The next batch may overlap with this one.
             attempt.on_sent = partial(self._running, 0)
         return attempt
 
     def _new_reads(self, tries: _Tries, attempt: Attempt, locked: Collection[bytes] | None) -> ReadSet:
-        may_skip_round = not self._needs_round and (attempt.has_turn or not tries.conflicts)
+        may_skip_round = not self._needs_round and (attempt.has_barrier or not tries.conflicts)
         return ReadSet(
             self._node,
             attempt.slot_map,
@@ -383,7 +385,7 @@ class Batch(Generic[JobT]):
                 ):
                     break
                 if time_ms > task.slice_end_ms:
-                    if attempt.has_turn:
+                    if attempt.has_barrier:
                         break
                     sleep()
                     time_ms = now_ms()

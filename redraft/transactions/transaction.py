@@ -33,7 +33,7 @@ WRITE_TRIES: Final = 2
 """The number of optimistic attempts for a write divided among groups, and for DBSIZE and KEYS."""
 WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
-TURN_TRIES: Final = 3
+BARRIER_TRIES: Final = 3
 """The number of optimistic attempts on a workspace at the leader of all its groups."""
 EXTRA_TRIES: Final = 1
 """The optimistic attempts that a workspace gains if its first conflict is unlikely to recur.

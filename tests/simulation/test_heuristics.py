@@ -21,10 +21,10 @@ import pytest
 from redraft.accel.multiplexer import Role
 from redraft.node.node_api import NodeApi
 from redraft.node.requests import batch_delay, holds, latches
+from redraft.node.requests.barriers import Barrier
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.latches import Latch, Latches
 from redraft.node.requests.thrifty import Thrifty
-from redraft.node.requests.turns import Turn
 from redraft.replica.replica import Replica
 from redraft.replica.state import shared_locks
 from redraft.server.execution import fast_path
@@ -169,16 +169,16 @@ HEURISTICS = {
         "rounds",
         1.5,
     ),
-    # Turns
-    "turns": Heuristic(returning(NodeApi, "turn_in"), SCRIPTS_AND_WRITES, "rounds", 1.5),
-    "turn-waits-for-clients": Heuristic(
+    # Barriers
+    "barriers": Heuristic(returning(NodeApi, "barrier_in"), SCRIPTS_AND_WRITES, "rounds", 1.5),
+    "barrier-waits-for-clients": Heuristic(
         returning(RunningBatch, "is_gathered", True), SHARED_SCRIPTS, "entries", 1.15
     ),
-    "turn-waits-longer-in-long-rounds": Heuristic(
+    "barrier-waits-longer-in-long-rounds": Heuristic(
         setting(batches, ROUND_SHARE=0), SHARED_SCRIPTS._replace(pause_us=700), "entries", 1.1
     ),
-    "turn-gives-way": Heuristic(
-        fixed(Turn, "give_way", None),
+    "barrier-gives-way": Heuristic(
+        fixed(Barrier, "give_way", None),
         Load((BLOCKING_MOVE, BLOCKING_MOVE, "RPUSH a{1} x"), (1, 1), pause_us=600),
         "rounds",
         1.5,

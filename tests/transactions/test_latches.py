@@ -129,7 +129,7 @@ def test_move_is_answered_after_the_votes_and_seen_by_all(site, node):
 
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("declared", [("1", "a"), ("0",)])
-def test_script_takes_turns_with_plain_writes_of_its_key(site, refusals, node, declared):
+def test_script_alternates_with_plain_writes_of_its_key(site, refusals, node, declared):
     """Whichever is first, no entry fails and nothing is locked."""
     script = "return redis.call('incr', 'a')"
     plain, scripted = site.client(node), site.client(node)

@@ -135,8 +135,8 @@ class GroupGateway(GroupQueues):
         if reads.pending and self._services.health.search_peers:
             self.reads.divert_searches(route.leader)
         if replica is not None and route.leader == self._services.context.node_id:
-            turns = self.holds.turns
-            has_writes = self.proposals.pending or replica.batches or turns.waiting or turns.is_taken
+            barriers = self.holds.barriers
+            has_writes = self.proposals.pending or replica.batches or barriers.waiting or barriers.is_open
             if has_writes and not self.holds.propose(replica):
                 return
             if reads.pending or reads.followers:
@@ -187,7 +187,7 @@ class GroupGateway(GroupQueues):
         if route is not None:
             self.writes.resend(route)
         if route is None or route.leader != self._services.context.node_id:
-            self.holds.turns.cancel()
+            self.holds.barriers.cancel()
 
     # ---- apply ----
 
@@ -215,7 +215,7 @@ class GroupGateway(GroupQueues):
             elif (
                 self.proposals.pending
                 or replica.batches
-                or self.holds.turns.waiting
+                or self.holds.barriers.waiting
                 or reads.pending
                 or reads.followers
                 or self.expiry.writes_proposed.waiters

@@ -30,12 +30,12 @@ from math import inf
 from typing import Final
 
 from redraft.base.limits import LONG_REQUEST_BYTES, TICK_MS
+from redraft.node.requests.barriers import Barriers
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.large_writes import LargeWrites
 from redraft.node.requests.latches import Latches
 from redraft.node.requests.pending_work import GroupQueues, PathServices, PendingWork, Route
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN
-from redraft.node.requests.turns import Turns
 from redraft.node.requests.write_path import WritePath
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Submit
@@ -103,7 +103,7 @@ class RequestHolds:
 class QueueHolds:
     """The holds that keep all of a group's queued writes out of the next entry or forwarded batch."""
 
-    __slots__ = ("_gateway", "_latches", "_node", "_proposals", "_writes", "turns")
+    __slots__ = ("_gateway", "_latches", "_node", "_proposals", "_writes", "barriers")
 
     def __init__(self, gateway: GroupQueues, node: PathServices, writes: WritePath, latches: Latches) -> None:
         self._gateway = gateway
@@ -111,17 +111,17 @@ class QueueHolds:
         self._writes = writes
         self._proposals = gateway.proposals
         self._latches = latches
-        self.turns = Turns(gateway, node.work)
+        self.barriers = Barriers(gateway, node.work)
 
     # ---- at the leader ----
 
     def propose(self, replica: Replica) -> bool:
         """Propose entries until a hold applies.  Return False if a full disk forces a leadership transfer."""
-        turns = self.turns
+        barriers = self.barriers
         # Barrier: a waiting task runs here, once the group has applied its entries.
-        if turns.waiting and not turns.grant():
+        if barriers.waiting and not barriers.open_next():
             return True
-        if after_barrier := turns.is_taken:
+        if after_barrier := barriers.is_open:
             self._end_barrier(replica)
         while (self._proposals.pending or replica.batches) and not self._holds_entry(replica, after_barrier):
             if not self._writes.propose(replica):
@@ -164,9 +164,9 @@ class QueueHolds:
                 origin, _incarnation, _sequence = batch_identity(data)
                 if origin == node.context.node_id or not self._holds_batch(data):
                     writes.enqueue(data)
-        self.turns.is_taken = False
-        if self.turns.waiting:
-            self.turns.retry()
+        self.barriers.is_open = False
+        if self.barriers.waiting:
+            self.barriers.retry()
         writes.put_first()
 
     def on_forward_batch(self, peer: int, message: ForwardBatch) -> None:
@@ -181,7 +181,7 @@ class QueueHolds:
         """Return whether a latch takes a peer's batch, which it does only after a barrier."""
         epoch = self._node.context.role.epoch
         return self._latches.after_commit(
-            data, lambda: self._writes.resume(data, epoch, keeps_pending=self.turns.is_taken)
+            data, lambda: self._writes.resume(data, epoch, keeps_pending=self.barriers.is_open)
         )
 
     # ---- at other nodes ----
@@ -218,4 +218,4 @@ class QueueHolds:
         return False
 
     def _retry_at(self, due_ms: float) -> None:
-        self._node.work.timers.start(self.turns.retry, due_ms)
+        self._node.work.timers.start(self.barriers.retry, due_ms)

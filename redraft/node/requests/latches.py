@@ -3,7 +3,7 @@
 A transaction over several groups latches its keys on this node before it reads or locks them.  Other local
 requests on a latched key wait here, which costs neither a round trip nor a log entry:
 
-    writes              until COMMIT is sent, and then follow it in the same entry, as do peers' during a turn
+    writes              until COMMIT is sent, and then follow it in the same entry (peers' only at a barrier)
     reads               until COMMIT is answered
     other transactions  until COMMIT is answered, in arrival order, so the keys are unlocked in between
 
@@ -15,7 +15,7 @@ local read or workspace needs the keys.
 A latch only orders requests.  Safety, and fairness to other nodes, come from the groups' locks.
 
 A latch lasts at most `patience_ms` plus one tick.  A request waits for one latch, and for another only if a
-turn overtakes it.  This module doesn't know what a transaction does.
+task at a barrier overtakes it.  This module doesn't know what a transaction does.
 """
 
 from __future__ import annotations

@@ -129,14 +129,14 @@ class WritePath:
             self._gateway.replica.raft.send_deferred()
             self._node.work.touch(self._gateway)
 
-    def delegate(self, parcel: bytes, recall: Request) -> None:
+    def delegate(self, payload: bytes, recall: Request) -> None:
         """Send the leader jobs to run.  `recall` gets its answer, and is sent if the route changes."""
         gateway, context = self._gateway, self._node.context
         assert gateway.route is not None
         recall.submitted_ms = context.request_clock.now_ms()
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
-        message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, parcel)
+        message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, payload)
         self._node.links.send(gateway.route.leader, gateway.group_id, message)
         self._node.work.unanswered[gateway] = None
 

@@ -403,7 +403,7 @@ class RunningScript:
         if self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX:
             self.mark_slow()
         if self.must_be_short:
-            return  # Yielding would lose the batch's turn.
+            return  # Yielding would end the batch's barrier.
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
             if not self.is_long:
                 self.is_long = True

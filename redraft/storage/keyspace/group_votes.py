@@ -250,7 +250,7 @@ class GroupVotes:
         self.claims[transaction_id] = Claim(slots, keys, now_ms + CLAIM_MS)
 
     def keep_free(self, slots: list[int], until_ms: int) -> None:
-        """Keep transactions from locking `slots` until `until_ms`, so a migration or command gets a turn."""
+        """Keep transactions from locking `slots` until `until_ms`, so a migration or command can run."""
         name = TransactionId(NOBODY, slots[0], len(slots))  # Requests for other slots need their own ids.
         self.claims.pop(name, None)
         self.claims = {name: Claim(slots, None, until_ms), **self.claims}

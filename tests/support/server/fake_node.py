@@ -331,7 +331,7 @@ class FakeNode:
     def script_record(self, key: bytes) -> bytes | None:
         return stored_scripts.record_of(self.stored_scripts.keyspace, key)
 
-    def turn_in(self, *_work: object) -> None:
+    def barrier_in(self, *_work: object) -> None:
         return None
 
     def leader_time(self, group: int) -> tuple[int, int] | None:

@@ -1,11 +1,12 @@
-"""Turns, which let a leader order a workspace's writes with plain writes, so that they don't conflict.
+"""Barriers, which let a leader order a workspace's writes with plain writes, so that they don't conflict.
 
-While a task waits for its turn, its groups propose nothing new.  The task resumes once they have applied
-their entries.  If it then sends its writes without waiting, and marks them with `Request.goes_first`, they
-begin the next entry.  The plain writes that have gathered meanwhile follow in the same entry.
+While a task waits at a barrier, its groups propose nothing new.  The barrier opens, and the task resumes,
+once they have applied their entries.  If it then sends its writes without waiting, and marks them with
+`Request.goes_first`, they begin the next entry.  The plain writes that have gathered meanwhile follow in the
+same entry.
 
-A turn holds nothing up while its keys are locked or reserved, because only further entries can free them.
-Turns affect only speed and fairness: the groups still check what the task has read.
+A barrier holds nothing up while its keys are locked or reserved, because only further entries can free them.
+Barriers affect only speed and fairness: the groups still check what the task has read.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ from redraft.node.requests.pending_work import GroupQueues, PendingWork
 from redraft.node.runtime.scheduler import Event, wait
 
 
-class Turn(Event[None]):
-    """A task's place in the `Turns` of several groups."""
+class Barrier(Event[None]):
+    """A task's place in the `Barriers` of several groups."""
 
     __slots__ = ("are_keys_free", "give_way", "groups", "is_gathered", "was_free")
 
     def __init__(
         self,
-        groups: Sequence[Turns],
+        groups: Sequence[Barriers],
         are_keys_free: Callable[[], bool],
         is_gathered: Callable[[], bool],
     ) -> None:
@@ -47,11 +48,11 @@ class Turn(Event[None]):
 
     @property
     def is_over(self) -> bool:
-        """Whether the turn has not come, or has passed while the task waited for something else."""
-        return not self.groups[0].is_taken
+        """Whether the barrier has not opened, or has ended while the task waited for something else."""
+        return not self.groups[0].is_open
 
-    def take(self, timeout_ms: float) -> None:
-        """Wait for the turn, unless a group loses its leader or grants no turn for `timeout_ms`."""
+    def wait_until_open(self, timeout_ms: float) -> None:
+        """Wait until the barrier opens, unless a group loses its leader or opens none for `timeout_ms`."""
         for group in self.groups:
             group.waiting.append(self)
             group.retry()
@@ -67,47 +68,47 @@ class Turn(Event[None]):
                 group.retry()
 
 
-class Turns:
-    """The tasks that wait for a turn in a group that this node leads, in arrival order."""
+class Barriers:
+    """The barriers at which tasks wait in a group that this node leads, in arrival order."""
 
-    __slots__ = ("_gateway", "_work", "is_taken", "waiting")
+    __slots__ = ("_gateway", "_work", "is_open", "waiting")
 
     def __init__(self, gateway: GroupQueues, work: PendingWork) -> None:
         self._gateway, self._work = gateway, work
-        self.waiting: list[Turn] = []
-        self.is_taken = False
-        """Whether a task has just had its turn, so that the waiting writes must be proposed at once."""
+        self.waiting: list[Barrier] = []
+        self.is_open = False
+        """Whether a barrier has just opened, so that the waiting writes must be proposed at once."""
 
     def retry(self) -> None:
-        """Make the next flush look at the group's turns and writes again."""
+        """Make the next flush look at the group's barriers and writes again."""
         self._work.touch(self._gateway)
 
     def cancel(self) -> None:
-        """Let the waiting tasks go on without their turns, because this node can no longer propose."""
-        self.is_taken = False
-        for turn in self.waiting.copy():
-            turn.notify()
+        """Let the waiting tasks go on at once, because this node can no longer propose."""
+        self.is_open = False
+        for barrier in self.waiting.copy():
+            barrier.notify()
 
-    def grant(self) -> bool:
-        """Run the first task whose turn has come.  Return whether the group may propose entries."""
-        turn = next(filter(Turn.is_ready, self.waiting.copy()), None)
-        if turn is not None and all(group._is_drained for group in turn.groups):
-            if turn.is_gathered():
-                for group in turn.groups:
-                    group.is_taken = True
-                turn.notify()
+    def open_next(self) -> bool:
+        """Open the first barrier that is ready.  Return whether the group may propose entries."""
+        barrier = next(filter(Barrier.is_ready, self.waiting.copy()), None)
+        if barrier is not None and all(group._is_drained for group in barrier.groups):
+            if barrier.is_gathered():
+                for group in barrier.groups:
+                    group.is_open = True
+                barrier.notify()
             else:
                 self._work.timers.start_soon(self.retry)
-        return turn is None or self.is_taken
+        return barrier is None or self.is_open
 
     @property
     def delays_writes(self) -> bool:
-        """Whether the group's writes wait for cleanup, which must not hold up a turn's other groups."""
+        """Whether the group's writes wait for cleanup, which must not hold up a barrier's other groups."""
         return self._gateway.replica is not None and bool(self._gateway.replica.delays_writes)
 
     @property
     def _is_drained(self) -> bool:
         replica = self._gateway.replica
-        if self.is_taken or replica is None or replica.proposed:
+        if self.is_open or replica is None or replica.proposed:
             return False
         return replica.applier.applied_index == replica.raft.commit_index
