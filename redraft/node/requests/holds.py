@@ -18,7 +18,7 @@ A hold decides only when a write goes on, so safety never depends on one.  Wheth
 all, with a full disk or across the role's fence, is up to `redraft.node.requests.write_path`.
 
 Invariants: a hold keeps a connection's commands in order, and ends by itself.  When it ends, it must submit
-its request again or touch the gateway, because nothing polls the holds.
+its request again or touch the gateway.  Ticks touch a gateway only while this node has requests for it.
 """
 
 from __future__ import annotations
@@ -92,8 +92,8 @@ class RequestHolds:
         self._route(request)
 
     @property
-    def has_writes(self) -> bool:
-        """Whether any write may be held, so that a change of the cluster's role must wait for it."""
+    def is_holding(self) -> bool:
+        """Whether any request may be held.  A stopping node and a change of the cluster's role wait for it."""
         return bool(self.latches.by_key or self.uploads.bytes) or any(
             gateway.prefetch is not None and gateway.prefetch.delayed_writes
             for gateway in self._work.unanswered

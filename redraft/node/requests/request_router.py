@@ -112,7 +112,7 @@ class RequestRouter:
     def has_writes(self) -> bool:
         """Whether any write may be in progress on this node, apart from the final steps of transactions."""
         return (
-            self.holds.has_writes
+            self.holds.is_holding
             or bool(self._context.clients.waiting)
             or any(gateway.proposals.has_writes for gateway in self._work.unanswered)
         )
@@ -121,7 +121,7 @@ class RequestRouter:
     def drained(self) -> bool:
         """Whether every accepted request has been answered."""
         return (
-            not self.holds.latches.by_key
+            not self.holds.is_holding
             and not self._context.clients.waiting
             and all(gateway.idle for gateway in self._work.unanswered)
         )

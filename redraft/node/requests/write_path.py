@@ -108,7 +108,7 @@ class WritePath:
             self._node.links.send(leader, self._gateway.group_id, ForwardBatch(batch.data))
 
     def enqueue(self, batch: bytes) -> None:
-        """Queue any node's batch for the next entry.  This is the only way for a write into the log."""
+        """Queue any node's batch for the next entry.  This is the only way for a batch into the log."""
         replica = self._gateway.replica
         assert replica is not None
         replica.enqueue(batch)
