@@ -93,7 +93,7 @@ class RequestHolds:
 
     @property
     def is_holding(self) -> bool:
-        """Whether any request may be held.  A stopping node and a change of the cluster's role wait for it."""
+        """Whether any request may be held.  A stopping node and a change of the role wait for it."""
         return bool(self.latches.by_key or self.uploads.bytes) or any(
             gateway.prefetch is not None and gateway.prefetch.delayed_writes
             for gateway in self._work.unanswered
