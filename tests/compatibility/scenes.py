@@ -20,12 +20,18 @@ from tests.compatibility.sandbox import Sandbox
 
 KEEPS_RUNNING = {
     r"redraft local": r"Ctrl-C|redis-cli",
-    r"redraft server": r"serving clients",
+    r"redraft server(?!.*&$)": r"serving clients",
+    r"redis-benchmark .* -l ": r"SET: ",
     r"redraft import redis://(?!.*--cut-over)": r"In sync",
     r"redraft standby follow": r"has the source's data",
     r"PSUBSCRIBE": r"psubscribe",
 }
 """The commands that get a terminal of their own, and what each prints once it works."""
+TOLD_IN_THE_TEXT = {
+    r"tutorial: redraft server .*node-5.log.*": """retry 'redraft controller | grep "to group 5 *done"'""",
+    r"tutorial: redraft digest": "kill $(cat /tmp/benchmark)",
+}
+"""What a page tells the reader to do after an example, such as to wait or to press Ctrl-C."""
 SAME_OUTPUT = re.compile(r"redis-cli (?!.*(INFO|SLOWLOG|SLOT-STATS))")
 """If a page shows the output of such a command, the candidate must print what the release prints."""
 PRELUDE = """
@@ -56,7 +62,10 @@ PRELUDE = """
     grow() { for n in 4 5; do node 127.0.0.$n --join 127.0.0.1:6379; done; fill 127.0.0.1; }
 """
 SCENES = {
-    "tutorial": "page tutorial",
+    "tutorial": r"""
+        redis-benchmark() { command redis-benchmark "$@" & echo $! >/tmp/benchmark; wait $!; }
+        page tutorial
+        """,
     "readme": r"""
         $ .venv/bin/redraft local
         $ redis-cli -p 6381 SET greeting hello
@@ -194,7 +203,13 @@ SCENES = {
         $ new="openssl .*
         files="--tls-cert-file 10.0.0.1.crt --tls-key-file 10.0.0.1.key --tls-ca-cert-file ca.crt"
         node 10.0.0.1 --tls-port 6380 $files
-        $ .* --tls .*
+        $ .* --tls (?!.*/etc/redraft/).*
+
+        stop /tmp/10.0.0.1; cp ca.crt /etc/redraft; export REDISCLI_AUTH=$(cat /etc/redraft/password)
+        files="$files --requirepass-file /etc/redraft/password --dir /tmp/production"
+        launch 10.0.0.1 --plain-ports no --tls-port 6379 --tls-cluster yes --tls-auth-clients no $files
+        retry 'redis-cli --tls --cacert ca.crt -h 10.0.0.1 DBSIZE'
+        $ .* --tls .*/etc/redraft/.*
         """,
     "verify": r"""
         three 10.0.0; redis 10.0.2.1; redis 10.0.2.2 --replicaof old 6379
@@ -205,6 +220,7 @@ SCENES = {
     "any_port": r"$ redraft server --port 0 .*",
     "waiting": r"""
         launch 127.0.0.1 --requirepass-file /etc/redraft/password
+        export REDRAFT_PASSWORD_FILE=/etc/redraft/password
         $ export REDISCLI_AUTH=.*/etc/redraft/.*
         $ redraft ping --wait .*
         """,
@@ -240,10 +256,16 @@ def _has_example(steps: list[Example | str]) -> bool:
 def _resolved(line: str, examples: list[Example]) -> list[Example | str]:
     kind, _, pattern = line.partition(" ")
     if kind == "page":
-        return [each for each in examples if re.fullmatch(pattern, Path(each.page).stem)]
+        on_page = [each for each in examples if re.fullmatch(pattern, Path(each.page).stem)]
+        return [step for each in on_page for step in (each, *_told_after(each))]
     if kind == "$":
         return list({each.name: each for each in examples if re.fullmatch(pattern, each.name)}.values())
     return [line]
+
+
+def _told_after(example: Example) -> list[str]:
+    place = f"{Path(example.page).stem}: {example.name}"
+    return [command for pattern, command in TOLD_IN_THE_TEXT.items() if re.fullmatch(pattern, place)]
 
 
 def play(steps: list[Example | str], code: Path, root: Path) -> Outcomes:
