@@ -28,12 +28,11 @@ from redraft.replica.topology_applier import TopologyApplier
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.simulation.world.stand_ins import wire_bare_node
 from redraft.storage.snapshot.store import SnapshotStore
-from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, EndMigration
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Place, apply, encode_command, initial_topology
-from tests.support.node.cluster_in_memory import Disk, Link, MetadataInMemory, member_of
+from tests.support.node.cluster_in_memory import Disk, Link, MetadataInMemory, SteppedWorker, member_of
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 RUNS = 3
@@ -84,7 +83,7 @@ def node_of(nodes: int, groups: int, clock: Clock) -> Node:
         1,
         Forgetful(),
         clock,
-        store=SnapshotStore(Path("/snapshots"), FaultyFileSystem(1), Worker(threaded=False)),
+        store=SnapshotStore(Path("/snapshots"), FaultyFileSystem(1), SteppedWorker()),
         storage=MemoryStorage(),
         rng=random.Random(1),
         first_start=True,

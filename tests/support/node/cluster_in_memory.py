@@ -292,6 +292,20 @@ class MetadataInMemory:
         self.topology = topology
 
 
+class SteppedWorker(Worker):
+    """A worker that a test steps.  Nobody polls it, so all share one eventfd, and none has to be closed."""
+
+    SHARED_FD = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+
+    def __init__(self) -> None:
+        super().__init__(threaded=False)
+        os.close(self._event_fd)
+        self._event_fd = self.SHARED_FD
+
+    def close(self) -> None:
+        """There is no thread to end, and the eventfd stays open."""
+
+
 def member_of(number: int) -> Member:
     """Return a node's member record."""
     return Member(
@@ -345,10 +359,7 @@ class Cluster:
     def boot(self, number: int) -> Node:
         """Start a node that has no links yet."""
         self.incarnations[number] += 1
-
-        if number in self.workers:
-            self.workers[number].close()
-        worker = self.workers[number] = Worker(threaded=False)
+        worker = self.workers[number] = SteppedWorker()
         node = Node(
             self.config,
             self.standing(number),

@@ -91,7 +91,7 @@ class ServedCluster:
     def __exit__(self, *_error):
         for client in self.clients:
             client.sock.close()
-        for each in (*self.fronts.values(), *self.reactors.values(), *self.cluster.workers.values()):
+        for each in (*self.fronts.values(), *self.reactors.values()):
             each.close()
 
 
