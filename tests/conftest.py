@@ -16,7 +16,7 @@ import os
 import random
 import resource
 import tempfile
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -47,7 +47,7 @@ ORACLES = frozenset(("oracle", "redis_server", "redis_7_0"))
 FOREIGN_VARIABLES = ("REDRAFT_", "REDISCLI_", "VALKEYCLI_", "NOTIFY_SOCKET", "AWS_")
 """Beginnings of the names that would configure the nodes and clients of the tests."""
 OPEN_FILES_MIN = 8192
-"""Simulated nodes that a test leaves running keep their eventfds."""
+"""Some tests open thousands of connections."""
 YOUNG_OBJECTS_MAX = 20_000
 """New objects between two runs of the garbage collector; by default they are 700."""
 
@@ -167,6 +167,7 @@ def _module_of(path: Path) -> str:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select all tests of `--rule`, or leave out those of longer runs.  Naming files implies `--slow`."""
+    _leave_combinations_to_campaigns(items)
     if rule := config.getoption("rule"):
         mark = checks(RULES[rule]).mark
         _deselect(config, items, {item for item in items if mark not in item.iter_markers("rule")})
@@ -175,6 +176,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     with_slow = config.getoption("slow") or config.args_source is pytest.Config.ArgsSource.ARGS
     marks = ("campaign",) if with_slow else ("campaign", "slow")
     _deselect(config, items, {item for item in items if any(map(item.get_closest_marker, marks))})
+
+
+def _leave_combinations_to_campaigns(items: list[pytest.Item]) -> None:
+    """Mark the cases of each `matrix` test `campaign`, except a sample with each value of each parameter."""
+    matrices = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("matrix") and not item.get_closest_marker("campaign"):
+            matrices[item.parent, item.originalname].append(item)
+    for cases in matrices.values():
+        # Not all values are hashable, but the cases that share a value have the same object.
+        values = [{(name, id(value)) for name, value in case.callspec.params.items()} for case in cases]
+        for at in set(range(len(cases))) - campaign.sample(values):
+            cases[at].add_marker("campaign")
 
 
 def _deselect(config: pytest.Config, items: list[pytest.Item], left_out: set[pytest.Item]) -> None:

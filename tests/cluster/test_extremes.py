@@ -15,6 +15,8 @@ from tests.support import campaign
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.xdist_group("extremes")]
 
+CASES = Random(campaign.first_seed()).sample(extremes.case_names(), 24)
+
 
 @pytest.fixture(scope="module")
 def capped(tmp_path_factory):
@@ -30,7 +32,7 @@ def client(capped):
         yield client
 
 
-@pytest.mark.parametrize("case", Random(campaign.first_seed()).sample(extremes.case_names(), 24))
+@pytest.mark.parametrize("case", campaign.first_then_campaign(CASES, 12))
 def test_an_extreme_request_harms_no_node(capped, case):
     extremes.run_case(capped, case, campaign.first_seed())
 

@@ -31,7 +31,7 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable, Sequence, Set
 
 TIMES = "TEST_CAMPAIGN_TIMES"
 SEED = "TEST_CAMPAIGN_SEED"
@@ -64,8 +64,33 @@ def stride(default: int) -> int:
 
 def first_then_slow(cases: Iterable[object], count: int = 1) -> list[object]:
     """Return the values of a parameter, all but the first ones marked `slow`."""
+    return _first_then("slow", cases, count)
+
+
+def first_then_campaign(cases: Iterable[object], count: int = 1) -> list[object]:
+    """Return the values of a parameter, all but the first ones marked `campaign`."""
+    return _first_then("campaign", cases, count)
+
+
+def _first_then(mark: str, cases: Iterable[object], count: int) -> list[object]:
     import pytest  # only here: `tests.support.cluster.ports` tells tests from other programs by this import
 
-    return [
-        case if at < count else pytest.param(case, marks=pytest.mark.slow) for at, case in enumerate(cases)
-    ]
+    marks = getattr(pytest.mark, mark)
+    return [case if at < count else pytest.param(case, marks=marks) for at, case in enumerate(cases)]
+
+
+def sample(cases: Sequence[Set[Hashable]]) -> set[int]:
+    """Return the positions of a few cases that have all values among them, each about equally often."""
+    uses = dict.fromkeys((value for case in cases for value in case), 0)
+
+    def merit(at: int) -> tuple[int, int]:
+        counts = [uses[value] for value in cases[at]]
+        return counts.count(0), -sum(counts)
+
+    chosen = set()
+    while not all(uses.values()):
+        best = max(range(len(cases)), key=merit)
+        chosen.add(best)
+        for value in cases[best]:
+            uses[value] += 1
+    return chosen

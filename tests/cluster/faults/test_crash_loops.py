@@ -19,6 +19,7 @@ from redraft.cli.main import run
 from redraft.replica.witness import DEATHS_MAX, KILLS_BEFORE_LIMITS
 from redraft.testing._process import DiedError
 from tests.rules import checks, storage_rules
+from tests.support.campaign import first_then_campaign
 from tests.support.cluster.harness import HOST, ROOT, Cluster
 from tests.support.cluster.machines import Machine
 from tests.support.cluster.ports import free_client_port
@@ -105,7 +106,7 @@ def redraft(capsys):
 
 
 @checks(storage_rules.SKIP_NEEDS_ALL_REPLICAS)
-@pytest.mark.parametrize("engine", ["hash", "rocksdb"])
+@pytest.mark.parametrize("engine", first_then_campaign(["rocksdb", "hash"]))
 def test_group_goes_on_without_the_request_that_crashes_all_nodes(tmp_path, redraft, engine):
     """The other group serves meanwhile, and every other write survives, in backups too."""
     archive, full, later = tmp_path / "archive", tmp_path / "full", tmp_path / "later"
@@ -174,7 +175,7 @@ def test_group_goes_on_without_the_request_that_crashes_all_nodes(tmp_path, redr
 
 
 @checks(storage_rules.SET_ASIDE_REPLICAS_REBUILT)
-@pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
+@pytest.mark.parametrize("engine", first_then_campaign(["btree", "hash", "rocksdb"]))
 def test_replicas_are_rebuilt_from_the_one_that_applied_the_entry(tmp_path, redraft, engine):
     settings = {"REDRAFT_ENGINE": engine} | plant(tmp_path, "os.abort()")
     with Supervised(
@@ -195,12 +196,17 @@ def test_replicas_are_rebuilt_from_the_one_that_applied_the_entry(tmp_path, redr
     "bug",
     [
         pytest.param("ctypes.string_at(0)", id="segfault"),
-        pytest.param("os._exit(1)", id="exit"),
-        pytest.param(f"while signal.getitimer(signal.ITIMER_PROF)[0]: pass\n{KILL}", id="endless loop"),
+        pytest.param("os._exit(1)", id="exit", marks=pytest.mark.campaign),
+        pytest.param(
+            f"while signal.getitimer(signal.ITIMER_PROF)[0]: pass\n{KILL}",
+            id="endless loop",
+            marks=pytest.mark.campaign,
+        ),
         # The memory is never touched.  The kill stands for what the kernel would do then.
         pytest.param(
             f"[bytes(1 << 28) for _ in range({1 + (system_memory().machine >> 28)})]\n{KILL}",
             id="OOM killer",
+            marks=pytest.mark.campaign,
         ),
     ],
 )
@@ -216,7 +222,9 @@ def test_single_node_skips_a_whole_transaction(tmp_path, redraft, bug):
 
 
 @checks(storage_rules.ONLY_RECORDED_CRASHES_COUNT)
-@pytest.mark.parametrize("bug", [KILL, "raise OSError(5, 'I/O error')", "signal.raise_signal(signal.SIGBUS)"])
+@pytest.mark.parametrize(
+    "bug", first_then_campaign([KILL, "raise OSError(5, 'I/O error')", "signal.raise_signal(signal.SIGBUS)"])
+)
 def test_kills_and_disk_errors_set_nothing_aside(tmp_path, bug):
     with Supervised(tmp_path, size=1, settings=plant(tmp_path, bug)) as cluster:
         with pytest.raises(redis.ConnectionError):
@@ -227,7 +235,7 @@ def test_kills_and_disk_errors_set_nothing_aside(tmp_path, bug):
 
 
 @checks(storage_rules.SKIP_NEEDS_ALL_REPLICAS)
-@pytest.mark.parametrize("loses_notes", [False, True])
+@pytest.mark.parametrize("loses_notes", first_then_campaign([True, False]))
 def test_acknowledged_request_is_retried_and_not_skipped(tmp_path, redraft, loses_notes):
     with Supervised(tmp_path, size=1, settings=plant(tmp_path, "")) as cluster:
         (node,) = cluster.nodes

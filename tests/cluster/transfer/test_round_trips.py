@@ -18,7 +18,7 @@ from redraft.commands.strings.uploads import upload_name
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.target import POSITION_KEY
 from redraft.tools.transfer.values import have_same_value
-from tests.cluster.transfer.built_values import KEY, RECIPES
+from tests.cluster.transfer.built_values import KEY, RECIPES, layered_filter, long_string, many_pending
 from tests.support import campaign
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.wait import wait_until
@@ -30,6 +30,7 @@ NAMES = (
     b"", b"\0", b"{}", b"{a}*[", b"12", b"KEYS", b"\xff" * 600,
 )  # fmt: skip
 DATABASES = (0, 1, 15)
+EXTREME_SAMPLE = (long_string, many_pending, layered_filter)
 
 
 def test_every_type_has_a_recipe():
@@ -140,14 +141,15 @@ class Journey:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", campaign.seeds(1, 4))
-@pytest.mark.parametrize("size", ["ordinary", "extreme"])
+@pytest.mark.parametrize("size", campaign.first_then_campaign(["ordinary", "sample", "extreme"], 2))
 def test_every_value_survives_every_way(tmp_path, size, seed):
     recipes = [RECIPES[each.name] for each in DATA_TYPES]
     ordinary = [each.ordinary for each in recipes] * (len(DATABASES) * len(NAMES) // len(recipes))
     extreme = [build for each in recipes for build in each.extreme]
+    builders = {"ordinary": ordinary, "sample": list(EXTREME_SAMPLE), "extreme": extreme}
     with ExitStack() as stack:
         journey = Journey(tmp_path, stack, random.Random(seed))
-        journey.build(ordinary if size == "ordinary" else extreme)
+        journey.build(builders[size])
         journey.backups()
         journey.point_in_time()
         journey.export_and_import()
