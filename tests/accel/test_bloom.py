@@ -47,6 +47,7 @@ def test_c_refuses_what_would_lead_out_of_a_piece(shape: tuple[int, ...], loaded
         probe(hash_items([b"a"]), bytes(1), shape, 1, lambda _names: loaded)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [probe, probe_python], ids=["C", "Python"])
 def test_the_search_for_pieces_ends_at_their_limit(function):
     asked = []

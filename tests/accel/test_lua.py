@@ -89,6 +89,7 @@ def test_libraries_in_c_are_loaded(twins: tuple[Interpreter, Interpreter]) -> No
     assert [run(each, source) for each in twins] == [b"$-1\r\n", b":1\r\n"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 100))
 def test_generated_scripts_get_the_same_replies(twins: tuple[Interpreter, Interpreter], seed: int) -> None:
     rng = Random(seed)
@@ -101,6 +102,7 @@ def test_generated_scripts_get_the_same_replies(twins: tuple[Interpreter, Interp
         assert in_c == in_lua, (source, arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [15, 16, 255, 256, 511, 513, 65535, 65536])
 def test_long_values_get_the_same_replies(twins: tuple[Interpreter, Interpreter], size: int) -> None:
     """Their sizes are at the limits of MessagePack's formats, and of the first buffer."""

@@ -139,6 +139,7 @@ def transcript(
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_multiplexer_equals_its_twin(seed: int) -> None:
     """With damaged requests, at every limit, with full sockets, and with descriptors that are used again."""

@@ -168,6 +168,7 @@ def test_scan_names_the_group_of_a_bad_record() -> None:
     assert (found.status, found.failed_group, found.failed_offset) == (ScanStatus.INVALID, 8, 40 + 90)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", [crecord, pyrecord])
 def test_scan_stops_when_its_columns_are_full(variant: object) -> None:
     """With more batches or records than one call returns, the next call continues without a gap."""

@@ -84,6 +84,7 @@ pieces = st.one_of(
 )
 
 
+@pytest.mark.slow
 @checks(storage_rules.C_MATCHES_PYTHON)
 @given(st.lists(pieces, max_size=8).map(b"".join), st.data())
 @settings(max_examples=runs(150, 600), deadline=None)
@@ -96,6 +97,7 @@ def test_scanners_agree_on_any_bytes(data: bytes, draw: st.DataObject) -> None:
     same_args(data)
 
 
+@pytest.mark.slow
 def test_scanners_agree_on_damaged_requests() -> None:
     """Valid pipelines with a few changed bytes."""
     seed = random.randrange(2**32)

@@ -21,6 +21,7 @@ def line(outcome: str) -> logging.LogRecord:
     return logging.makeLogRecord({"msg": {"outcome": outcome}})
 
 
+@pytest.mark.slow
 def test_node_writes_a_private_file_that_can_be_rotated(tmp_path: Path) -> None:
     """Binary names stay on their line, and neither the log level nor CONFIG SET turns the log off."""
     path = tmp_path / "audit.log"

@@ -36,6 +36,7 @@ def node(directory: Path, *flags: str) -> Iterator[dict[str, Any]]:
         assert (process.stdout.read(), process.wait()) == (b"", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), pytest.param(("--processes", "2"), marks=pytest.mark.campaign)])
 def test_a_node_keeps_its_ports_or_moves(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], flags: tuple[str, ...]

@@ -27,6 +27,7 @@ NOT_FOR_A_CLIENT = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "needed", "unwanted"),
     [

@@ -84,6 +84,7 @@ def interrupt() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
+@pytest.mark.slow
 async def test_local_shows_each_node_and_stops_cleanly(directory: LocalDirectory) -> None:
     """One line for each state of a node, then the cluster is up; Ctrl-C ends it with exit code 0."""
     async with running(directory) as one:
@@ -107,6 +108,7 @@ def test_local_says_that_python_replaces_the_c_extension(
     assert "pure Python, much slower: it is not built" in screen.getvalue()
 
 
+@pytest.mark.slow
 async def test_local_draws_a_banner_on_a_terminal(directory: LocalDirectory) -> None:
     """It shows how to use the cluster."""
     async with running(directory, terminal=True) as one:
@@ -117,6 +119,7 @@ async def test_local_draws_a_banner_on_a_terminal(directory: LocalDirectory) -> 
     assert f"kill -9 {one.cluster.nodes[1].pid}" in one.text
 
 
+@pytest.mark.slow
 async def test_local_reports_a_killed_node(directory: LocalDirectory) -> None:
     """With the signal and the log file; the others keep running, and the node is not restarted."""
     async with running(directory) as one:
@@ -131,6 +134,7 @@ async def test_local_reports_a_killed_node(directory: LocalDirectory) -> None:
     assert one.code == 0
 
 
+@pytest.mark.slow
 async def test_local_stops_if_a_node_fails_to_start(directory: LocalDirectory) -> None:
     """It shows the last line of the node's log."""
     async with running(directory, "2:dies") as one:
@@ -141,6 +145,7 @@ async def test_local_stops_if_a_node_fails_to_start(directory: LocalDirectory) -
     assert not any(child.running for child in one.cluster.nodes)
 
 
+@pytest.mark.slow
 async def test_local_kills_nodes_on_a_second_signal(
     directory: LocalDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -155,6 +160,7 @@ async def test_local_kills_nodes_on_a_second_signal(
     assert "Node 3 did not stop cleanly (killed by SIGKILL)" in one.text
 
 
+@pytest.mark.slow
 async def test_local_ignores_a_duplicate_signal(directory: LocalDirectory) -> None:
     """A terminal and a supervisor may both pass on the same Ctrl-C."""
     async with running(directory) as one:
@@ -164,6 +170,7 @@ async def test_local_ignores_a_duplicate_signal(directory: LocalDirectory) -> No
     assert one.code == 0
 
 
+@pytest.mark.slow
 async def test_local_reports_a_slow_start(directory: LocalDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the log files of the nodes that are not ready."""
     monkeypatch.setattr(local, "SLOW_START_S", 0.0)
@@ -175,6 +182,7 @@ async def test_local_reports_a_slow_start(directory: LocalDirectory, monkeypatch
     assert "The cluster is up" not in one.text
 
 
+@pytest.mark.slow
 async def test_local_nodes_stop_when_their_parent_dies(directory: LocalDirectory) -> None:
     """Their standard input closes then."""
     async with running(directory) as one:

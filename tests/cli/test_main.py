@@ -214,6 +214,7 @@ def test_server_stops_cleanly(tmp_path: Path, how: str) -> None:
     assert last.endswith("server: stopped")
 
 
+@pytest.mark.slow
 def test_server_takes_a_reload_during_its_start(tmp_path: Path) -> None:
     """The signal comes while the node reads its settings, from a pipe."""
     os.mkfifo(settings := tmp_path / "redraft.toml")

@@ -269,6 +269,7 @@ async def test_leaving_pod_serves_until_it_is_removed(then: Scale | ApiError) ->
         assert (world.result, len(world.starts)) == (0, 1)
 
 
+@pytest.mark.slow
 @on_mock_clock
 async def test_pod_whose_removal_is_refused_waits_until_it_is_wanted_again() -> None:
     async with running(World(4, sized(5))) as world:

@@ -120,6 +120,7 @@ def test_a_process_is_started_again_after_longer_and_longer_pauses(
     assert machine.events.count("0 starts") == 1
 
 
+@pytest.mark.slow
 def test_a_hung_process_is_restarted_but_not_one_that_computes_or_starts(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 STUCK = """
 import threading
 from redraft.base.errors import StorageFailedError
@@ -16,6 +18,7 @@ threading.Event().wait()
 """
 
 
+@pytest.mark.slow
 def test_node_with_a_stuck_disk_ends() -> None:
     """A thread that waits for a broken disk can't be ended, and clients would wait with it."""
     done = subprocess.run([sys.executable, "-c", STUCK], capture_output=True, text=True, check=False)

@@ -42,6 +42,7 @@ def test_benchmarks_take_the_median_of_ratios_within_rounds() -> None:
     assert results.ratio(CASE, "never measured") is None
 
 
+@pytest.mark.slow
 def test_new_node_takes_less_than_10_mb(tmp_path: Path) -> None:
     """With default settings, after its first write; the log's two segments are most of it."""
     with Machine(tmp_path, free_client_port(1)) as node, node.client() as client:

@@ -29,6 +29,7 @@ def forgetful(directory: Path) -> Cluster:
     return Cluster(directory, size=1, command=forgetful_command)
 
 
+@pytest.mark.slow
 def test_harness_finds_nothing_wrong_with_a_server_left_alone(forgetful: Cluster) -> None:
     """One redis-server that nobody kills is linearizable and keeps what it acknowledged."""
     with forgetful:
@@ -38,6 +39,7 @@ def test_harness_finds_nothing_wrong_with_a_server_left_alone(forgetful: Cluster
         assert load.judge_errors() == []
 
 
+@pytest.mark.slow
 def test_harness_convicts_a_server_that_forgets(forgetful: Cluster) -> None:
     """kill -9 of a redis-server without persistence: lost writes, lost increments, stale reads."""
     with forgetful:

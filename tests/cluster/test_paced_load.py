@@ -7,12 +7,14 @@ from functools import partial
 from itertools import groupby
 
 import hiredis
+import pytest
 
 from benchmarks.paced import aim, start_writer
 
 DELAY_S = 0.2
 
 
+@pytest.mark.slow
 def test_no_request_is_lost_or_reordered_when_a_connection_that_is_never_idle_is_replaced():
     values, written = {}, []
 

@@ -32,6 +32,7 @@ def replicas(request) -> Replicas:
     return Replicas(version=request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "lines"), [
     (FILTER, adds(20)),
     ("BF.ADD f 1", ["DEL f", FILTER, *adds(20)]),
@@ -50,6 +51,7 @@ def test_a_transaction_that_builds_too_much_writes_nothing(replicas, before, lin
     replicas.assert_discards(*lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "line"), [
     (f"JSON.SET k $ [{numbers(100).replace(' ', ',')}]", "JSON.NUMINCRBY k $[?(@>=0)] 1"),
     (f"RPUSH k {numbers(5000)}", "LREM k 0 none"),
@@ -66,6 +68,7 @@ def test_a_transaction_that_works_too_much_writes_nothing(replicas, monkeypatch,
     assert (first[:1] != b"-", second) == (True, POSTPONED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [
     "SETBIT k 4000000000 1", "SETRANGE k 500000000 x", "BITFIELD k SET u8 0 1 SET u8 4000000000 1",
     "BITOP OR k" + " text" * 30, "MGET" + " text" * 30, "HMGET hash" + " f" * 30,
@@ -100,6 +103,7 @@ def test_a_small_payload_may_not_unpack_beyond_the_budget(replicas):
     assert EXCEEDED in replicas.apply(encode_request([b"RESTORE", b"k", b"0", payload]))[0]
 
 
+@pytest.mark.slow
 def test_one_long_member_does_not_make_a_union_expensive(replicas):
     replicas.apply(f"SADD ids {numbers(20_000)}", "SADD long " + "x" * MIB)
     assert replicas.apply("SUNIONSTORE a ids long", "ZUNIONSTORE b 2 long ids") == [b":20001\r\n"] * 2
@@ -164,6 +168,7 @@ def test_searches_take_more_steps_only_in_entries_of_release_0_4(monkeypatch, be
     assert EXCEEDED not in replicas.apply(multi(*[line] * 100))[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [
     ["LREM queue 0 #"], ["LPOS queue #"], ["LINSERT queue BEFORE 9 #"],
     ["LMOVE queue busy LEFT LEFT", "LREM busy 1 #"], ["SUNIONSTORE both set other", "SCARD both"],
@@ -260,6 +265,7 @@ def test_a_rehearsal_runs_its_commands_in_c(monkeypatch):
     assert not opened
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(8, 400))
 def test_a_rehearsal_measures_the_same_with_and_without_c(monkeypatch, seed):
     """Otherwise one replica could refuse a transaction that another executes."""

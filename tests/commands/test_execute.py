@@ -90,6 +90,7 @@ def test_execute_undoes_a_handler_that_raises(ctx: Context, monkeypatch: pytest.
     check_counts(ctx.keyspace)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [
     "RPUSH {t}l 8 9", "LPUSH {t}l 8 9", "LPOP {t}l 2", "RPOP {t}l 2", "LTRIM {t}l 1 2", "LREM {t}l 0 1",
     "LINSERT {t}l BEFORE 2 x", "LINSERT {t}l AFTER 3 x", "SPOP {t}s 2", "ZPOPMIN {t}z 2", "COPY {t}z {t}new",

@@ -75,6 +75,7 @@ def test_removing_more_than_the_budget_works(line):
     assert (replicas.apply(line), replicas.contents()) == without_budget(line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["LTRIM l -10 -1", "XTRIM x MAXLEN 5", "XTRIM x MAXLEN 5 DELREF"])
 def test_a_disk_engine_loads_one_slice_at_a_time(disk, line):
     replicas = Replicas(disk, on_disk=True)
@@ -98,6 +99,7 @@ def large_tombstones(monkeypatch):
     set_native_limits(monkeypatch, loaded_member_bytes=300_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", TRIMS)
 @pytest.mark.usefixtures("large_tombstones")
 def test_the_rest_is_copied_if_a_disk_engine_has_no_room_for_tombstones(disk, monkeypatch, line):
@@ -110,6 +112,7 @@ def test_the_rest_is_copied_if_a_disk_engine_has_no_room_for_tombstones(disk, mo
     assert replicas.appliers[0].keyspace.collections_made == before + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["LTRIM l 150 -1", "LREM l 0 2", "ZREMRANGEBYRANK z 0 150", "XADD x MAXLEN 150 400-0 f v"]
 )
@@ -122,6 +125,7 @@ def test_a_disk_engine_refuses_what_it_can_neither_delete_nor_copy(disk, line):
     assert b"-OOM" not in replicas.apply(multi(line, "SET a 1"))[0], "half a transaction"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["LTRIM l -10 -1", "LREM l 0 2", "ZREMRANGEBYRANK z 3 -4", "JSON.DEL j $.a"])
 def test_entries_of_release_0_4_are_still_refused(line):
     assert EXCEEDED in filled(Replicas(version=semantics.RELEASE_0_4), line).apply(line)[0]

@@ -83,6 +83,7 @@ def test_options_of_both_servers(newer_server: NewerOracle, proto: int) -> None:
     newer_server.compare(requests_of(OF_BOTH), proto)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OF_REDIS)
 def test_options_of_redis(redis_8: NewerOracle, proto: int, name: str) -> None:
     redis_8.compare(requests_of(OF_REDIS[name]), proto)

@@ -205,6 +205,7 @@ def test_watch_in_a_collection(group: Group) -> None:
         assert group.apply_words([exec_of(watched=watched)]) == [b"*-1\r\n"], line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "count"),
     [
@@ -298,6 +299,7 @@ def test_exec_has_a_limit_of_replies(group: Group, monkeypatch: pytest.MonkeyPat
     assert group.read(*exec_of("GET a", "GET a", "GET a")) == b"*3\r\n" + value * 2 + refused
 
 
+@pytest.mark.slow
 def test_upload_is_no_change_for_watch_and_no_random_key(group: Group) -> None:
     """A part of a long value is stored in the slot of a watched key, but no command can see it."""
     group.apply("SET k 1")

@@ -41,6 +41,7 @@ def recorder(request: pytest.FixtureRequest, code_of) -> Iterator[EntryRecorder]
         yield started
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120 + EXAMPLES)
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck), print_blob=True)
 @given(sequence=SEQUENCES, seed=st.integers(0, 2**32))

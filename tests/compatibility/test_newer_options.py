@@ -74,6 +74,7 @@ def test_each_newer_option_has_an_example() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", release.COMMITS)
 def test_entry_with_newer_options_has_the_results_of_the_release(
     code_of: Callable[[str], Path], number: str

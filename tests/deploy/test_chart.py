@@ -133,6 +133,7 @@ def test_every_value_is_in_the_schema_and_in_the_documentation():
             assert set(schema[name]["properties"]) == set(value)
 
 
+@pytest.mark.slow
 @each_release
 def test_commands_parse(release):
     for template in pod_templates(rendered(release)):
@@ -325,6 +326,7 @@ def test_memory_settings_follow_the_limit(release, expected):
     assert (settings.get("maxmemory"), settings.get("maxmemory_clients")) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size",
     [
@@ -412,6 +414,7 @@ def test_longest_name_fits_every_object():
         assert len(each["metadata"]["name"]) <= (52 if each["kind"] in ("CronJob", "StatefulSet") else 63)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "named"),
     [

@@ -31,6 +31,7 @@ class FailedLog:
         os.close(self._fd)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "error", [StorageFailedError("writing the log failed"), OSError(errno.EIO, "Input/output error")]
 )

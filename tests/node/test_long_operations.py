@@ -73,6 +73,7 @@ def log_bytes(cluster: Mixed) -> int:
     return cluster.disks[1].group(1).bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("engine", "phase"),
     [
@@ -112,6 +113,7 @@ def test_new_replica_needs_one_snapshot_however_long_a_phase_takes(
     assert len(check_equal(cluster)) == KEYS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["hash", "btree"])
 def test_follower_needs_one_snapshot_however_long_it_catches_up_afterwards(
     filled: Make, monkeypatch: pytest.MonkeyPatch, engine: str
@@ -276,6 +278,7 @@ def test_defrag_ends_although_garbage_keeps_coming(filled: Make, monkeypatch: py
     cluster.run(50)  # the worker closes the old file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
 def test_split_ends_although_writes_outrun_its_rate(filled: Make, engine: str) -> None:
     """The copy takes seconds, and checkpoints and compactions of both groups come in between."""
@@ -316,6 +319,7 @@ def begin_slow_migration(cluster: Mixed) -> None:
     assert cluster.run(20_000, until=lambda: any(each["keys"] >= KEYS // 2 for each in status()))
 
 
+@pytest.mark.slow
 @checks(cluster_rules.RESUMED_COPY_MISSES_NO_WRITE)
 @pytest.mark.parametrize(("engine", "lost"), [("hash", 1), ("rocksdb", 1), ("btree", 2)])
 def test_migration_goes_on_where_it_was_when_a_leader_is_lost(filled: Make, engine: str, lost: int) -> None:
@@ -334,6 +338,7 @@ def test_migration_goes_on_where_it_was_when_a_leader_is_lost(filled: Make, engi
     assert cluster.nodes[cluster.leader(2)].replicas[2].applier.keyspace.key_count == 2 * KEYS
 
 
+@pytest.mark.slow
 def test_migration_that_copies_slots_again_says_so(
     filled: Make, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -376,6 +381,7 @@ def test_migration_leaves_cold_reads_to_threads_and_fills_no_cache(
     assert not target.engine.table.cache_bytes()[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [("btree", "rocksdb"), ("rocksdb", "hash")])
 def test_node_catches_up_after_a_long_change_of_engine(filled: Make, old: str, new: str) -> None:
     """The log has been cut several times when it returns."""

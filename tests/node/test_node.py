@@ -187,6 +187,7 @@ def test_node_spreads_leaders_over_living_nodes() -> None:
     assert cluster.run(15_000, until=lambda: led() == [1, 2, 3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_ms", [0, 200, 600, 1500])
 def test_transfer_to_a_silent_voter_is_given_up(idle_ms: int) -> None:
     """Its log was whole when its network broke, and in an idle group it stays so.
@@ -378,6 +379,7 @@ def test_node_over_its_memory_limit_applies_what_its_leader_allowed() -> None:
     assert found == {1}
 
 
+@pytest.mark.slow
 @checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("reader", [1, 2, 3])
 def test_read_finds_a_key_expired_only_when_its_removal_is_applied(reader: int) -> None:

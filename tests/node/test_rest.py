@@ -40,6 +40,7 @@ def calls_while_idle(groups: int) -> int:
     return calls[0]
 
 
+@pytest.mark.slow
 def test_ticks_cost_the_same_with_many_groups() -> None:
     assert calls_while_idle(45) <= calls_while_idle(3) + 40
 

@@ -107,11 +107,12 @@ def test_pyproject_and_package_agree() -> None:
 
 
 def test_ci_runs_the_commands_of_the_readme() -> None:
-    """What CI installs and tests with is what a newcomer is told to type, with the slow tests."""
+    """What CI installs and tests with is what a newcomer is told to type.  The slow tests follow."""
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
     [command] = re.findall(r"^\$ (.*pytest)$", readme, re.MULTILINE)
-    assert f'PYTEST_ADDOPTS+=" --slow"\n  {command}\n' in script
+    assert f"\n  {command}\n" in script
+    assert "\n  pytest --slow -m slow\n" in script
     assert "PYTEST_ADDOPTS=--no-skips" in script
 
 

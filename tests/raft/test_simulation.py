@@ -89,6 +89,7 @@ def test_group_with_membership_changes_and_many_faults_is_safe_and_recovers(seed
     settle(simulation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 16))
 def test_node_with_an_old_configuration_is_not_elected_by_retired_replicas(seed: int) -> None:
     """Votes of uninitialized replicas must not count for an old configuration."""
@@ -99,6 +100,7 @@ def test_node_with_an_old_configuration_is_not_elected_by_retired_replicas(seed:
     settle(simulation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 12))
 def test_reads_are_never_stale_at_critical_moments(seed: int) -> None:
     """Stalled links, fast restarts, transfers and pauses, with frequent reads at all supposed leaders."""

@@ -84,6 +84,7 @@ def described(applier: Applier) -> tuple[object, ...]:
     return digest.hexdigest, applier.applied_index, applier.semantics, weights, keyspace.expiry_queue.first()
 
 
+@pytest.mark.slow
 @checks(cluster_rules.BEGIN_FREEZES_SLOTS)
 @checks(cluster_rules.CHILD_STATE_IS_DETERMINISTIC)
 @pytest.mark.parametrize("seed", seeds(2, 50))

@@ -68,6 +68,7 @@ class Replica:
         return builder.hexdigest
 
 
+@pytest.mark.slow
 @checks(transaction_rules.WATCH_INVENTS_NO_CHANGE)
 @pytest.mark.parametrize(
     ("slots", "limit"), [(SMALL_GROUP_SLOTS, RECENT_KEYS), (SMALL_GROUP_SLOTS - 1, SMALL_GROUP_RECENT_KEYS)]
@@ -84,6 +85,7 @@ def test_writes_of_other_keys_are_no_change(slots: int, limit: int) -> None:
     assert all(replica.has_changed(key, since - 1) for key in watched)
 
 
+@pytest.mark.slow
 @checks(transaction_rules.WATCH_INVENTS_NO_CHANGE)
 @pytest.mark.parametrize("seed", seeds(3, 100))
 def test_changes_are_exact_within_the_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

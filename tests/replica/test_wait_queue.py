@@ -143,6 +143,7 @@ def test_request_that_takes_nothing_makes_room_for_the_next() -> None:
     assert not queue._by_slot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(7, 20))
 def test_no_request_waits_for_what_is_there(seed: int) -> None:
     """Once all woken requests have been carried out, there are no elements left, or no requests for them."""

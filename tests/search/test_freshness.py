@@ -75,6 +75,7 @@ def indexed(monkeypatch):
     return keys
 
 
+@pytest.mark.slow
 def test_every_kind_of_change_is_seen_on_every_engine(tmp_path):
     steps = [
         (("HSET", A, "n", 1), {A: 1}),
@@ -156,6 +157,7 @@ def test_failover_and_flush_of_another_database_rebuild_nothing(site, indexed):
     assert len(indexed) == 3 * 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [("SPLIT-GROUP", 1), ("MOVE-SLOTS", "0-2000", 3), ("MOVE-GROUP", 1, 2, 3)])
 def test_documents_count_once_while_slots_and_replicas_move(site, indexed, change):
     client = site.client()
@@ -192,6 +194,7 @@ def test_query_waits_only_for_locks_on_its_prefixes(site, monkeypatch):
     assert search(client) == {A: 1, B: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [[A, B], ["a", "b"]])
 def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys):
     """One group answers late, so every round meets a transaction.  Those on other keys cost no round."""
@@ -317,6 +320,7 @@ def test_slow_queries_hold_up_neither_writes_nor_other_queries(monkeypatch):
         assert not live.index.retired
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [("SPLIT-GROUP", 1), ("MOVE-SLOTS", "0-2000", 3)])
 def test_hits_that_leave_their_group_before_they_are_loaded_keep_their_values(site, monkeypatch, change):
     client, released = site.client(), []

@@ -142,6 +142,7 @@ class Scan:
         return len(keys), keys[: selection.limit]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(18))
 def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pages and blocks are tiny here, and the documents are in one group or in two."""
@@ -167,6 +168,7 @@ def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -
     assert sum(len(index.keys) for index in groups) <= 150
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_updates_at_every_pause_change_no_answer(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.search.index.sorted_rows.PAGE_VALUES", 2)
@@ -237,6 +239,7 @@ ONE = Tags(b"t", (Word("id77"),))
 WIDE = Range(b"n", 0, math.inf)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "selection",
     [
@@ -268,6 +271,7 @@ def test_garbage_collector_visits_nothing_for_each_document() -> None:
     assert not waiting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dimensions", [1, 384])
 def test_memory_bytes_follows_the_allocations(dimensions: int) -> None:
     filled(1)

@@ -94,6 +94,7 @@ def check(index, expected, later):
     assert answers(index) == answers(built(expected | later))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moved", [LOW, SlotSet(), SlotSet().complement()])
 def test_split_divides_the_rows_and_their_memory(moved):
     parent = built(documents(1), documents(2))
@@ -106,6 +107,7 @@ def test_split_divides_the_rows_and_their_memory(moved):
         check(index, expected, documents(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_halves_of_a_split_take_updates_and_splits_while_they_shed_rows(seed):
     rng, indexes = Random(seed), {built(documents(seed)): documents(seed)}

@@ -91,6 +91,7 @@ def test_split_rereads_nothing_and_keeps_expiry_times(reread):
         assert not reread
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gives_up", [False, True])
 def test_migration_waits_a_limited_time_for_the_targets_indexes(monkeypatch, held, gives_up):
     monkeypatch.setattr(index_health, "WAIT_MS_MAX", 1200 if gives_up else 1e9)
@@ -109,6 +110,7 @@ def test_migration_waits_a_limited_time_for_the_targets_indexes(monkeypatch, hel
         assert not any(each.index.hidden for each in site.fronts[1].search.groups.indexes.live.values())
 
 
+@pytest.mark.slow
 def test_documents_that_arrive_in_pieces_are_indexed_whole_on_every_engine(monkeypatch, tmp_path):
     monkeypatch.setattr(migration_driver, "IMPORT_KEYS", 2)
     send = migration_driver.SlotMigration._send
@@ -186,6 +188,7 @@ def test_only_queries_that_need_an_added_field_wait(held):
         assert client.call("FT.SEARCH", "i", "hen @c:{1}")[0] == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [None, "flipped", "cut", "release", "history"])
 def test_restart_rereads_only_changes_unless_the_file_is_unusable(monkeypatch, reread, fault):
     with ServedCluster(size=1, groups=1) as site:
@@ -264,6 +267,7 @@ def test_full_index_refuses_a_script_as_a_whole_and_only_if_it_adds_data(monkeyp
         assert client.call(*SEARCH)[0] == 19
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("groups", [1, 3])
 def test_full_index_of_all_keys_refuses_only_what_could_enter_it(monkeypatch, groups):
     served = """SET s 1|INCR n|LPUSH l 1|XADD x * a b|SADD t 1|ZADD z 1 a|MSET a 1 b 2|JSON.SET j $ 1

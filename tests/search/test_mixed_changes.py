@@ -38,6 +38,7 @@ def answers(client, name):
     return [client.call("FT.SEARCH", name, each, "WITHSCORES", "LIMIT", 0, 99) for each in QUERIES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", campaign.seeds(1, 30))
 def test_splits_moves_added_fields_saves_and_restarts_in_any_order(monkeypatch, caplog, seed):
     rng, schema, targets = Random(seed), list(SCHEMA), cycle((2, 1))

@@ -26,6 +26,7 @@ def filled(client, monkeypatch):
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "memory"),
     [

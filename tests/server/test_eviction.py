@@ -29,6 +29,7 @@ def surviving(client, name):
     return len(client.call("KEYS", f"{name}*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES[1:])
 def test_policy_evicts_its_keys_until_every_node_fits(policy):
     """The hot keys are the oldest, and are read at another node than they were written at."""
@@ -108,6 +109,7 @@ def test_the_few_keys_with_deadlines_are_found_on_every_engine(engine, tmp_path,
         assert (evict(keyspace, 0, chosen), keyspace.key_count, keyspace.next_deadline_ms()) == (2, 498, 999)
 
 
+@pytest.mark.slow
 def test_a_trickle_of_volatile_keys_does_not_lift_the_limit():
     with ServedCluster(maxmemory=LIMIT, maxmemory_policy="volatile-lru") as served:
         client = served.client()

@@ -42,6 +42,7 @@ READS = {
 }
 
 
+@pytest.mark.slow
 @checks(raft_rules.FIELDS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("fields", [MANY[:10], MANY], ids=["packed", "large"])
 def test_field_that_was_seen_gone_is_gone_for_any_later_leader(fields) -> None:
@@ -155,6 +156,7 @@ def test_field_of_a_resting_group_expires_on_time() -> None:
     assert 8000 <= cluster.now - began <= 8200
 
 
+@pytest.mark.slow
 def test_fields_keep_their_time_in_a_group_whose_clock_has_another_offset() -> None:
     """A migration moves a small hash, and a large one while its expired fields are removed."""
     cluster = Cluster(groups=1, seed=3, settings={"active_expire": False})
@@ -188,6 +190,7 @@ def test_fields_keep_their_time_in_a_group_whose_clock_has_another_offset() -> N
     assert not target.data_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hashes", [1, 20])
 def test_many_fields_expire_in_small_entries_without_waits_for_the_disk(hashes: int) -> None:
     with Site(3) as site:

@@ -111,6 +111,7 @@ def test_users_and_maxmemory_limit_json_commands() -> None:
         assert admin.call("JSON.ARRAPPEND", "a", "a", 1) == 5001
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_split", [False, True], ids=["migration", "split"])
 def test_document_moves_while_it_is_edited(is_split: bool) -> None:
     """Afterwards a node restarts."""

@@ -33,6 +33,7 @@ def statistics(client, wrapping, script):
     return [reply[1:-2].decode() for words, reply in replies if words[0] == b"OBJECT"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapping", WRAPPINGS)
 @pytest.mark.parametrize("other", ["{b}other", "a"], ids=["one group", "two groups"])
 def test_the_idle_time_ends_at_the_first_use(site, node, wrapping, other):
@@ -60,6 +61,7 @@ def test_touch_is_a_use_even_after_no_touch(site, wrapping):
     assert statistics(client, alone, "OBJECT IDLETIME b") == ["0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapping", WRAPPINGS)
 @pytest.mark.parametrize("database", [0, 9])
 def test_the_frequency_counts_each_use_once(site, node, wrapping, database):

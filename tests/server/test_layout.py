@@ -75,6 +75,7 @@ def masters(site, node):
     return [site.fronts[node].leaders.last_leader_id(group) for group in (1, 2, 3)]
 
 
+@pytest.mark.slow
 @checks(cluster_rules.GROUP_KEEPS_SLOT_AND_PRIMARY)
 def test_slots_are_gathered_follow_their_clients_and_are_spread_for_cluster_clients():
     """Blocked clients, keys and the masters that cluster clients see last through all of it."""
@@ -133,6 +134,7 @@ def test_burst_moves_nothing():
         assert not report(site)["decisions"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "facts", [{"groups_given": True, "founding_semantics": RELEASE_0_3}, {"founding_semantics": 0}]
 )
@@ -218,6 +220,7 @@ def finish_migrations(site):
     assert site.cluster.run(10_000, until=lambda: not any(node.topology.current.migrations for node in nodes))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("commands", "expected"),
     [
@@ -249,6 +252,7 @@ def test_command_that_is_wrong_in_both_layouts_spreads_nothing(gathered):
     assert gathered.cluster.nodes[1].controller.adapts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "expected"),
     [("DROP-GROUP 4", [GATHERED, 1, 1, 0]), ("MOVE-SLOTS 16284-16383 1", [5561, 5461, 5362, 0])],
@@ -268,6 +272,7 @@ def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, 
     assert slots(gathered) == expected
 
 
+@pytest.mark.slow
 def test_spreading_outlasts_its_controller_and_plain_clients_until_it_is_handed_back(gathered):
     site = gathered
     assert site.client(2).call("CONFIG", "SET", "controller-layout", "spread") == "OK"
@@ -287,6 +292,7 @@ def test_spread_layout_is_refused_while_older_nodes_could_not_read_it():
         assert "upgrade" in str(client.call("CONFIG", "SET", "controller-layout", "spread"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["was cancelled", "has no leader", "is over maxmemory"])
 def test_command_fails_if_the_slots_cannot_be_spread_first(gathered, monkeypatch, problem):
     cluster, operator = gathered.cluster, gathered.client(1)

@@ -28,6 +28,7 @@ REPORTS = """INFO everything|CLIENT ID|CLIENT INFO|CLIENT LIST|HELLO|ROLE|TIME|L
     HSCAN hash 0|SSCAN set 0|ZSCAN sorted 0|XINFO STREAM stream|BF.SCANDUMP filter 0|OBJECT IDLETIME hash"""
 
 
+@pytest.mark.slow
 @checks(storage_rules.SCAN_CURSOR_PORTABLE)
 @pytest.mark.parametrize("database", [0, 2])
 @pytest.mark.parametrize("groups", [1, 3])

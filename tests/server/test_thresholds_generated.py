@@ -143,6 +143,7 @@ def is_comparable(words: Words) -> bool:
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 @pytest.mark.parametrize("family", groups.SEVERAL)
 @settings(max_examples=runs(5, 30), phases=[Phase.generate], suppress_health_check=list(HealthCheck))
@@ -185,6 +186,7 @@ def keyspace_requests(seed: int) -> list[Words]:
     return drawn_requests(seed, 40, forms, value="1 | " + "x" * 60)
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "draw", [json_requests, field_requests, stream_requests, bloom_requests, keyspace_requests]

@@ -38,6 +38,7 @@ ROWS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ROWS)
 def test_operations_take_few_rounds(name: str) -> None:
     row = ROWS[name]

@@ -45,6 +45,7 @@ def check(seeds: range, options: RunOptions = PLAIN) -> Totals:
     return totals
 
 
+@pytest.mark.slow
 def test_run_leaves_no_descriptor_open() -> None:
     """A campaign runs any number of seeds in one process."""
     before = len(list(Path("/proc/self/fd").iterdir()))
@@ -60,6 +61,7 @@ def test_simulation_holds_for_fixed_seeds() -> None:
     assert totals.operations > 100 * totals.seeds
 
 
+@pytest.mark.slow
 def test_large_run_recovers_with_the_fewest_moves() -> None:
     """At its smallest size: four nodes lose one, and get another."""
     phases: list[Phase] = []
@@ -71,6 +73,7 @@ def test_large_run_recovers_with_the_fewest_moves() -> None:
     assert restart.entries == rest.entries == 0 < rest.messages[0] <= rest.messages[1]
 
 
+@pytest.mark.slow
 def test_simulation_of_busy_nodes_holds_for_fixed_seeds() -> None:
     """They keep their groups; those that hang, are stopped or cut off lose them."""
     totals = check(range(1, 4), RunOptions(kind=Kind.BUSY))
@@ -84,6 +87,7 @@ def test_simulation_of_long_operations_holds() -> None:
     assert sum(totals.counts[name] for name in OPERATIONS) == 2 * totals.seeds
 
 
+@pytest.mark.slow
 def test_simulation_of_caches_holds_for_fixed_seeds() -> None:
     totals = check(range(1, 4), RunOptions(kind=Kind.CACHES))
     assert totals.counts["invalidate_copy"] > 10 < totals.counts["notify_eviction"]

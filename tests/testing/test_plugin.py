@@ -39,6 +39,7 @@ def run_pytest(project: Path, *arguments: str) -> str:
     return output
 
 
+@pytest.mark.slow
 def test_the_example_of_the_docs_passes(tmp_path: Path) -> None:
     write_example(ROOT / "docs/using/python-testing.md", tmp_path)
     output = run_pytest(tmp_path)
@@ -98,6 +99,7 @@ def test_fails_again(redraft_url):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), pytest.param(("-p", "xdist", "-n1"), marks=pytest.mark.campaign)])
 def test_a_failed_test_shows_the_log(tmp_path: Path, flags: tuple[str, ...]) -> None:
     """Its server has the settings of the fixture, and needs neither redis-py nor Trio in the test."""

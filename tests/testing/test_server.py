@@ -102,6 +102,7 @@ def test_reset_disconnects_clients(server: Server, command: bytes) -> None:
         replies.read()  # it would time out
 
 
+@pytest.mark.slow
 def test_restart_keeps_the_data_and_reset_replaces_a_paused_server(server: Server) -> None:
     url = server.url
     with connect(server) as client:
@@ -128,6 +129,7 @@ def test_restart_keeps_the_data_and_reset_replaces_a_paused_server(server: Serve
         assert client.dbsize() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -150,6 +152,7 @@ def test_reset_replaces_a_server_that_commands_cannot_clean(server: Server, comm
         client.script_kill()
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_start_raises_with_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ def ports() -> Iterator[tuple[int, int]]:
         yield server.port, sentinel
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", ["clients", "transactions", "queues", "errors", "caching"])
 def test_examples_print_what_the_page_says(page: str, ports: tuple[int, int]) -> None:
     text = (PAGES / f"{page}.md").read_text(encoding="utf-8")

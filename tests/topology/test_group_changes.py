@@ -196,6 +196,7 @@ def test_group_on_a_dead_node_is_refused() -> None:
     assert objection(topology, CreateGroup((1, 2)), lambda node: node != 3) is None
 
 
+@pytest.mark.slow
 @checks(cluster_rules.EMPTY_REPLICA_CREATED_ONCE)
 @pytest.mark.parametrize("seed", seeds(2, 30))
 def test_groups_keep_their_invariants_for_random_commands(seed: int) -> None:

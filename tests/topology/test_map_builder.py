@@ -45,6 +45,7 @@ def test_map_is_rebuilt_when_a_group_was_replaced_by_another() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 8))
 def test_map_built_from_the_previous_one_equals_a_new_one(seed: int) -> None:
     """After any commands, several at once, and after a snapshot, in which all records are new objects."""

@@ -346,6 +346,7 @@ def test_contended_multi_blocks_count_once_and_in_order(site, depth):
     assert found == [[number + 1] * 3 for number in range(len(found))]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("depth", [1, 3])
 def test_contended_msets_are_atomic_and_in_order(site, depth):
     def commands_of(number):
@@ -425,6 +426,7 @@ def test_script_is_not_repeated_if_its_session_group_is_merged_away(site):
     assert admin.call("GET", "b") == "1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [COUNT, COUNT_BOTH], ids=["one group", "two groups"])
 def test_backup_and_archive_have_delegated_writes(tmp_path, body):
     with Site(tmp_path) as site:

@@ -53,6 +53,7 @@ def test_commit_leaves_by_itself(site, monkeypatch):
     assert site.fronts[1].coordinator.idle
 
 
+@pytest.mark.slow
 @checks(transaction_rules.COMMIT_DELAYED_ONLY_IF_UNCONTENDED)
 @pytest.mark.parametrize(
     ("node", "text", "reply"),

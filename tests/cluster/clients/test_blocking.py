@@ -62,6 +62,7 @@ def test_jobs_are_done_once_while_nodes_die_and_slots_move(directory: Path) -> N
         assert jobs.judge() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits_at", [0, 1, 2])
 def test_blocked_client_is_served_by_any_node(cluster: Cluster, waits_at: int) -> None:
     """Wherever it waits, and wherever somebody pushes."""
@@ -134,6 +135,7 @@ def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushe
     return []
 
 
+@pytest.mark.slow
 @checks(request_rules.ELEMENT_RESERVED_FOR_WAITER)
 @pytest.mark.parametrize(
     "wait", [("BLPOP", "b", 0), ("BLMOVE", "b", "c", "LEFT", "LEFT", 0)], ids=lambda w: w[0]

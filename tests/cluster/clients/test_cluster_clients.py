@@ -69,6 +69,7 @@ def spread(cluster: Cluster) -> Cluster:
 # ---- from any seed ----
 
 
+@pytest.mark.slow
 @SEEDS
 @pytest.mark.filterwarnings("ignore:.*read_from_replicas:DeprecationWarning")
 @pytest.mark.parametrize("protocol", [2, 3])
@@ -117,6 +118,7 @@ def test_redis_py_asyncio_cluster_from_any_seed(cluster: Cluster, distance: int)
         assert asyncio.run(use(node)) == [b"%d" % number for number in range(60)]
 
 
+@pytest.mark.slow
 @SEEDS
 def test_redis_cli_cluster_info_check_and_call_from_any_seed(spread: Cluster, distance: int) -> None:
     """Each primary once, each key once, all slots covered, all nodes agreed, every address called."""

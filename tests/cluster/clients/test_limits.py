@@ -107,6 +107,7 @@ def test_limits_large_value_holds_up_nobody(cluster: Cluster, megabytes: int) ->
     assert terms(cluster) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(3))
 def test_limits_client_that_reads_last_gets_all_replies(cluster: Cluster, number: int) -> None:
     """One that asks for hundreds of megabytes costs its node little until it reads, and holds up nobody."""

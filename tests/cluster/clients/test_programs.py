@@ -35,6 +35,7 @@ def test_redis_cli_reads_on_one_node_what_was_written_on_another(cluster: Cluste
             assert run("redis-cli", reader.port, "get", "cli:shared") == f"{value}\n"
 
 
+@pytest.mark.slow
 def test_redis_cli_scan_lists_every_key_once(cluster: Cluster) -> None:
     """`--scan` on the client port walks the keyspace of all groups."""
     keys = [f"scan:{number}" for number in range(500)]
@@ -47,6 +48,7 @@ def test_redis_cli_scan_lists_every_key_once(cluster: Cluster) -> None:
         assert sorted(listed) == sorted(keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("distance", [0, PRIMARY_DISTANCE], ids=["client port", "primary port"])
 def test_redis_cli_in_cluster_mode_reaches_every_slot(cluster: Cluster, distance: int) -> None:
     """`-c` follows MOVED where there is any: keys of all groups can be written and read from one port."""
@@ -99,6 +101,7 @@ def test_redis_benchmark_runs_on_any_node(cluster: Cluster, number: int, load: t
     assert "error" not in said.lower()
 
 
+@pytest.mark.slow
 def test_redis_benchmark_runs_its_whole_suite(cluster: Cluster) -> None:
     """All that it does without `-t`, with random keys: its MSET then has keys of all groups."""
     said = run("redis-benchmark", cluster.nodes[1].port, "-q", "-n", "200", "-r", "100000", "-c", "10")
@@ -108,6 +111,7 @@ def test_redis_benchmark_runs_its_whole_suite(cluster: Cluster) -> None:
     assert "error" not in said.lower()
 
 
+@pytest.mark.slow
 def test_redis_benchmark_in_cluster_mode_finds_all_nodes(cluster: Cluster) -> None:
     """`--cluster` seeded with a client port loads the primary ports of all nodes."""
     said = run("redis-benchmark", cluster.nodes[0].port, "--cluster", "-t", "set,get", "-q", "-n", "3000")

@@ -75,6 +75,7 @@ def test_redis_py_pubsub_between_all_nodes(cluster: Cluster, protocol: int) -> N
         client.close()
 
 
+@pytest.mark.slow
 @PROTOCOLS
 def test_redis_py_pubsub_hears_of_what_was_written_before(cluster: Cluster, protocol: int) -> None:
     """Whoever hears of a write, published behind it or with it in a transaction, at another node finds it."""
@@ -95,6 +96,7 @@ def test_redis_py_pubsub_hears_of_what_was_written_before(cluster: Cluster, prot
             assert heard["data"] == reader.get(f"{name}:{number}") == b"%d" % number
 
 
+@pytest.mark.slow
 def test_redis_py_asyncio_pubsub_loses_nothing_to_who_reads(cluster: Cluster) -> None:
     """Thousands of messages, published at one node and heard at another: all of them, in their order."""
     count = 5000
@@ -120,6 +122,7 @@ def test_redis_py_asyncio_pubsub_loses_nothing_to_who_reads(cluster: Cluster) ->
     assert asyncio.run(run()) == [b"%d" % number for number in range(count)]
 
 
+@pytest.mark.slow
 @PROTOCOLS
 def test_redis_py_cluster_sharded_pubsub(cluster: Cluster, protocol: int) -> None:
     """RedisCluster subscribes to each channel where its slot is led, and publishes there."""

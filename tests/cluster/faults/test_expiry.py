@@ -50,6 +50,7 @@ def test_expiry_seen_stays_so_when_the_leader_is_lost(cluster: Cluster) -> None:
             assert 900 < client.ttl("{expiry}:long:0") <= 1000
 
 
+@pytest.mark.slow
 def test_expiry_sweep_empties_the_keyspace_without_reads(cluster: Cluster) -> None:
     """Keys nobody reads are removed by the leader's sweep, on every replica."""
     with cluster.client(0) as client:

@@ -40,6 +40,7 @@ def test_kill_of_any_one_node_is_a_pause_for_the_others(cluster: Cluster) -> Non
     assert max(load.longest_pauses().values()) <= PAUSE_MAX_S
 
 
+@pytest.mark.slow
 def test_kill_of_all_nodes_at_once_loses_nothing_acknowledged(cluster: Cluster) -> None:
     """kill -9 of all three under load, and a start on the same directories: nothing is missing."""
     print("seed", SEED)

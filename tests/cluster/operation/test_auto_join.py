@@ -87,6 +87,7 @@ class Fleet(Cluster):
         return list(self.nodes[number].directory.rglob("former-*"))
 
 
+@pytest.mark.slow
 def test_emptied_and_removed_directories_come_back_as_new_nodes(directory: Path) -> None:
     """The second one was down when it was removed, so it does not know."""
     with Fleet(directory) as fleet:

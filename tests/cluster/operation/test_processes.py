@@ -22,6 +22,7 @@ from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.cluster.wait import wait_until
 
 
+@pytest.mark.slow
 def test_a_node_becomes_a_machine_and_a_node_again(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -119,6 +120,7 @@ def test_a_whole_machine_dies_and_comes_back_with_fewer_and_more_processes(direc
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_restarted_process_begins_with_what_config_set_has_changed(directory: Path) -> None:
     """No other process could tell it."""
     with Machine(directory, free_client_port(2)) as machine:
@@ -136,6 +138,7 @@ def test_a_restarted_process_begins_with_what_config_set_has_changed(directory: 
             }
 
 
+@pytest.mark.slow
 def test_a_process_that_a_recovery_leaves_out_belongs_to_the_new_cluster(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

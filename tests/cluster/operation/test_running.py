@@ -80,6 +80,7 @@ def test_sighup_opens_the_log_file_again(single: Cluster) -> None:
     assert "can't be opened" in warnings[-1]
 
 
+@pytest.mark.slow
 def test_systemd_hears_when_a_single_node_is_ready_and_when_it_stops(tmp_path: Path) -> None:
     """Clients can connect once it is ready."""
     command = [

@@ -73,6 +73,7 @@ def assert_imported(node: Client) -> None:
     assert [each[1] for each in node.call("FUNCTION", "LIST")] == [b"new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["appendonlydir", "appendonlydir/appendonly.aof.manifest", "single.aof"])
 def test_keys_live_until_the_last_command(node: Client, tmp_path: Path, capsys: Output, name: str) -> None:
     """Although their expiry times have passed.  An unfinished transaction is left out."""
@@ -94,6 +95,7 @@ def test_a_server_reads_the_same(node: Client, tmp_path: Path) -> None:
         assert assert_equal(server, node) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("advances", [0, 3, 8])
 def test_a_replay_is_resumed(
     node: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, advances: int
@@ -119,6 +121,7 @@ def test_a_replay_is_resumed(
     assert_imported(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "increments", "cause"),
     [
@@ -170,6 +173,7 @@ def test_a_directory_may_have_been_on_other_systems(node: Client, tmp_path: Path
     assert_imported(node)
 
 
+@pytest.mark.slow
 def test_a_manifest_that_lacks_later_writes_is_noticed(node: Client, tmp_path: Path, capsys: Output) -> None:
     """A crash at the start of a rewrite leaves an empty increment, which does not count."""
     directory = directory_of(tmp_path, BASE, FIRST)

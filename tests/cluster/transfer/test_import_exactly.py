@@ -40,6 +40,7 @@ def logged_by(server: str, document: str, writes: str, directory: Path) -> Path:
     return file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("server", "before", "writes", "after", "expiry"),
     [
@@ -65,6 +66,7 @@ def test_json_commands_keep_the_meaning_of_their_module(
     assert node.call_all([("JSON.GET", "k"), ("PEXPIRETIME", "k")]) == [after, expiry]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("server", "before", "writes", "is_found_first"),
     [
@@ -101,6 +103,7 @@ def test_a_batch_beyond_the_work_of_one_command_is_added(tmp_path: Path, start: 
         assert node.call("BF.CARD", "f") == 21_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [False, True])
 def test_writes_beyond_the_budget_of_a_transaction_are_imported(source, node, tmp_path, monkeypatch, is_live):
     """Here a transaction may have three commands, none of them an APPEND or a COPY."""
@@ -166,6 +169,7 @@ def test_values_are_copied_while_the_source_is_ahead(source, node, monkeypatch, 
     assert assert_equal(source, node)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("hashes_as_a_module")
 def test_without_the_source_the_stale_keys_are_reported(source: Client, node: Client, capsys: Output) -> None:
     with following(source, node) as applying:

@@ -61,6 +61,7 @@ def replies(source, monkeypatch):
     return given
 
 
+@pytest.mark.slow
 def test_full_and_incremental_backups_keep_definitions_and_aliases(node, tmp_path, capsys):
     send(node, f"FT.CREATE one LANGUAGE german STOPWORDS 1 der {FIELDS}; FT.ALIASADD now one; HSET d:1 t a")
     definition = node.call("FT.INFO", "one")[:8]
@@ -85,6 +86,7 @@ def test_all_servers_describe_the_same_index(node, fields):
     assert node.call("FT.INFO", "one")[:8] == original[:8]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["psync", "scan"])
 def test_a_live_import_copies_indexes_and_names_the_rest(source, node, replies, capsys, method):
     send(source, "HSET d:1 t a; SELECT 1; SET other 1; SELECT 0")

@@ -166,6 +166,7 @@ def test_restore_takes_their_values(source: Client, node: Client) -> None:
     assert_equal(source, node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "code"), [("HSETEX h FIELDS 1 f v", 1), ("HTTL h FIELDS 1 f", 0)])
 def test_a_comparison_tells_their_writes_from_their_reads(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, command: str, code: int

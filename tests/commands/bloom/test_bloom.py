@@ -104,6 +104,7 @@ def test_sizes_hashes_and_formats_are_those_of_redisbloom(fast: bool) -> None:
     assert zlib.crc32(ask(ctx, "DUMP grown")[:-10]) == 1164331
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_all_engines_and_three_groups_agree(engines_on_demand: Engines, seed: int) -> None:
     """In replies and contents, through checkpoints; filters are also copied and renamed between groups."""
@@ -125,6 +126,7 @@ def test_all_engines_and_three_groups_agree(engines_on_demand: Engines, seed: in
         assert [reply for _, reply in told[: len(requests)]] == expected.replies, node.kind
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [0.1, 0.01, 0.001])
 @pytest.mark.parametrize("options", ["20000 NONSCALING", "500"], ids=["full", "grown"])
 def test_no_false_negatives_and_few_false_positives(ctx: Context, rate: float, options: str) -> None:

@@ -128,6 +128,7 @@ def random_read(rng: random.Random, kind: str) -> tuple[bytes, ...]:
     return rng.choice(reads[kind])
 
 
+@pytest.mark.slow
 @checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(1, 6))
 @pytest.mark.parametrize("kind", ["string", "hash", "set", "list", "zset", "stream"])

@@ -267,6 +267,7 @@ def test_long_read_shows_its_moment_while_fields_are_removed(tmp_path, monkeypat
         assert found == 101 if name == "HLEN" else sorted(set(found) - {"v"}) == sorted(["lasting", *later])
 
 
+@pytest.mark.slow
 @checks(raft_rules.FIELDS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("kind", ["hash", *registry.STORES])
 @pytest.mark.parametrize(("hashes", "lasting"), [(1, True), (1, False), (1000, True)])

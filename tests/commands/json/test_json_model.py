@@ -30,6 +30,7 @@ def texts(model: Model) -> list[bytes | None]:
     return [text_of(model.documents[key]) if key in model.documents else None for key in KEYS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece_bytes", [24, 100, 2048])
 def test_documents_and_their_pieces_are_right_after_each_command(monkeypatch, piece_bytes: int) -> None:
     """No piece is lost or left over, also after a command that has failed half way."""

@@ -82,12 +82,14 @@ NODE_POOLS = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_newer_script_gets_the_replies_of_redis_8(redis_8: NewerOracle, proto: int, name: str) -> None:
     """Errors too."""
     redis_8.compare(requests_of(SCRIPTS[name]), proto, known)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["read", "set_id", "groups", "claim", "progress"])
 def test_older_script_gets_the_replies_of_redis_8(redis_8: NewerOracle, name: str) -> None:
     """Redis 8 has more fields in XINFO, and counts what a group has read differently."""

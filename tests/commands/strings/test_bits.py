@@ -46,6 +46,7 @@ def test_find_bit_finds_a_single_bit(size: int, bit: int) -> None:
         assert position == 0 or bits.find_bit(view, bit, 0, position - 1) == -1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", list(bits.COMBINATIONS))
 def test_combine_extends_short_strings_with_zeros(name: bytes) -> None:
     """Strings of different lengths are combined byte by byte."""

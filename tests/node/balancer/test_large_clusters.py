@@ -50,6 +50,7 @@ def kinds(cluster: SimulatedCluster) -> list[DecisionKind]:
     return [decision.kind for decision in cluster.log]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "total", "groups"),
     [

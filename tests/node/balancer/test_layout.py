@@ -378,6 +378,7 @@ def test_slots_that_an_operator_has_spread_are_not_called_gathered() -> None:
     assert "spread over 2 groups: the layout is fixed" in describe(ClusterState(model.facts(), Thresholds()))
 
 
+@pytest.mark.slow
 @checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
 @pytest.mark.parametrize("other", [at(2), everywhere(cluster=1.0)])
 def test_loads_that_take_turns_are_followed_more_and_more_slowly(other: Clients) -> None:
@@ -403,6 +404,7 @@ def random_load(rng: random.Random, model: Model) -> None:
     model.stored = rng.choice((1, 1, 1, 250, 300, 500, 600)) * MIB
 
 
+@pytest.mark.slow
 @checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("seed", seeds(5, 200))
@@ -455,6 +457,7 @@ def ask_to_spread(model: Model) -> str:
     return why_not_spread(ClusterState(model.facts(), model.thresholds), model.plan())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 4, 6, 11])
 @pytest.mark.parametrize("stored", [0, 20 * MIB, 1 * GIB])
 @pytest.mark.parametrize("settles_s", [0, 30])

@@ -158,6 +158,7 @@ def test_last_machine_is_not_removed() -> None:
     assert answer == Refused("Nodes 1, 2 are the last ones: a cluster needs at least one node.")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "processes", [(2,), (3,), (4,), (7,), (16,), (2, 2), (4, 4, 4), (4, 1, 2), (2, 3, 2, 2)]
 )

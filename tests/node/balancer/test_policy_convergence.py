@@ -303,6 +303,7 @@ def test_dead_node_of_a_hundred_is_replaced() -> None:
     assert spread_of(cluster.leads(), rest) <= 1
 
 
+@pytest.mark.slow
 def test_drained_node_of_a_hundred_fills_a_new_one() -> None:
     """Hardly more replicas move than the minimum."""
     cluster = SimulatedCluster(

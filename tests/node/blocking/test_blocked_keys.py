@@ -204,6 +204,7 @@ def lose(patch: pytest.MonkeyPatch, *kinds: type) -> None:
     patch.setattr(Link, "send", lambda link, group, each: type(each) in kinds or send(link, group, each))
 
 
+@pytest.mark.slow
 @checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("lost", [(Wait,), (Wake, Reserved)], ids=["Wait", "Wake"])
 @pytest.mark.parametrize("again", [False, True], ids=["first", "again"])
@@ -224,6 +225,7 @@ def test_request_is_woken_although_a_message_was_lost(monkeypatch, lost: tuple[t
     assert waiter.woken == again + 1
 
 
+@pytest.mark.slow
 @checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("was_woken", [False, True])
 @pytest.mark.parametrize("restates", [False, True], ids=["as in release 0.2", "with Waiting"])

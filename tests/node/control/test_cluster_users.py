@@ -154,6 +154,7 @@ class GivenPassword(Cluster):
         self.start(number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_container_that_gets_a_password_is_never_open_again(seed: int) -> None:
     """Not while another node is down, which delays the change.  Permissions stay, and so does a password."""
@@ -208,6 +209,7 @@ def test_users_have_a_limited_size() -> None:
     assert b"All users together" in change(running(1), 1, b"u", b"~" + b"x" * ACL_BYTES_MAX)
 
 
+@pytest.mark.slow
 @checks(request_rules.USER_CHANGES_REACH_ALL_NODES)
 @pytest.mark.parametrize("seed", seeds(1, 60))
 def test_answered_changes_hold_under_faults(seed: int) -> None:

@@ -191,6 +191,7 @@ def test_joined_node_gets_its_share() -> None:
     assert cluster.run(10_000, until=lambda: led_as_placed(cluster))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("off", [{"controller": False}, {"controller_off": ("restore",)}])
 def test_decisions_that_are_switched_off_are_only_shown(off: dict[str, Any]) -> None:
     """Switched on again at run time they are carried out."""
@@ -210,6 +211,7 @@ def test_decisions_that_are_switched_off_are_only_shown(off: dict[str, Any]) -> 
     assert victim not in counts(cluster)
 
 
+@pytest.mark.slow
 def test_facts_are_what_the_nodes_have() -> None:
     """Keys, bytes, rates, CPU, leaders and configurations, as of a report a second ago at most."""
     cluster = cluster_of(3, 2)
@@ -338,6 +340,7 @@ def test_leader_with_more_learners_than_turns_still_replaces_them(monkeypatch: p
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].topology.reconfiguring)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restore", [False, True])
 def test_learners_on_a_full_disk_hold_up_no_others(monkeypatch: pytest.MonkeyPatch, is_restore: bool) -> None:
     """They have both turns of the node that leads all groups, and end once there is room."""

@@ -20,6 +20,7 @@ KEY = next(key for key in (b"k%d" % number for number in range(100)) if key_slot
 OTHER = next(key for key in (b"k%d" % number for number in range(100)) if key_slot(key) >= 8192)
 
 
+@pytest.mark.slow
 @checks(cluster_rules.HANDOVER_IN_SAME_TERM)
 @pytest.mark.parametrize("seed", range(1, 13))
 def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
@@ -116,6 +117,7 @@ def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
     assert 20_000 < int(left[1:]) < 58_000, "it runs on from the source's time"
 
 
+@pytest.mark.slow
 @checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> None:
     """A group's clock stays ahead after a wrong wall clock was corrected; that of a newer group never was."""

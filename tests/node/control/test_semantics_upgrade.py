@@ -68,6 +68,7 @@ def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.Monke
     assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "old_words", "is_forced"),
     [

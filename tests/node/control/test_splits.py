@@ -88,6 +88,7 @@ def test_split_copies_nothing(made: Make, engines: tuple[str, ...]) -> None:
     check(cluster, 1)
 
 
+@pytest.mark.matrix
 @checks(cluster_rules.DIVISION_NEVER_OVERWRITES_CHILD)
 @pytest.mark.parametrize("engines", first_then_slow(IN_PLACE), ids="-".join)
 @pytest.mark.parametrize("step", first_then_slow(["ended", "known", "begun", "divided", "elected"]))

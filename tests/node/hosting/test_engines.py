@@ -71,6 +71,7 @@ def write(cluster: Cluster, rng: random.Random, count: int) -> None:
         cluster.call(rng.choice(list(cluster.nodes)), *batch, write=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 8))
 def test_replicas_of_all_engines_hold_the_same_through_crashes(made: Make, seed: int) -> None:
     """After random power failures of one or all nodes, all replicas restore the same state."""
@@ -105,6 +106,7 @@ def test_replicas_of_all_engines_hold_the_same_through_crashes(made: Make, seed:
 PAIRS = [("hash", "btree"), ("btree", "hash"), ("btree", "rocksdb"), ("rocksdb", "hash"), ("hash", "rocksdb")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("giver", "taker"), PAIRS)
 def test_snapshot_goes_from_any_engine_to_any_other(made: Make, giver: str, taker: str) -> None:
     """A node gets a snapshot from a leader with another engine, and keeps it after a power failure."""
@@ -378,6 +380,7 @@ def test_engine_on_disk_deletes_old_data_when_idle(made: Make) -> None:
 # ---- another engine than before ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_node_started_with_another_engine_keeps_its_data(made: Make, size: int, seed: int) -> None:

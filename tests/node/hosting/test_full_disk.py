@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+import pytest
+
 from redraft.node.runtime.health import Health
 from redraft.node.status import status_of
 from redraft.topology.state import Place
@@ -18,6 +20,7 @@ def members(cluster: Cluster) -> list[int]:
     return [len(node.topology.cluster.members) for _, node in sorted(cluster.nodes.items())]
 
 
+@pytest.mark.slow
 def test_node_joins_a_cluster_with_full_disks() -> None:
     """Nodes that can't save the new topology go by the old one until they can."""
     cluster = Cluster(size=3, groups=2)
@@ -70,6 +73,7 @@ def test_replica_is_not_recreated_while_its_mark_is_pending() -> None:
     assert not cluster.memories[3].dropped
 
 
+@pytest.mark.slow
 def test_replica_comes_back_once_the_disk_has_space() -> None:
     """A replica that is marked as dropped answers for nothing before the mark is gone."""
     cluster = grown()

@@ -33,6 +33,7 @@ def survivor(cluster, number, topology):
         return Survivor(directory, examine(directory, initial, topology, log, store, {}), log)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lagging", [1, 2])
 def test_the_processes_of_a_machine_become_the_cluster_together(monkeypatch, lagging):
     """Both have group 1, as while it moves between them: the longer log counts."""

@@ -55,7 +55,7 @@ def cut_logs(cluster, last_words):
     [
         ("hash", False),
         *(
-            pytest.param(*each, marks=pytest.mark.slow)
+            pytest.param(*each, marks=[pytest.mark.slow, pytest.mark.matrix])
             for each in [("hash", True), ("rocksdb", False), ("btree", True)]
         ),
     ],
@@ -103,6 +103,7 @@ def test_the_newest_copy_of_a_slot_is_served_and_can_migrate_again(
     assert call(cluster, SURVIVOR, b"GET", KEY) == b"$5\r\nlater\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_missed_it", [False, True])
 def test_after_a_completed_split_each_key_is_in_one_group(made, has_missed_it):
     """A parent that has missed the split still has the keys of the child."""

@@ -82,6 +82,7 @@ class Budgeted(Cluster):
         return sum(self.node.memory.parts().values())
 
 
+@pytest.mark.slow
 def test_all_groups_together_stay_within_the_budget() -> None:
     """With more data than that, which can all be read; a lower budget holds at once too."""
     cluster = Budgeted(settings={"memory_budget": 2 * BUDGET})
@@ -266,6 +267,7 @@ def test_growth_of_the_heap_beyond_the_budget_is_withheld() -> None:
     assert not feedback.withheld_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 200))
 def test_simulated_run_with_a_tiny_budget(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Evictions, stalls and small windows meet all faults."""

@@ -42,6 +42,7 @@ def test_free_pages_are_returned_without_moving_keys(site):
     assert (site.heap.free, site.walks) == (0, [])
 
 
+@pytest.mark.slow
 def test_purges_that_gain_nothing_back_off_until_the_heap_grows(site):
     site.heap.size += 100 * MIB
     site.cluster.run(120_000)
@@ -140,6 +141,7 @@ def test_threads_of_a_disk_engine_do_not_each_keep_free_memory():
     subprocess.run([sys.executable, "-c", MANY_THREADS], check=True)
 
 
+@pytest.mark.slow
 @real_allocators
 def test_sparse_heap_shrinks_by_itself(pytestconfig):
     subprocess.run([sys.executable, "-c", SPARSE_HEAP], check=True, cwd=pytestconfig.rootpath)

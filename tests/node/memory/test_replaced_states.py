@@ -51,6 +51,7 @@ def split_and_merge(site, _client):
     comes_to(site.cluster, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["hash", "rocksdb"])
 @pytest.mark.parametrize("replace", [install_snapshot, reload, drop, split_and_merge])
 def test_old_state_is_freed_with_its_index_and_its_listeners(tmp_path, engine, replace):
@@ -69,6 +70,7 @@ def test_old_state_is_freed_with_its_index_and_its_listeners(tmp_path, engine, r
         assert old() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

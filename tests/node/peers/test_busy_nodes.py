@@ -110,6 +110,7 @@ def test_leader_waits_for_busy_followers() -> None:
     assert terms(cluster) == before
 
 
+@pytest.mark.slow
 @checks(raft_rules.BUSY_VOTER_COUNTS_FOR_NEW_LEADER)
 @pytest.mark.parametrize("has_withdrawn", [False, True])
 def test_new_leader_waits_for_busy_followers_that_have_not_confirmed_it(
@@ -216,6 +217,7 @@ def test_transfer_that_waited_for_a_busy_node_is_void() -> None:
     assert terms(cluster) == before
 
 
+@pytest.mark.slow
 @checks(raft_rules.TRANSFER_ONLY_TO_READY_NODE)
 def test_restarted_node_leads_once_it_has_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its log is whole again long before its state: as a leader it would let all clients wait."""

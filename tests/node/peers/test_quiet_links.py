@@ -102,6 +102,7 @@ def test_new_leader_asks_its_replicas_at_once(cluster):
     assert cluster.nodes[new].liveness.peer(third).contact_ms == cluster.now
 
 
+@pytest.mark.slow
 @checks(raft_rules.SILENT_ONLY_IF_PINGED)
 def test_all_nodes_notice_a_stopped_one_and_count_its_silence_from_then(cluster):
     others = set(cluster.nodes) - {LAST}

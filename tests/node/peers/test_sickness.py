@@ -96,6 +96,7 @@ def test_node_steps_aside_although_another_of_four_is_down():
     assert cluster.run(4000, until=lambda: cluster.leader(1) in (2, 3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "sickness"), [(0.03, "it gets too little CPU time"), (0.9, "")])
 def test_late_node_is_sick_only_if_it_gets_no_cpu(site, share, sickness):
     node = site.cluster.nodes[1]

@@ -57,6 +57,7 @@ def test_scan_stops_after_many_deleted_keys(cluster):
     check_scan(cluster, b"SCAN")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "commands", [b"SADD,%b,SREM,SSCAN", b"HSET,%b 1,HDEL,HSCAN", b"ZADD,1 %b,ZREM,ZSCAN"]
 )

@@ -34,6 +34,7 @@ def pairs(prefix, count):
     return b" ".join(b"%d:%d v" % (prefix, number) for number in range(count))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "writer"), [("hash", 1), ("hash", 2), ("btree", 2), ("rocksdb", 1)])
 @pytest.mark.parametrize(
     "command", [b"MSETEX 20 %(pairs)b PX 20", b"HSETEX %(key)d PX 20 FIELDS 20 %(pairs)b"]
@@ -70,6 +71,7 @@ def test_mass_expiry_stays_paced_beside_writers_of_permanent_keys():
     assert 0 < cluster.nodes[1].replicas[1].expired_count <= 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("full", [1, 2])
 @pytest.mark.parametrize(("permanent", "reply"), [(1, b"+OK"), (400, b"-OOM")])
 def test_only_live_data_makes_writes_fail(full, permanent, reply):

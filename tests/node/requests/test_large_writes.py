@@ -86,6 +86,7 @@ def requests(rng: random.Random) -> list[list[list[bytes]]]:
     return found
 
 
+@pytest.mark.slow
 @checks(storage_rules.LARGE_COMMAND_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_replies_are_those_of_whole_commands(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -312,6 +313,7 @@ def test_values_of_msetex_are_uploaded_if_its_keys_have_one_slot() -> None:
     assert cluster.nodes[1].replicas[1].applier.keyspace.engine.slot_size(key_slot(b"a")) == 2
 
 
+@pytest.mark.slow
 def test_upload_at_a_follower_does_not_keep_the_leaders_clients_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its parts fill every entry."""
     monkeypatch.setattr(large_writes, "PART_BYTES", 4096)

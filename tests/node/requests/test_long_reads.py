@@ -86,6 +86,7 @@ def test_commands_of_a_connection_keep_their_order(cluster: Cluster, kind: str) 
         assert all(fields_of(each) == {name: name for name in NAMES} for each in (long, *others))
 
 
+@pytest.mark.slow
 @checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("kind", KINDS)
 def test_writes_do_not_hold_up_a_long_read(cluster: Cluster, kind: str) -> None:

@@ -147,6 +147,7 @@ def fill_all_types(client) -> None:
     client.call("RPUSH", "{b}numbers", *range(20, 30))
 
 
+@pytest.mark.slow
 @checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
 def test_no_command_makes_a_node_wait_for_its_disk() -> None:
     """Nor its followers; and the replies are those of the engine in memory."""
@@ -228,6 +229,7 @@ def test_followers_fetch_before_an_entry_is_committed() -> None:
         assert [node.prefetcher.fetched for node in followers] == [2, 2]
 
 
+@pytest.mark.slow
 def test_many_keys_expire_in_small_entries_without_waits() -> None:
     """Also when the first deadlines of many slots were removed before."""
     with Site(3) as site:

@@ -84,6 +84,7 @@ def test_read_without_keys_waits_for_all_expired_ones(cluster: Cluster) -> None:
     assert keys(cluster, 1) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", [1, 2])
 def test_read_without_keys_waits_for_as_long_as_keys_are_removed(cluster: Cluster, reader: int) -> None:
     """Here that takes longer than a request waits for a leader."""
@@ -120,6 +121,7 @@ def test_read_of_an_expired_key_is_answered_while_writes_are_refused(cluster: Cl
     assert keys(cluster, 1) < len(LATE), "the earlier keys went first"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", [1, 2])
 @pytest.mark.parametrize("engine", ["hash", "rocksdb"])
 @pytest.mark.parametrize("expiring", [b"SET %d v PX 100", b"HSETEX %d PX 100 FIELDS 1 f v"])

@@ -35,6 +35,7 @@ def number(cluster: Cluster, *words: str) -> int:
     return int(ask(cluster, *words)[1:-2])
 
 
+@pytest.mark.slow
 @checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 @pytest.mark.parametrize("wrong_ms", [WRONG_MS, -WRONG_MS])
 @pytest.mark.parametrize("restarts", [False, True])
@@ -95,6 +96,7 @@ def test_clocks_that_are_wrong_for_a_moment_change_nothing() -> None:
     assert all(node.replicas[1].applier.clock_offset_ms == 0 for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 @checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_group_clock_keeps_unix_time_while_a_member_knows_no_offset(monkeypatch: pytest.MonkeyPatch) -> None:
     """The entry that changes the offset would mean nothing to an older release."""

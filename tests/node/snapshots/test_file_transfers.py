@@ -126,6 +126,7 @@ def begin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Begin]:
         yield make
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sender", "receiver", "formats"),
     [
@@ -226,6 +227,7 @@ def test_damaged_chunk_of_a_file_is_sent_again(begin: Begin, caplog: pytest.LogC
     assert (transfer.formats, restarts(transfer.cluster)) == (["files"], 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_late", [False, True])
 def test_start_opens_the_generation_with_the_latest_checkpoint(begin: Begin, is_late: bool) -> None:
     """A snapshot may become a generation when the replica is already beyond it."""
@@ -415,6 +417,7 @@ def test_peer_of_an_earlier_release_gets_a_stream_without_offers(
     assert transfer.sent_bytes > DATA_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["SNAPSHOT_SENDS_MAX", "SNAPSHOT_RECEIVES_MAX"])
 def test_groups_are_sent_at_once_within_the_limits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
@@ -463,6 +466,7 @@ def test_uncached_reads_return_any_range(tmp_path: Path) -> None:
         assert files.read_uncached(tmp_path / "file", length, offset) == data[offset : offset + length]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_repair", [False, True])
 def test_only_a_repair_has_the_higher_floor(tmp_path: Path, is_repair: bool) -> None:
     """The receiver has no clients, but is paced because the sender has."""

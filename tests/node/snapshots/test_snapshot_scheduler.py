@@ -194,6 +194,7 @@ def flip_a_bit(cluster: Cluster, number: int) -> None:
     cluster.snapshot_files[number].flip(name, 20_000, 1)
 
 
+@pytest.mark.slow
 @checks(storage_rules.SNAPSHOT_BEFORE_COMPACTION)
 @pytest.mark.parametrize(
     ("damage", "what"),

@@ -22,6 +22,7 @@ from tests.support.node.snapshots import (
 _DIRECTORY = Path("/snapshots")
 
 
+@pytest.mark.slow
 def test_no_other_snapshot_is_made_while_one_is_sent() -> None:
     """The log is kept for the follower meanwhile, however large it gets, and compacted after that."""
     cluster = Cluster(settings=SETTINGS)
@@ -70,6 +71,7 @@ def test_node_discards_a_partial_snapshot_that_it_does_not_need() -> None:
     assert not [name for name in cluster.snapshot_files[late].names(_DIRECTORY) if name.endswith(".new")]
 
 
+@pytest.mark.slow
 def test_snapshot_is_not_sent_repeatedly_to_a_full_disk() -> None:
     """It takes nothing for some seconds; once there is room it gets the snapshot."""
     cluster = Cluster(settings=SETTINGS)

@@ -142,6 +142,7 @@ def needs_an_operator(world: World) -> bool:
     return any(2 * len(alive.intersection(voters)) <= len(voters) for voters in groups)
 
 
+@pytest.mark.slow
 @checks(cluster_rules.AUTO_JOIN_FORMS_ONE_CLUSTER)
 @pytest.mark.parametrize("seed", seeds(2, 60))
 @pytest.mark.parametrize("trouble", [faults, faults_among_promises, faults_of_the_first_nodes])
@@ -162,6 +163,7 @@ def abandon_without_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Stages, "_founder_is_gone", lambda it, _at: it._abandon(it._identity.cluster_id))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutate", "trouble", "violation"),
     [

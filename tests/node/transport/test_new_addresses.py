@@ -132,6 +132,7 @@ async def test_nodes_that_have_swapped_addresses_are_linked_by_the_old_names(mon
         await talk(nodes[0], nodes[2])
 
 
+@pytest.mark.slow
 async def test_dials_that_cross_leave_one_link_that_never_goes_down(monkeypatch):
     """Each step of both handshakes is put off by a number of turns that is drawn from the seed."""
     receive, winners = handshake_io._receive_exactly, set()

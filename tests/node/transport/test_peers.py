@@ -124,6 +124,7 @@ async def test_peers_open_a_keepalive_connection_once_both_can(monkeypatch: pyte
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own", [1, 300])
 def test_peers_of_a_large_cluster_are_dialled_one_after_the_other(own: int) -> None:
     """At a start, and again and again while they are down; by the node that dials and the one that asks."""

@@ -89,6 +89,7 @@ async def test_node_joins_with_tls(ca: Authority) -> None:
         assert (await one.peers.join(two.host, two.port))[1] == answer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["has expired", "is not signed by a trusted CA"])
 @pytest.mark.parametrize("dials", [True, False])
 async def test_both_nodes_say_whose_certificate_is_bad(

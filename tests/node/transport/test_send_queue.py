@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -106,6 +107,7 @@ def test_send_queue_respects_the_kernels_limit_of_buffers() -> None:
     assert total == expected
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(("small", "chunked", "long", "send")), max_size=10))
 def test_long_replies_are_overtaken_and_arrive_whole(actions: list[str]) -> None:
     """All other frames keep their order, and the chunks of two frames are never mixed."""

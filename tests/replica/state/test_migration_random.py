@@ -423,6 +423,7 @@ class Run:
             group.close()
 
 
+@pytest.mark.slow
 @checks(cluster_rules.WRITES_DURING_COPY_RESENT)
 @checks(cluster_rules.RESUMED_COPY_MISSES_NO_WRITE)
 @pytest.mark.parametrize("kind", ["hash", "btree", "rocksdb"])

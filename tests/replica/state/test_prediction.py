@@ -110,6 +110,7 @@ def ctx(request, tmp_path):
         yield made
 
 
+@pytest.mark.slow
 @checks(transaction_rules.PREDICTION_MATCHES_COMMIT)
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_every_command_of_the_table(ctx, seed):
@@ -134,6 +135,7 @@ def test_every_command_of_the_table(ctx, seed):
             check(ctx, list(map(encode_request, commands)), rng)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 100))
 def test_commands_in_c(ctx, seed):
     rng = Random(seed)

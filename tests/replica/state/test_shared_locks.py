@@ -67,6 +67,7 @@ def test_shared_key_is_locked_until_the_last_transaction_ends() -> None:
     assert group.read("HLEN", "k") == b":3\r\n"
 
 
+@pytest.mark.slow
 @checks(transaction_rules.SHARED_LOCKS_COMMUTE)
 @pytest.mark.parametrize("seed", seeds(3, 100))
 def test_transactions_with_a_yes_commute(seed: int) -> None:

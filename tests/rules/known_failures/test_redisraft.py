@@ -276,6 +276,7 @@ def test_redisraft_gap_between_snapshot_and_log_at_restart(variant: Variant) -> 
             assert cluster.call(1, [b"DBSIZE"], write=False) == [b":%d\r\n" % written]
 
 
+@pytest.mark.slow
 @also_mutated(
     snapshot_without_sessions="executed twice",
     append_without_consistency_check="executed twice|histories differ|committed entry|does not have",

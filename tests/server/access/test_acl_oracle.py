@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from redraft.commands.acl.categories import CATEGORIES, is_absent
 from redraft.commands.table.all_commands import ROWS
 from tests.support.acl.generated import CATEGORIES_IN_7_2, OWN, random_user, recorded
@@ -15,6 +17,7 @@ def names(reply: bytes) -> set[bytes]:
     return set(reply.split(b"\r\n")[2::2])
 
 
+@pytest.mark.slow
 def test_acl_replies_are_those_of_redis_7_2(site: Site) -> None:
     """Byte for byte: logins, refusals, each key of each command, generated users."""
     client = site.client()

@@ -100,6 +100,7 @@ def test_half_closed_clients_get_their_replies_and_no_urgent_data(site):
     assert [len(client.next()) for client in clients] == [200] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [1, 2, 3, 4])
 def test_reads_of_half_closed_clients_make_way(site, node):
     alone_ms = duration_ms(site, node)

@@ -41,6 +41,7 @@ def test_blocked_client_follows_its_slot(migrating: MigratingSite) -> None:
     waits.expect(taken(key, "x"))
 
 
+@pytest.mark.slow
 @checks(request_rules.WAITERS_FOLLOW_MIGRATION)
 @pytest.mark.parametrize("moves", [False, True])
 def test_blocked_client_waits_while_its_slot_is_frozen(migrating: MigratingSite, moves: bool) -> None:

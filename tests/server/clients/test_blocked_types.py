@@ -68,6 +68,7 @@ def our_reply(site, node, blocking, *changes, before="", patient=True):
         return waiter.reply()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("blocking", WAITS_FOR)
 @pytest.mark.parametrize("change", ["MULTI|{push}|DEL b|SET b text|EXEC", "SET b text|{push}"])
 def test_a_blocked_client_waits_on_while_its_key_has_another_type(site, redis_server, blocking, change):
@@ -110,6 +111,7 @@ def test_a_consumer_is_told_that_its_stream_is_gone(site, node):
     assert reply.startswith(b"-WRONGTYPE")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocking", WAITS_FOR)
 def test_another_type_from_the_start_is_an_error_at_a_replica_that_is_behind(site, monkeypatch, blocking):
     monkeypatch.setattr(BlockedClient, "_are_keys_absent", lambda *_: True)

@@ -162,6 +162,7 @@ def test_client_may_shut_down_its_side_before_it_reads() -> None:
         assert client.closed
 
 
+@pytest.mark.slow
 def test_local_replies_wait_for_the_client_too() -> None:
     """A pipeline of commands that the node answers itself is cut like any other."""
     with Site() as site:
@@ -206,6 +207,7 @@ def test_replies_to_a_subscriber_are_not_limited_like_messages() -> None:
         subscriber.expect(request("pong", long))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 12))
 @pytest.mark.parametrize("held", [False, True])
 def test_pipelines_come_in_parts_and_in_order(seed: int, held: bool, monkeypatch: pytest.MonkeyPatch) -> None:

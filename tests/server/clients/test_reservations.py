@@ -131,6 +131,8 @@ def clients(site):
     site.run(40)
 
 
+@pytest.mark.slow
+@pytest.mark.matrix
 @checks(request_rules.ELEMENT_RESERVED_FOR_WAITER)
 @pytest.mark.parametrize("wait", WAITS)
 @pytest.mark.parametrize("push", ["RPUSH b job", PUSH, "MULTI|RPUSH b job|INCR {a}n|EXEC"])
@@ -217,6 +219,7 @@ def test_only_a_push_to_the_other_end_passes_a_woken_client(site, clients, monke
     assert other.next() == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sent", "waits"),
     [
@@ -352,6 +355,7 @@ def test_a_stopping_node_gives_out_no_more_elements():
         assert not site.fronts[2].blocked_clients.stop_popping(site.fronts[2].node.now_ms())
 
 
+@pytest.mark.slow
 @checks(request_rules.RESERVATIONS_LIMITED)
 def test_a_long_pipeline_has_priority_over_workers_that_keep_coming_back(site, clients):
     """It would take a few rounds for each push, and get -TRYAGAIN in the end."""
@@ -365,6 +369,7 @@ def test_a_long_pipeline_has_priority_over_workers_that_keep_coming_back(site, c
     assert all(isinstance(reply, int) for reply in replies)
 
 
+@pytest.mark.slow
 def test_a_long_write_that_has_waited_for_a_lock_is_executed(site, clients, monkeypatch):
     """Clients are blocked in its slot, so it is due to have priority; but its value is uploaded first."""
     waiter, locker, writer = clients
@@ -396,6 +401,7 @@ def test_a_woken_client_with_a_long_key_gets_its_element(site, clients):
     assert waiter.next() == ["b", "job"]
 
 
+@pytest.mark.slow
 @checks(request_rules.EARLIER_KEY_PREFERRED)
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("fill", ["RPUSH a first", "SET a text"])
@@ -446,6 +452,7 @@ def test_clients_that_block_within_a_millisecond_are_served_in_order(site, monke
     assert (first.next()[1], second.next()[1]) == ("1", "2")
 
 
+@pytest.mark.slow
 @checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_workers_get_all_jobs_although_messages_are_lost(site, clients, monkeypatch, seed):
@@ -516,6 +523,7 @@ def test_a_guess_whose_keys_have_migrated_apart_keeps_its_condition(site, client
     assert clients[0].call("LLEN", "b") == 1
 
 
+@pytest.mark.slow
 @checks(request_rules.UNSENT_TRY_WITHDRAWN)
 @pytest.mark.parametrize("wait", ["BLPOP a b 0", "BLMOVE b a LEFT LEFT 0"])
 @pytest.mark.parametrize("is_woken", [False, True])

@@ -83,6 +83,7 @@ def test_busy_node_that_answers_another_node_first_has_no_broken_link(site):
     assert leaders(site) == [2, 2, 2]
 
 
+@pytest.mark.slow
 def test_leaders_return_only_when_the_link_has_stopped_flapping(site):
     for _ in range(3):
         site.cluster.partition(1, 2)

@@ -62,6 +62,7 @@ def change(node: FakeNode, chance: random.Random) -> None:
         show(node, dataclasses.replace(node.map, epoch=node.map.epoch + 1, members=members))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 6))
 def test_cached_replies_equal_newly_built_ones(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """After any changes each reply is that of a node that builds it for the first time."""
@@ -104,6 +105,7 @@ def test_other_clients_are_served_during_a_build(large: Site) -> None:
     assert client.reply() == b"+PONG\r\n"
 
 
+@pytest.mark.slow
 def test_clients_share_a_cached_reply(large: Site, begun: list[int]) -> None:
     """It is built once for all that ask at the same time, and not again until something changes."""
     clients = [large.client() for _ in range(5)]
@@ -192,6 +194,7 @@ def test_clients_that_disconnect_during_a_build_are_skipped(large: Site) -> None
     assert staying.ask("CLUSTER", "REPLICAS", "nobody") == b"-ERR Unknown node nobody\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [CachedSlots, CachedShards])
 def test_parts_of_dropped_groups_are_freed(kind: type[CachedSlots | CachedShards], large: Site) -> None:
     """Groups come and go for as long as a node runs."""

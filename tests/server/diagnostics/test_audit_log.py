@@ -55,6 +55,7 @@ def run(client, text: str) -> None:
         client.reply()
 
 
+@pytest.mark.slow
 def test_each_command_is_logged_once_with_its_own_outcome(cluster: ServedCluster, lines: Lines) -> None:
     """Scripts that flush always run twice, because they first have to lock all keys."""
     client = cluster.client(proto=3)

@@ -340,6 +340,7 @@ def random_run(seed: int) -> list[object]:
         ]
 
 
+@pytest.mark.slow
 @checks(request_rules.PUBLISH_AFTER_EARLIER_COMMANDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_fast_path_changes_no_reply_and_no_counter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -467,6 +467,7 @@ def test_watched_keys_that_migrate_to_several_groups_fail_the_transaction(migrat
 # ---- the whole keyspace ----
 
 
+@pytest.mark.slow
 @checks(cluster_rules.EACH_SLOT_COUNTED_ONCE)
 @pytest.mark.parametrize("shown_before", [True, False])
 def test_whole_keyspace_command_counts_each_slot_once(migrating: MigratingSite, shown_before: bool) -> None:

@@ -299,6 +299,7 @@ def world(seed: int) -> Iterator[World]:
         yield world
 
 
+@pytest.mark.slow
 @checks(cluster_rules.REDIRECT_ONLY_AFTER_REJECTION)
 @pytest.mark.parametrize("seed", seeds(1, 6))
 def test_slot_migrations_lose_duplicate_and_reorder_nothing(world: World) -> None:

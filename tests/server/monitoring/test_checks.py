@@ -76,6 +76,7 @@ def test_a_group_without_a_majority_leaves_the_nodes_ready_even_one_that_restart
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("never_sick")
 def test_a_node_has_to_catch_up_in_a_group_whose_majority_returns():
     cluster = elected(size=5, groups=2)
@@ -208,6 +209,7 @@ def test_what_may_pass_goes_before_what_is_final():
     assert verdict_of_machine({0: final, 1: waits, 2: waits}) == Verdict("processes 1 and 2: later")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("never_sick")
 def test_a_node_that_replaces_a_dead_one_is_ready_once_it_votes():
     cluster = elected(size=5)

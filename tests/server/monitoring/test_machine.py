@@ -240,6 +240,7 @@ def test_all_processes_save_once_the_cluster_is_upgraded(site):
     assert counts_after("BGSAVE") == [4, 3, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["success", "failure", "crash"])
 def test_save_and_lastsave_wait_for_the_slowest_process(site, end):
     saver, observer, slow = site.client(1), site.client(1), site.fronts[2].node.saves

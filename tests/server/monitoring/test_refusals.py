@@ -95,6 +95,7 @@ def status_text(site):
     return console.export_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", REASONS)
 def test_refusal_shows_everywhere(site, monkeypatch, reason):
     site.client().call("HSET", "a", "n", 1)

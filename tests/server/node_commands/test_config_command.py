@@ -42,6 +42,7 @@ def test_no_setting_turns_durability_off(site):
     assert split_request(client.ask("CONFIG", "GET", "appendfsync", "list-c*"))[1::2] == [b"always", b"2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "command"), [("hash", "HSET a f"), ("set", "SADD a"), ("zset", "ZADD a 1")])
 @pytest.mark.parametrize("limit", [3, 100, 300])
 def test_limits_of_encodings_hold_at_all_nodes_once_they_are_set(served, kind, command, limit):

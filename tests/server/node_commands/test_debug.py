@@ -75,6 +75,7 @@ def test_digests_and_descriptions_are_those_of_redis(served, redis_server):
     assert "no such key" in str(client.call("DEBUG", "OBJECT", "none"))
 
 
+@pytest.mark.slow
 def test_a_digest_covers_which_fields_expire(served, tmp_path):
     client = served.client()
     with running(tmp_path / "redis", program=program(REDIS_8)) as oracle:

@@ -35,6 +35,7 @@ def test_figures_are_the_keys_of_all_databases_and_their_bytes(engine):
         assert stats(served.client(2), "SLOTSRANGE", B, B) == [[B, ["key-count", 0, "memory-bytes", 0]]]
 
 
+@pytest.mark.slow
 def test_ports_report_their_own_slots_once_and_in_order(served):
     client = served.client(proto=3)
     assert [slot for slot, _ in stats(client, "ORDERBY", "key-count", "ASC")] == list(range(SLOTS))

@@ -85,6 +85,7 @@ def test_what_follows_a_full_read_is_taken_without_new_input(
     assert connection.closed if is_end else client.read() == b"+OK\r\n" * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["yes", "optional", "no"])
 @pytest.mark.parametrize("fault", ["is missing", "has expired", "is not signed"])
 def test_client_certificates_are_checked(

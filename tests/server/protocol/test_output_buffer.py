@@ -12,6 +12,7 @@ from redraft.server.protocol.output_buffer import OutputBuffer
 from tests.support.campaign import seeds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 5))
 def test_replies_leave_in_order_in_pieces_or_not(seed: int) -> None:
     """However much the socket takes at once."""

@@ -40,6 +40,7 @@ def delay_news(node):
     return read
 
 
+@pytest.mark.slow
 @checks(request_rules.MESSAGES_KEPT_FOR_LATE_SUBSCRIBERS)
 @pytest.mark.usefixtures("no_budget")
 @pytest.mark.parametrize(

@@ -29,6 +29,7 @@ def subscribed_by_tick(served, ticks=5):
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["", "p", "s"])
 @pytest.mark.parametrize("ending", ["named", "all", "disconnect"])
 def test_a_tick_changes_one_slice_of_subscriptions(served, kind, ending):

@@ -38,6 +38,7 @@ COMMANDS = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["alone", "transaction", "script"])
 @pytest.mark.parametrize("groups", [1, 3])
 def test_commands_have_the_events_of_redis(groups, form):

@@ -252,6 +252,7 @@ def test_publish_comes_after_earlier_commands(site: Site) -> None:
     client.expect(b"+OK\r\n:1\r\n$1\r\nv\r\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("commands", "expected"),
     [

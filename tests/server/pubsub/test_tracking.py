@@ -14,6 +14,7 @@ from tests.support.server.served_cluster import ServedCluster
 EVERYTHING = ["invalidate", None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [
     "SET a 2", "APPEND a 2", "MSET a 2 b 2", "RENAME a b", "MOVE a 1", "PEXPIRE a 0",
     "EVAL redis.call('del','a') 0",

@@ -137,6 +137,7 @@ def test_claims_last_as_long_as_on_a_primary(site):
     assert not votes.claims
 
 
+@pytest.mark.slow
 def test_a_group_without_a_quorum_does_not_block_the_others(site, monkeypatch):
     """The recoveries of its transactions overlap for as long as it is down, so no drain waits for them."""
     deliver = Link.send

@@ -49,6 +49,7 @@ def reopen(ctx: Context, kind: str, path: Path) -> None:
         setattr(ctx.keyspace, name, getattr(before, name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(10, 300))
 def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In replies, counts, deadlines and stored data, with evictions, loads, checkpoints and restarts."""

@@ -159,6 +159,7 @@ def read_view(engine: DiskEngine, rng: random.Random) -> tuple[dict[tuple[int, b
     return found.keys, found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 25))
 def test_disk_engine_has_its_newest_checkpoint_after_a_restart(open_store: OpenStore, seed: int) -> None:
     """After random writes and checkpoints a restart finds the newest checkpoint."""
@@ -281,6 +282,7 @@ def test_disk_engine_writes_no_tombstones_for_collections_in_the_memtable(open_s
     engine.close()
 
 
+@pytest.mark.slow
 def test_disk_engine_deletes_slots_without_reading_the_memtable(
     open_store: OpenStore,
 ) -> None:
@@ -379,6 +381,7 @@ class Pair:
         self.disk.now_ms, self.disk.writing = now_ms, True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 15))
 def test_expiry_queue_on_disk_agrees_with_the_one_in_memory(open_store: OpenStore, seed: int) -> None:
     """After the same random commands, undone ones too, the same keys expire in the same order."""

@@ -75,6 +75,7 @@ def test_engine_scan_returns_keys_of_one_position_together(engine: Engine) -> No
     assert engine.scan(1, 0, 1) == ([second, first], POSITION_END)
 
 
+@pytest.mark.slow
 def test_engine_scan_sees_changes_between_calls(engine: Engine) -> None:
     """Each call returns the keys of a model from its position on."""
     seed = random.randrange(2**32)
@@ -258,6 +259,7 @@ def change_large_slot(engine: Engine, then: str) -> None:
         engine.delete_slots([1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["keep", "drop", "move", "flush"])
 @pytest.mark.parametrize("reads_before", [0, 1, 3])
 def test_engine_read_view_keeps_what_it_reads_in_steps(engine: Engine, reads_before: int, then: str) -> None:

@@ -32,6 +32,7 @@ def context_of(engine) -> Context:
     return ctx
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 100))
 @pytest.mark.parametrize("kind", list(registry.STORES))
 @pytest.mark.parametrize("made", [DiskEngine, PythonDiskEngine])

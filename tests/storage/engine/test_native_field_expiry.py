@@ -15,6 +15,7 @@ from tests.support.commands.replicated import FIELDS, LONG, contents
 from tests.support.storage.twins import names_in_c
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_commands_in_c_store_what_their_handlers_do(seed: int) -> None:
     forms = """

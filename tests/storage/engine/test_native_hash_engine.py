@@ -39,6 +39,7 @@ def in_c(ctx, data, count):
     ]
 
 
+@pytest.mark.slow
 def test_commands_in_c_do_what_their_handlers_do():
     """Replies, records, members, counts, deadlines, random numbers and what WATCH sees are equal."""
     for seed in seeds(60, 1000):
@@ -46,6 +47,7 @@ def test_commands_in_c_do_what_their_handlers_do():
         twins.compare_commands(Random(seed), 25)
 
 
+@pytest.mark.slow
 def test_write_sets_in_c_do_what_their_handler_does():
     """With conflicts, deadlines, databases, members, and collections that they replace."""
     for seed in seeds(30, 1000):
@@ -153,6 +155,7 @@ def test_randomkey_does_not_list_a_large_slot(monkeypatch):
     assert len(set(replies[0])) > 200
 
 
+@pytest.mark.slow
 def test_members_in_c_are_those_of_the_twin():
     """Through splits and merges of nodes, also of those that copies share."""
     for seed in seeds(6, 100):
@@ -204,6 +207,7 @@ EVERYDAY = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 3, 600])
 @pytest.mark.parametrize("version", semantics.RELEASED)
 @pytest.mark.parametrize("form", ["alone", "in a transaction", "expired"])
@@ -298,6 +302,7 @@ def test_consumer_groups_with_many_pending_entries():
     twins.compare_lines(lines)
 
 
+@pytest.mark.slow
 def test_engine_in_c_leaks_no_memory():
     """All that an engine and its batches allocate is freed with it."""
 

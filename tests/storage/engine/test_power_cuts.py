@@ -52,6 +52,7 @@ def root(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_power_cut_keeps_every_written_batch(kind: str, library: Path, root: Path) -> None:
     """The store has every batch whose `write` returned, and all or nothing of the next.
 
@@ -85,6 +86,7 @@ def test_power_cut_keeps_every_written_batch(kind: str, library: Path, root: Pat
         del history[number + 1 :]
 
 
+@pytest.mark.slow
 def test_power_cut_keeps_a_finished_bulk_load(kind: str, library: Path, root: Path) -> None:
     """An unfinished bulk load leaves a store that can be opened and does not look as if it were in use."""
     print("seed", SEED)
@@ -109,6 +111,7 @@ def test_power_cut_keeps_a_finished_bulk_load(kind: str, library: Path, root: Pa
     check_recording(disk)
 
 
+@pytest.mark.slow
 @checks(storage_rules.STORE_COPY_AND_DELETION_CRASH_SAFE)
 def test_power_cut_keeps_a_copy_and_a_deletion_of_ranges(kind: str, library: Path, root: Path) -> None:
     """A copy is whole or absent.  Deleting and compacting lose no other key, and bring back none."""

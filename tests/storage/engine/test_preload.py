@@ -127,6 +127,7 @@ def uncache(engine: DiskEngine) -> None:
         engine.evict(kind, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("append", "read"),
     [

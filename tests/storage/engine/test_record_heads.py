@@ -116,6 +116,7 @@ def check_heads(store: MemoryStore) -> None:
         assert head == head_of(record)
 
 
+@pytest.mark.slow
 @checks(storage_rules.HEAD_WRITTEN_WITH_RECORD)
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_heads_change_no_reply_and_no_count(seed: int) -> None:

@@ -240,6 +240,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 4))
 def test_store_never_returns_corrupt_data(kind: str, path: Path, seed: int) -> None:
     """After a flipped bit in its files a store returns the right data or an error; LMDB may also crash.
@@ -319,6 +320,7 @@ def test_store_that_cannot_write_when_it_is_opened_says_so(path: Path) -> None:
     RocksDBStore(path).close()
 
 
+@pytest.mark.slow
 def test_btree_grows_before_it_is_full(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Batches that rewrite all keys find room, whatever the store began with; a view may stay open."""
     monkeypatch.setattr(btree, "MAP_BYTES_MIN", 1 << 20)
@@ -395,6 +397,7 @@ assert list(store.range(b"", END)) == before[:500] + batch
 """
 
 
+@pytest.mark.slow
 def test_store_can_retry_a_batch_after_a_full_disk(kind: str, path: Path) -> None:
     """The error is reported each time, and the batch succeeds once there is space."""
     done = subprocess.run(

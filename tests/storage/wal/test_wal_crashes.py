@@ -135,6 +135,7 @@ def test_random_collections_and_crashes_lose_nothing(seed: int) -> None:
     let_go(log)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", ["nothing", "all", "some"])
 def test_power_cut_before_any_call_of_a_collection_is_harmless(keep: str) -> None:
     """The same run fails before each call that changes the disk, by default before every fourth."""

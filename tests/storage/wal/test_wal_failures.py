@@ -53,6 +53,7 @@ def test_failure_to_make_a_segment_stops_the_node() -> None:
         log.take_durable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", sorted(EXHAUSTED), ids=errno.errorcode.__getitem__)
 @pytest.mark.parametrize("call", ["create", "reserve", "rename", "sync_directory", "remove", "truncate"])
 def test_log_continues_once_a_call_has_what_it_needs(

@@ -212,6 +212,7 @@ def test_step_copies_a_limited_amount() -> None:
     assert len(contents(log.group(1))) == 42
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("live_kib", [1, 100, 600])
 def test_disk_use_stays_within_the_documented_multiple(live_kib: int) -> None:
     """With an idle group among busy ones: at most 2.5 times the live bytes, and four segments."""

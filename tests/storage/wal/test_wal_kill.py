@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.segment_format import segment_name
 from tests.rules import checks, storage_rules
@@ -36,6 +38,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @checks(storage_rules.DURABLE_ONLY_AFTER_SYNC)
 def test_killed_process_keeps_everything_reported_durable(tmp_path: Path) -> None:
     """The process is killed repeatedly during writes.  Everything reported as durable is found."""

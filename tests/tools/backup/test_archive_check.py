@@ -123,6 +123,7 @@ def test_an_archive_that_is_behind_verifies_only_its_end(schedule):
     assert times(schedule)[1] < schedule.check() < times(schedule)[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("numbers", [slice(0, 3), slice(3, 4)], ids=["first", "middle"])
 def test_an_old_hole_fails_every_run_until_it_is_accepted(schedule, capsys, numbers):
     _, second_ms, new_ms = times(schedule)

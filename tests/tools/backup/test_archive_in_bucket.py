@@ -112,6 +112,7 @@ def test_an_upload_that_arrives_late_replaces_nothing(relay, restarts):
     assert Archive([relay.archive], "cluster", {1: 0}).logs[1].last_index == 8
 
 
+@pytest.mark.slow
 def test_a_restore_fetches_only_what_it_needs_and_that_once(site, keys, relay, monkeypatch):
     monkeypatch.setattr(reader, "READ_BEYOND_MS", 100)
     write_rounds(site, 30, 1)
@@ -127,6 +128,7 @@ def test_a_restore_fetches_only_what_it_needs_and_that_once(site, keys, relay, m
     assert len(set(fetched)) == len(fetched) < 30
 
 
+@pytest.mark.slow
 def test_pruning_keeps_what_a_backup_needs_whatever_the_clocks_say(site, keys):
     write_rounds(site, 3, 1, 2)
     indexes = site.back_up().indexes
@@ -156,6 +158,7 @@ def test_a_group_that_a_backup_lacks_is_pruned_only_when_it_is_much_older(tmp_pa
         assert layout.prune_archive(tmp_path, "cluster", {1: 9}, unix_ms) == deleted
 
 
+@pytest.mark.slow
 def test_an_idle_node_rarely_writes_and_delays_no_restore(site, keys, monkeypatch):
     client, nodes = site.client(), site.cluster.nodes
     client.call("REDRAFT", "MOVE-GROUP", 1, 1)
@@ -183,6 +186,7 @@ def test_a_wrong_key_is_not_the_end_of_the_archive(site, keys, tmp_path):
             site.restored(None, keys=wrong)
 
 
+@pytest.mark.slow
 def test_a_changed_byte_in_the_last_file_fails_unless_it_is_mended(site, keys):
     site.back_up()
     write_rounds(site, 2, 1)
@@ -200,6 +204,7 @@ def test_a_changed_byte_in_the_last_file_fails_unless_it_is_mended(site, keys):
         assert site.restored(None, keys=keys) == strings(site)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "value"), [("--archive-dir", "s3://ada:hidden@bucket/a"), ("--archive-recipients", "hidden")]
 )
@@ -210,6 +215,7 @@ def test_a_wrong_setting_stops_the_start_and_is_not_repeated(tmp_path, flag, val
     assert (done.returncode, "Check archive_dir" in done.stderr, "hidden" in done.stderr) == (1, True, False)
 
 
+@pytest.mark.slow
 def test_a_node_starts_serves_and_stops_while_the_store_hangs(tmp_path):
     with socket.create_server((HOST, 0)) as store:
         settings = environment_for(f"http://{HOST}:{store.getsockname()[1]}")

@@ -51,6 +51,7 @@ def stop(site, *numbers):
         trio.run(site.cluster.nodes[number].archiver.write_last, site.writers[number])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("replication_factor", "enough"), [(3, 2), (1, 3)])
 def test_nodes_that_stop_together_need_no_last_watermarks(tmp_path, replication_factor, enough):
     with Site(tmp_path, replication_factor=replication_factor) as site:

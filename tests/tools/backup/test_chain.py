@@ -55,6 +55,7 @@ def restored_dumps(directory):
         return {each.key: each.payload for each in state.records()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_disk", [False, True])
 def test_its_size_follows_the_change(tmp_path, on_disk):
     """One key in a hundred, of any slot, and one member of a large hash; the log in between is gone."""
@@ -77,6 +78,7 @@ def test_its_size_follows_the_change(tmp_path, on_disk):
         assert restored_dumps(full) == before
 
 
+@pytest.mark.slow
 def test_it_stays_small_after_slots_and_replicas_have_moved(tmp_path):
     rng = random.Random(2)
     with Site(tmp_path, log_tail_bytes=0, replication_factor=2) as site:

@@ -32,6 +32,7 @@ from tests.support.node.btree_clusters import OnDisk
 __all__ = ["filled"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_disk", [False, True])
 def test_every_type_is_as_dump_gives_it(tmp_path, on_disk):
     settings = {"kind": partial(OnDisk, path=tmp_path), "engine": "btree"} if on_disk else {}
@@ -156,6 +157,7 @@ def test_several_nodes_are_read_at_once(filled):
     assert filled.restored() == KEYS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memory_bytes", [0, 100_000])
 def test_a_large_backup_is_read_one_group_at_a_time(filled, monkeypatch, tmp_path, memory_bytes):
     """On disk, or in memory if each fits."""

@@ -62,6 +62,7 @@ def ask_from(site, positions):
         return FollowedHistory(sources).ask(partial(sources.call, 1, "BACKUP-NEWS"), positions)[0]
 
 
+@pytest.mark.slow
 @LENGTHS
 def test_a_restore_follows_the_history_that_was_live(site, old, new):
     site.back_up()
@@ -84,6 +85,7 @@ def test_a_restore_follows_the_history_that_was_live(site, old, new):
         ask_from(site, {1: lost})
 
 
+@pytest.mark.slow
 @LENGTHS
 def test_each_backup_is_continued_by_its_own_history(site, old, new):
     disks, first = site.copy_disks(), site.backup_dir
@@ -117,6 +119,7 @@ def test_a_second_copy_of_the_archive_is_no_clone(site):
     assert not Archive([site.archive_dir] * 2, "in memory", {}).notes
 
 
+@pytest.mark.slow
 def test_groups_that_were_split_off_in_both_histories_are_kept_apart(site):
     site.back_up()
     disks, keys, expected = site.copy_disks(), list(map(str, range(20))), {}
@@ -145,6 +148,7 @@ def test_a_group_of_the_old_history_does_not_stand_in_for_missing_files(tmp_path
             site.restored(None)
 
 
+@pytest.mark.slow
 def test_a_live_clone_in_the_same_archive_needs_a_backup_from_after_the_fork(site, tmp_path):
     site.back_up()
     before_ms = append(site, "s")
@@ -189,6 +193,7 @@ def test_a_resumed_backup_takes_no_election_for_a_fork(site, caplog):
     assert "again" not in caplog.text
 
 
+@pytest.mark.slow
 @LENGTHS
 def test_the_stream_of_a_redis_replica_ends_in_another_history(site, old, new):
     with site.stream() as stream:
@@ -201,6 +206,7 @@ def test_the_stream_of_a_redis_replica_ends_in_another_history(site, old, new):
             list(stream.round())
 
 
+@pytest.mark.slow
 @LENGTHS
 def test_a_resumed_backup_starts_over_in_another_history(site, old, new):
     disks = site.copy_disks()

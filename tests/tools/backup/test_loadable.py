@@ -38,6 +38,7 @@ UNNAMED_WRITES = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", campaign.seeds(2, 30))
 def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
     rng, client = random.Random(seed), site.client()
@@ -74,6 +75,7 @@ def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
     assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("on_disk", [False, True])
 def test_large_collections_are_read_and_rehearsed_in_parts(site, monkeypatch, tmp_path, on_disk):
     client, many = site.client(), [word for at in range(1100) for word in (at / 7, f"{at:0100}")]

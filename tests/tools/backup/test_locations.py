@@ -98,6 +98,7 @@ def test_a_missing_bucket_and_a_wrong_key_are_named(s3_url, monkeypatch):
         location_of(s3_url).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts", [[0], [8 * MIB], [5, 8 * MIB, 8 * MIB]])
 def test_only_the_last_part_is_small(s3_url, front, parts):
     send(location_of(s3_url), data := os.urandom(sum(parts)))
@@ -194,6 +195,7 @@ def test_an_upload_outlasts_a_killed_store(s3_url, seaweedfs):
     assert path.read_bytes() == data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unsent_bytes_max", [1, MIB])
 def test_a_backup_resumes_with_its_logs(source, monkeypatch, unsent_bytes_max):
     monkeypatch.setattr(download, "UNSENT_BYTES_MAX", unsent_bytes_max)
@@ -220,6 +222,7 @@ def test_a_backup_resumes_with_its_logs(source, monkeypatch, unsent_bytes_max):
     assert {each.name for each in list_files(source.backup_dir)} == {MANIFEST, *manifest.files}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["BACKUP-SNAPSHOT", "BACKUP-INSTANT", MANIFEST])
 def test_the_slower_of_two_runs_leaves_the_backup_intact(source, monkeypatch, moment):
     moments, winners, write_json = {moment}, [], download.write_json
@@ -250,6 +253,7 @@ def test_a_backup_needs_no_permission_to_delete(source, front, caplog):
     assert source.restored() == KEYS
 
 
+@pytest.mark.slow
 def test_a_chain_spans_stores_and_can_be_moved(source, tmp_path):
     first, since = source.backup_dir, None
     for source.backup_dir in (first, first.parent / "second", tmp_path / "third", first.parent / "fourth"):

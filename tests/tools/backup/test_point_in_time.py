@@ -84,6 +84,7 @@ def test_slots_that_migrate_to_a_group_whose_clock_is_ahead_are_there(site):
     assert site.restored(to_ms) == {"b": "1"}
 
 
+@pytest.mark.slow
 def test_holes_are_mended_from_other_nodes_or_named(site):
     first_ms, client, times = site.back_up().unix_ms, site.client(), []
     for number in range(3):

@@ -154,6 +154,7 @@ def directory(request, tmp_path, monkeypatch):
     return tmp_path if request.param == "directory" else ObjectPath("memory://", "backups")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "prunes"), [(0, True), (1, True), (2, False)])
 def test_run_may_be_killed_at_every_step(directory, seed, prunes, monkeypatch):
     for steps in itertools.count(1):
@@ -171,6 +172,7 @@ def test_run_may_be_killed_at_every_step(directory, seed, prunes, monkeypatch):
     assert world.initial.isdisjoint(world.check()) == prunes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 def test_runs_may_overlap_and_be_killed(directory, seed, monkeypatch):
     world = World(directory, seed, monkeypatch)

@@ -26,6 +26,7 @@ class OnRocksDB(OnDisk):
         return DiskStorage(self.path / str(number), RocksDBStore, worker, memory_bytes=memory_bytes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", campaign.seeds(1, 16))
 def test_a_split_at_any_step_of_a_backup(tmp_path, monkeypatch, seed):
     """That backup, the archive after it, and a later backup have all keys; the child is split again."""

@@ -107,6 +107,7 @@ def _execute(rng: random.Random, count: int, *, torn: bool) -> list[ObservedTran
     return found
 
 
+@pytest.mark.slow
 def test_checker_decides_generated_histories() -> None:
     """Serial executions have no anomaly; ones with torn reads are found."""
     detected = 0

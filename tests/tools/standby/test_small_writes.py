@@ -26,6 +26,7 @@ CHANGES = [
 ]
 
 
+@pytest.mark.slow
 def test_every_type_sends_only_what_a_script_changed(sites, small_pair):
     source, rng = small_pair[0], random.Random(1)
     texts = [rng.randbytes(15).hex() for _ in range(2000)]

@@ -24,6 +24,7 @@ from tests.support.backup.bank import ACCOUNTS, SKEW_MS, Bank
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 
 
+@pytest.mark.slow
 def test_every_type_arrives_exactly(sites, pair):
     """The same commands reach the standby through the backup and through the stream."""
     source, standby = pair
@@ -50,6 +51,7 @@ def test_every_type_arrives_exactly(sites, pair):
     assert not sites.count("new backup")
 
 
+@pytest.mark.slow
 def test_definitions_follow_but_not_the_followers_user(sites, pair):
     """A restart does not rebuild an index."""
     source, _ = pair
@@ -180,6 +182,7 @@ def test_a_unit_that_no_transaction_holds_is_hidden(sites, pair, monkeypatch):
     sites.check_equal(*pair)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
 def test_a_load_is_finished_without_the_source(sites, pair, monkeypatch, force):
     """Until then, a promotion on another machine must be forced."""
@@ -205,6 +208,7 @@ def test_a_load_is_finished_without_the_source(sites, pair, monkeypatch, force):
         sites.step(1000)
 
 
+@pytest.mark.slow
 def test_nothing_is_overwritten_by_mistake(sites, pair):
     """A --flush that stays in a unit file does no harm."""
     (source, standby), empty = pair, sites.add(size=1, groups=1)
@@ -242,6 +246,7 @@ def test_a_promotion_wins_against_a_starting_follower(sites, pair):
     assert pair[1].do("INCR a") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last_step", ["fenced", "RETIRE", "PROMOTE"])
 def test_an_interrupted_switch_is_repeated_or_cancelled(sites, pair, monkeypatch, last_step):
     """The way back then needs no --flush."""
@@ -289,6 +294,7 @@ def test_no_source_is_fenced_without_a_follower(sites, pair, monkeypatch):
     assert pair[0].do("INCR a") == 1
 
 
+@pytest.mark.slow
 def test_the_follower_keeps_its_place_through_outages(sites):
     """Only the first node has kept the log during a broken link.  Then both given nodes are lost."""
     pair = source, _ = sites.add(groups=1, log_tail_bytes=0), sites.add(groups=1)

@@ -43,6 +43,7 @@ def test_a_restart_sends_only_the_missing_writes(sites, pair):
     assert not any(map(sites.has_sent, (b"early", b"BACKUP-SNAPSHOT", b"SCAN")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["checkpoint", "checkpoint-*/1/*.sst", "checkpoint-*/1"])
 def test_a_damaged_checkpoint_leads_to_a_new_backup(sites, small_pair, pattern):
     small_pair[0].do("INCR a")
@@ -56,6 +57,7 @@ def test_a_damaged_checkpoint_leads_to_a_new_backup(sites, small_pair, pattern):
     assert sites.count("new backup") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_failure_is_corrected_although_its_reply_is_lost(sites, small_pair, restarts):
     """The wrong value has moved to another key by the time that it is compared."""
@@ -99,6 +101,7 @@ def test_sigterm_waits_for_the_end_of_a_load():
     assert events == ["loaded", "stopped"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("has_timelines", [True, False])
 def test_another_history_needs_consent(sites, monkeypatch, has_timelines, restarts):
@@ -138,6 +141,7 @@ def test_a_rolled_back_standby_gets_its_lost_writes_again(sites, small_pair):
     sites.check_equal(*small_pair)
 
 
+@pytest.mark.slow
 def test_a_replaced_standby_is_filled_only_if_it_is_empty(sites, small_pair):
     """The --flush was meant for the first cluster."""
     source, standby = small_pair
@@ -228,6 +232,7 @@ def test_a_repeated_switch_needs_a_complete_standby(small_pair):
         switch(source.tool, standby.tool, SILENT.say)
 
 
+@pytest.mark.slow
 def test_a_comparison_finds_differences_but_not_the_lag(sites, small_pair):
     """The source is written to before each of the follower's requests."""
     (source, standby), said = small_pair, []

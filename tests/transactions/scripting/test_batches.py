@@ -319,6 +319,7 @@ def test_transaction_is_not_executed_without_its_script(site: Site) -> None:
     assert client.ask("EXISTS", "b") == b":0\r\n"
 
 
+@pytest.mark.slow
 def test_every_command_is_executed_or_refused_in_a_script(site: Site) -> None:
     """None needs what a workspace lacks."""
     client, script = site.client(), "redis.call('set', 1, 1) redis.pcall(unpack(ARGV))"

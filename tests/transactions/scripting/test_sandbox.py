@@ -106,6 +106,7 @@ def test_endless_script_is_killed_whatever_it_catches(interpreter: Interpreter, 
     assert run(interpreter, "return 1") == b":1\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_c", [True, False], ids=["C", "Lua"])
 @pytest.mark.parametrize(
     "source",
@@ -151,6 +152,7 @@ def test_joining_numbers_beyond_the_end_of_a_list_is_killed(in_c: bool) -> None:
         interpreter.run(parse_script(source.encode()), [], 0, 2, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(NATIVE is None, reason="only the C extension has a timer")
 @pytest.mark.parametrize(
     "form", ["%s", "coroutine.wrap(function() %s end)()", "coroutine.wrap(function() end)() %s"]

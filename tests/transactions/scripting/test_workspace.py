@@ -70,6 +70,7 @@ def stored(keyspace: Keyspace, key: bytes) -> object:
     return with_id(record, 1), keyspace.engine.members(key_slot(key), collection_id(record)).range()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 20))
 @pytest.mark.parametrize("engine", ["hash", *registry.STORES])
 def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path: Path) -> None:
@@ -103,6 +104,7 @@ def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path
                 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """In any database, with declared keys or not, and for a user who may not use all keys and commands."""
