@@ -20,6 +20,7 @@ from tests.compatibility.write_data_directories import (
     WITH_BACKUP,
     node_command,
 )
+from tests.support.campaign import first_then_slow
 from tests.support.cluster.digests import groups, wait_for_digests
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.slot_moves import status, until_no_moves
@@ -34,14 +35,10 @@ def unpack(name: str, directory: Path) -> None:
         archive.extractall(directory)
 
 
-@pytest.mark.slow
-@pytest.mark.matrix
-@pytest.mark.parametrize(("number", "engine", "end"), WAYS_TO_END.values(), ids=list(WAYS_TO_END))
-def test_data_directory_of_the_release_opens_whole(
-    number: str, engine: str, end: str, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("name", first_then_slow(WAYS_TO_END))
+def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) -> None:
     """All data is there; the node accepts writes and keeps them over a restart."""
-    (name,) = (name for name, way in WAYS_TO_END.items() if way == (number, engine, end))
+    number, engine, _end = WAYS_TO_END[name]
     cluster = Cluster(tmp_path, size=1, command=node_command("--engine", engine))
     (node,) = cluster.nodes
     unpack(name, tmp_path)

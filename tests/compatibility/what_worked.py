@@ -4,8 +4,7 @@
 
 The examples of each release's manual, and large but ordinary requests, run on that release and on the
 candidate, which is this tree by default.  These tests run only when this file is named.  Without `--campaign`
-they are a selection, for the last two releases, and each subject of requests runs on only one of these.
-`-rP` shows the CPU times of release and candidate.
+they are a selection, for the last two releases.  `-rP` shows the CPU times of release and candidate.
 """
 
 from __future__ import annotations
@@ -99,7 +98,6 @@ def test_manual_still_works(number: str, name: str, codes: tuple[Path, Path], tm
     assert not comparison.refused, "the scene does not give the examples what they need"
 
 
-@pytest.mark.matrix
 @for_each_release(lambda number: [name for name, each in SUBJECTS.items() if each.since <= number])
 def test_large_requests_are_still_served(
     number: str, name: str, codes: tuple[Path, Path], node_of: Callable[..., MeasuredNode]
@@ -117,7 +115,6 @@ def test_large_requests_are_still_served(
     check(comparison)
 
 
-@pytest.mark.matrix
 @for_each_release(lambda _number: ["nearly_full", *(REMOVALS if IS_WHOLE else ["lists"])])
 def test_small_node_still_serves_and_frees_memory(
     number: str, name: str, codes: tuple[Path, Path], tmp_path: Path
