@@ -53,7 +53,7 @@ _Command = TypeVar("_Command")
 class JobKind(Protocol[JobT]):
     """The parts of a batch's work that differ between transactions and scripts.
 
-    One object serves all batches of a node.  A method that takes `jobs` gets at least one.
+    One object serves all batches of a node.  Every method but `deliver` gets at least one job.
     """
 
     too_large: bytes
