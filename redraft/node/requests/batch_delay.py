@@ -112,8 +112,9 @@ class BatchWindow:
 
     def delay(self, queue: BatchDelay, retry: Action) -> None:
         """Register a delayed queue, whose `retry` is called when its batch may be able to go."""
+        if not self.waiting:  # One timer retries all queues.
+            self._timers.start(self._retry, self._answers_due_ms)
         self.waiting[queue] = retry
-        self._timers.start(self._retry, self._answers_due_ms)
 
     def sent(self, queue: BatchDelay, clients: int) -> None:
         """Record a sent batch whose reply the next batches should wait for."""
