@@ -286,3 +286,5 @@ STANDBY_RETIREMENT: Final[Peers] = RELEASE_0_6
 """REDRAFT STANDBY RETIRE records the last index of each group, which STATE reports."""
 ANNOUNCED_TIMING: Final[Peers] = RELEASE_0_6
 """A node tells its peers its timing settings in the handshake."""
+MOVES_OF_NEW_GROUPS: Final[Replay] = RELEASE_0_6
+"""A group that gets other voters in the entry that created it counts as moving."""

@@ -19,7 +19,7 @@ import msgspec
 
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
-from redraft.commands.gates import INCREMENTAL_TOPOLOGY, SPLITS_AND_LARGE_CLUSTERS
+from redraft.commands.gates import INCREMENTAL_TOPOLOGY, MOVES_OF_NEW_GROUPS, SPLITS_AND_LARGE_CLUSTERS
 from redraft.raft.log_view import LogView
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -33,10 +33,13 @@ from redraft.topology.scripts import ScriptCommand
 from redraft.topology.state import (
     Command,
     Join,
+    Place,
     Refused,
+    Remove,
     apply,
     decode_command,
     encode_command,
+    with_moves_of_new_groups,
 )
 
 SLOT: Final[Format] = 0
@@ -109,6 +112,8 @@ class TopologyApplier(Applier):
         before = self.topology
         release_0_3 = self.semantics >= SPLITS_AND_LARGE_CLUSTERS
         after, answer = apply(before, command, self.applied_index + 1, release_0_3=release_0_3)
+        if isinstance(command, Place | Remove) and self.semantics >= MOVES_OF_NEW_GROUPS:
+            after = with_moves_of_new_groups(after, self.applied_index + 1)
         if after is not before:
             self._store(before, after)
         if isinstance(answer, Refused):

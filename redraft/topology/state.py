@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 import msgspec
@@ -662,6 +663,18 @@ def _with_placement(group: GroupRecord, voters: tuple[int, ...], index: int) -> 
     if set(voters) == set(group.voters):
         return replace(group, voters=voters)
     return replace(group, voters=voters, placed=index)
+
+
+def with_moves_of_new_groups(topology: Topology, index: int) -> Topology:
+    """Mark the groups as moving that the entry at `index` has both created and given other voters.
+
+    Such a group was placed and settled at the same index, although it starts on its first voters.
+    """
+    groups = topology.groups
+    for group in takewhile(lambda each: each.placed == index, reversed(topology.groups)):
+        if group.settled == index and set(group.voters) != set(group.initial_voters):
+            groups = with_groups(groups, replace(group, settled=index - 1))
+    return topology if groups is topology.groups else replace(topology, groups=groups)
 
 
 def _with_node(nodes: Sequence[NodeRecord], changed: NodeRecord) -> tuple[NodeRecord, ...]:

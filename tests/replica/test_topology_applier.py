@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from redraft.commands.semantics import OLDEST, RELEASE_0_2, RELEASE_0_3
+from redraft.commands.semantics import OLDEST, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import BatchResult
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
@@ -22,6 +22,7 @@ from redraft.replica.topology_applier import (
 )
 from redraft.storage.engine.value_record import payload
 from redraft.storage.snapshot.format import Decoder
+from redraft.topology.group_changes import CreateGroup
 from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Command, Drain, Place, Remove
 from tests.support.campaign import seeds
@@ -93,6 +94,18 @@ def test_applier_answers_each_command() -> None:
     refused, removed = machine.do(Place(1, (9,)), Remove(4))
     assert reason_of(refused) == "There is no node 9: the members are 1, 2, 3, 4."
     assert removed == b":3\r\n"
+
+
+@pytest.mark.parametrize(("version", "is_moving"), [(RELEASE_0_5, False), (RELEASE_0_6, True)])
+def test_group_that_loses_a_voter_in_the_entry_that_creates_it_is_moving(
+    version: int, is_moving: bool
+) -> None:
+    """It starts on its first voters, so the node must stay until the group has moved."""
+    machine = Machine(new_topology(4), version)
+    machine.do(CreateGroup((1, 2, 4)), Remove(4))
+    *_, group = machine.applier.topology.groups
+    assert 4 in set(group.initial_voters) - set(group.voters)
+    assert group.reconfiguring is is_moving
 
 
 def test_applier_decodes_a_topology_once() -> None:

@@ -63,6 +63,11 @@ class Administration:
         """Whether no machine is lost or about to be lost, which could cost a new group its majority."""
         return not (self._lost or self._reserved)
 
+    @property
+    def _must_wait(self) -> bool:
+        """Whether a new group and a removal could meet in one log entry, which older releases mishandle."""
+        return self._pending > 0 and not self._cluster.is_upgraded()
+
     # ---- commands ----
 
     def join(self) -> None:
@@ -90,7 +95,7 @@ class Administration:
     def remove(self) -> None:
         """Remove a node, or all processes of its machine, if enough machines stay."""
         topology = self._cluster.topology()
-        if topology is None or self._lost or self._reserved:
+        if topology is None or self._lost or self._reserved or self._must_wait:
             return
         machines = list(by_machine(node for node in topology.nodes if not node.leaving).values())
         spare = len(machines) > VOTERS_MIN
@@ -158,7 +163,9 @@ class Administration:
     def create(self) -> None:
         """Create a group.  It owns no slots, but has a log and elections, and can be moved."""
         topology, rng = self._cluster.topology(), self._rng
-        if topology is None or self._lost or self._reserved or len(topology.groups) >= GROUPS_MAX:
+        if topology is None or self._lost or self._reserved or self._must_wait:
+            return
+        if len(topology.groups) >= GROUPS_MAX:
             return
         staying = [node.node_id for node in topology.nodes if not node.leaving]
         count = min(len(staying), rng.choice((VOTERS_MIN, VOTERS_MIN, VOTERS_MIN + 2)))
@@ -174,7 +181,7 @@ class Administration:
     def split_or_merge(self) -> None:
         """Split a group, or merge it into another one."""
         topology, rng = self._cluster.topology(), self._rng
-        if topology is None or self._lost or self._reserved:
+        if topology is None or self._lost or self._reserved or self._must_wait:
             return
         owners = [group.group_id for group in topology.groups if group.slots]
         if len(owners) > 2 and rng.random() < 0.7:
