@@ -140,6 +140,8 @@ class ClusterState:
         self.is_capped = facts.maxmemory < math.inf
         """Whether `maxmemory` limits the amount of data.  Nothing can move to a node at that limit."""
         self._count_replicas()
+        self.needs_more_groups = len(self.groups) < min(len(self.may_lead), thresholds.groups_max)
+        """Whether some node has no group to lead, and another group may be made."""
         self._weigh_replicas()
         self._find_changes()
         if facts.keeps_spread or self._has_unused_cores():
@@ -231,13 +233,15 @@ class ClusterState:
             self.load[node] = sum([self.weights[record.group_id] for record in groups])
 
     def _has_unused_cores(self) -> bool:
-        """Return whether a small cluster with several processes per machine has unevenly spread leaders.
+        """Return whether a small cluster with spare nodes has too few leaders, or unevenly spread ones.
 
-        High CPU use must not delay balancing in that case.  The processes of a machine accept connections on
-        one port, so a process that leads nothing is kept as busy as the others by forwarding.
+        High CPU use must not delay balancing in that case.  Behind a load balancer or a shared port, a node
+        that leads nothing is kept as busy as the others by forwarding.
         """
-        if not self.domains.has_shared_machines or self.total_bytes > self.thresholds.large_bytes:
+        if not self.has_spare_nodes or self.total_bytes > self.thresholds.large_bytes:
             return False
+        if self.needs_more_groups and self.facts.may_gather:
+            return True
         leads = [self.leads[node] for node in self.usable & self.may_lead]
         return bool(leads) and max(leads) - min(leads) >= self.thresholds.leaders_apart
 

@@ -1,9 +1,12 @@
 """Summarizes the client load, and decides whether more leaders would serve it better.
 
 Every replica applies every write, so more leaders on the same nodes add little capacity.  They also make
-batches smaller, and the node of a client that is not cluster-aware must then forward to several others.  More
-leaders therefore help in only two cases: cluster clients connect to them directly, or they bring in idle
-nodes that have no replica yet.
+batches smaller: the node of a plain client must then forward to several others, which multiplies the cost of
+a cheap command by about five.  More leaders therefore help in only three cases:
+
+- Cluster clients connect to them directly.
+- Most nodes are nearly idle, because the commands cost the leader far more than forwarding costs them.
+- The requests are scattered already, and some node leads nothing.
 
 Commands are counted as clients send them, so changing the layout does not change the measured demand.
 """
@@ -69,12 +72,14 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     node = max(sorted(leaders & busy.keys()), key=busy.__getitem__, default=0)
     if demand is None or cluster.changes or len(cluster.may_lead) < 2 or not node:
         return 0
+    is_scattered = len(leaders) > 1
+    others_have_time = median_low(busy.values()) <= (limits.light_cpu if is_scattered else limits.idle_cpu)
     works_for_idle_nodes = (
         cluster.has_spare_nodes
         and busy[node] >= limits.busy_cpu
         and demand.shares[node] <= limits.spread_own_share
         and demand.shares[demand.top_node] <= limits.spread_node_share
-        and median_low(busy.values()) <= limits.light_cpu
+        and (others_have_time or (is_scattered and cluster.needs_more_groups))
     )
     delays_cluster_clients = (
         demand.cluster_share >= limits.spread_cluster_share and busy[node] >= limits.spread_cpu

@@ -243,6 +243,9 @@ def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
     if kind in limits.switched_off:
         return None
     if (layout.leader or (layout.home and not layout.spreading)) and (node := bottleneck(cluster, demand)):
+        home = cluster.by_id.get(layout.home)
+        if demand.cluster_share < limits.spread_cluster_share and home and any(_gather_slots(cluster, home)):
+            return None  # Nodes that have just joined first get their groups, and then their share.
         reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}: use more leaders"
         leader = 0 if layout.leader else layout.leader
         return _change(cluster, kind, reason, spreading=bool(layout.home), leader=leader)

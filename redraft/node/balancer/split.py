@@ -4,7 +4,7 @@ A split leaves both halves on the same nodes.  Moving replicas and leaders after
 (`redraft.node.balancer.replica_balance`) gives them other disks and cores.  A group is split
 
 - when it exceeds `split_size`, before any replicas other than lost ones are moved;
-- when its leader is saturated, another node is idle, and there are few groups per node;
+- when its leader is saturated, another node is idle or leads nothing, and there are few groups per node;
 - when there are fewer groups than nodes, and half of its data is worth moving to another node.
 
 Splitting by size terminates, because both halves must be substantial (`split_part`).  A group that is
@@ -104,7 +104,11 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
     Other rules are blocked while a split is imminent, since replicas moved now might have to move again.
     """
     limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
-    idle = [node for node in cluster.unloaded.intersection(located) if cluster.busy[node] <= limits.light_cpu]
+    idle = [
+        node
+        for node in cluster.unloaded.intersection(located)
+        if cluster.busy[node] <= limits.light_cpu or not cluster.leads[node]
+    ]
     if not idle or len(cluster.groups) >= min(limits.groups_max, limits.groups_led_max * len(located)):
         return RuleResult()
     node = min(idle, key=lambda node: (cluster.leads[node], node))
@@ -120,10 +124,18 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 
 
 def _split_busiest(cluster: ClusterState) -> list[Decision]:
-    """Split the busiest group of a saturated leader, once leaders have been spread for a while."""
+    """Split the busiest group of a saturated leader.  If no node lacks one, the load must settle first."""
     node, known = bottleneck(cluster, demand_of(cluster, lasting=True)), cluster.facts.groups
-    led = [each for each in cluster.main_groups if each.voters[0] == node and node not in cluster.unloaded]
-    if not led or cluster.layout.leader is not UNSET or not all(is_steady(cluster, each) for each in led):
+    limits, led = cluster.thresholds, [each for each in cluster.main_groups if each.voters[0] == node]
+    if not led or cluster.busy[node] < limits.busy_cpu or cluster.layout.leader:
+        return []
+    if cluster.needs_more_groups:
+        is_due = all(
+            each.group_id in known and known[each.group_id].steady_ms >= limits.sized_after_ms for each in led
+        )
+    else:
+        is_due = cluster.layout.leader is UNSET and all(is_steady(cluster, each) for each in led)
+    if not is_due:
         return []
     record = max(led, key=lambda each: known[each.group_id].requests)
     return _split(cluster, record, f"and node {node} is busy {cluster.busy[node]:.0%} of the time")

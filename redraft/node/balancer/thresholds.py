@@ -86,6 +86,12 @@ class Thresholds:
     light_cpu: float = 0.375
     """The fraction of busy time up to which a node counts as lightly loaded: half of `busy_cpu`."""
 
+    idle_cpu: float = 0.15
+    """Plain clients get a second leader only if most nodes are busy for at most this fraction of the time.
+
+    Otherwise forwarding to several leaders would cost the nodes more than they gain.
+    """
+
     replicas_apart: int = 2
     """The difference in two nodes' replica counts that triggers a move.  Less than 2 would oscillate."""
 
@@ -224,7 +230,7 @@ class Thresholds:
         _require(
             self.gather_cluster_share < self.spread_cluster_share
             and self.gather_node_share > max(0.5, self.spread_node_share)
-            and self.light_cpu < min(self.spread_cpu, self.busy_cpu),
+            and self.idle_cpu <= self.light_cpu < min(self.spread_cpu, self.busy_cpu),
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
         )
         _require(

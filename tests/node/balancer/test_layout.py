@@ -64,6 +64,8 @@ class Model:
         self.stored, self.keys, self.maxmemory = 20.0 * MIB, 200_000.0, math.inf
         self.cpu_per_command = 1 / 30_000
         """The seconds that a leader needs, so that `everywhere` saturates a single one."""
+        self.cpu_of_forwarding = 0.0
+        """The share of a core that every node uses besides."""
         self.silent: set[int] = set()
         self.silent_ms = 10_000.0
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
@@ -74,7 +76,7 @@ class Model:
 
     def facts(self) -> ClusterFacts:
         commands = sum(each.commands for each in self.clients.values())
-        groups, cpu = {}, dict.fromkeys(range(1, self.topology.next_node_id), 0.0)
+        groups, cpu = {}, dict.fromkeys(range(1, self.topology.next_node_id), self.cpu_of_forwarding)
         for each in build_map(self.topology, "", {}).groups:
             share = slot_count(each.slots) / SLOTS
             steady_ms = self.now_ms - self._changed_ms.get(each.group_id, 0.0)
@@ -291,6 +293,35 @@ def test_nodes_that_join_a_gathered_cluster_get_a_slot_and_then_a_share_of_the_l
     assert (model.slots(), model.masters()) == ([SLOTS - 4, 1, 1, 1, 1], [1, 2, 3, 4, 5])
     model.run(10, everywhere(cluster=1.0))
     assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
+
+
+def grow(model: Model, nodes: int) -> None:
+    """Add nodes, and give each its share of plain clients that could saturate all of them."""
+    for port in range(7000 + model.topology.next_node_id, 7001 + nodes):
+        model.do(Join(f"{port:040x}", "10.0.0.1", port, 0, 0, 0))
+    model.clients = dict.fromkeys(range(1, nodes + 1), Traffic(40_000.0))
+
+
+@pytest.mark.parametrize(("forwarding", "leaders"), [(0.25, 1), (0.05, 6)])
+def test_plain_clients_get_more_leaders_only_if_forwarding_is_cheap(forwarding: float, leaders: int) -> None:
+    model = gathered()
+    model.cpu_of_forwarding = forwarding
+    grow(model, 6)
+    model.run(120, step_s=2)
+    assert sum(slots > 1 for slots in model.slots()) == leaders
+
+
+def test_nodes_that_join_a_saturated_spread_cluster_get_groups() -> None:
+    """They are as busy as the others, since they forward the commands of their own clients."""
+    model = gathered()
+    grow(model, 4)
+    model.run(60, step_s=2)
+    assert min(model.slots()) > 1
+    model.cpu_of_forwarding = 0.9
+    grow(model, 8)
+    model.run(600, step_s=5)
+    assert set(model.leaders()) == set(range(1, 9))
+    assert min(model.slots()) > 1
 
 
 def test_fixed_layout_is_left_to_the_other_kinds_once_there_is_a_reason_to_spread() -> None:

@@ -194,13 +194,15 @@ def test_migration_is_cancelled_to_restore_its_group() -> None:
 
 
 def test_busy_nodes_only_restore_replicas() -> None:
-    """Clients need the CPU time that balancing would take."""
+    """Clients need the CPU time that balancing would take, unless there is little data to move."""
     topology = topology_of(6, rotated(6, 10, on=5))
-    assert kinds(plan_of(topology)) == {DecisionKind.REPLICAS}
-    busy = plan_of(topology, cpu=0.9)
+    assert kinds(plan_of(topology, cpu=0.9)) == {DecisionKind.REPLICAS}
+    sizes = {group.group_id: 100 * MIB for group in topology.groups}
+    assert kinds(plan_of(topology, sizes=sizes)) == {DecisionKind.REPLICAS}
+    busy = plan_of(topology, cpu=0.9, sizes=sizes)
     assert not busy.decisions
     assert "90%" in busy.held[0]
-    assert kinds(plan_of(topology, cpu=0.9, dead={1: DEAD_MS})) == {DecisionKind.RESTORE}
+    assert kinds(plan_of(topology, cpu=0.9, sizes=sizes, dead={1: DEAD_MS})) == {DecisionKind.RESTORE}
 
 
 @pytest.mark.parametrize("kind", [DecisionKind.RESTORE, DecisionKind.REPLICAS, DecisionKind.SLOTS])
