@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import groupby
 from pathlib import Path
 
 import click
@@ -43,27 +44,27 @@ def speed(workloads: Path, programs: Path, output: Path) -> None:
 
 
 @main.command()
-@click.argument("counts", type=click.Path(exists=True, path_type=Path))
+@click.argument("runs", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
 @click.argument("output", type=click.Path(path_type=Path))
-def capacity(counts: Path, output: Path) -> None:
-    """Draw how the work of the busiest node falls with the number of nodes, from the file of `counted`."""
-    calls: dict[tuple[str, str], dict[int, float]] = {}
-    for row in json.loads(counts.read_text())["results"]:
-        calls.setdefault((row["load"], row["clients"]), {})[row["nodes"]] = row["busiest"]["calls"]
-    figure = Figure(figsize=(7.5, 3.7), layout="constrained")
-    axes = figure.subplots()
-    for (load, clients), line in calls.items():
-        style, colour = "o-" if load == "set" else "s:", COLOURS[clients != "cluster"]
-        label = f"{load.upper()}, {clients} clients"
-        axes.loglog(list(line), list(line.values()), style, color=colour, markersize=3, label=label)
-        axes.set_xticks(list(line), map(str, line))
-    axes.minorticks_off()
-    axes.yaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel("nodes", size=9)
-    axes.set_ylabel("calls at the busiest node per command", size=9)
-    axes.tick_params(labelsize=8)
-    axes.spines[["top", "right"]].set_visible(False)
-    axes.legend(frameon=False, fontsize=8)
+def growth(runs: tuple[Path, ...], output: Path) -> None:
+    """Draw the throughput over time, from files of `growth`."""
+    figure = Figure(figsize=(7.5, 0.6 + 1.9 * len(runs)), layout="constrained")
+    for run, axes in zip(runs, figure.subplots(len(runs), squeeze=False)[:, 0], strict=True):
+        document = json.loads(run.read_text())
+        samples = document["samples"]
+        axes.plot([each["s"] for each in samples], [each["rps"] for each in samples], color=COLOURS[0])
+        for machines, step in groupby(samples, lambda each: each["machines"]):
+            since_s = next(step)["s"]
+            axes.axvline(since_s, color="grey", linestyle="--", linewidth=1)
+            axes.text(
+                since_s, 0.98, f" {machines} nodes", transform=axes.get_xaxis_transform(), va="top", size=8
+            )
+        axes.set_ylim(0, 1.15 * max(each["rps"] for each in samples))
+        axes.set_title(document["parameters"]["load"], loc="left", size=9)
+        axes.set_ylabel("commands per second", size=9)
+        axes.tick_params(labelsize=8)
+        axes.spines[["top", "right"]].set_visible(False)
+    axes.set_xlabel("seconds", size=9)
     _save(figure, output)
 
 

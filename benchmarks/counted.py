@@ -36,12 +36,13 @@ LOADS: dict[str, Callable[[Callable[[], str]], list[str]]] = {
         "MULTI", f"HSET {key()} data {VALUE}", "SADD queues a", "RPUSH queue 1", "LPOP queue", "EXEC"
     ],
     "script": lambda key: [f"EVAL {SCRIPT} 2 {{b}}{key()} {{c}}{key()}"],
+    "tagged": lambda key: [f"EVAL {SCRIPT} 2 {{{(tag := key())}}}a {{{tag}}}b"],
     "lock": lambda key: [f"SET {(name := key())} owner NX PX 30000", f"DEL {name}"],
     "mset": lambda key: ["MSET" + "".join(f" {key()} {VALUE}" for _ in range(10))],
     "mget": lambda key: ["MGET" + "".join(f" {key()}" for _ in range(10))],
     "del": lambda key: ["DEL" + "".join(f" {key()}" for _ in range(10))],
 }  # fmt: skip
-MEASURES = ("calls", "messages", "sends", "syncs")
+MEASURES = ("calls", "messages", "forwards", "sends", "syncs")
 
 
 @dataclass(frozen=True)
@@ -163,7 +164,7 @@ def _several(name: str, kind: click.ParamType, meaning: str) -> Callable[..., Ca
 def main(ms: float, profile: int, json_path: Path | None, **values: list[str | int]) -> None:
     """Count the work per operation in every combination of the options, as in `--nodes 3,24`."""
     fields = list(asdict(Case()))
-    click.echo(f"{'':48}{'all nodes':<45}{'the busiest node'}")
+    click.echo(f"{'':48}{'all nodes':<54}{'the busiest node'}")
     headings = "".join(f"{name:>9}" for name in (*MEASURES, "entries", *MEASURES))
     click.echo(f"{'load clients connections leaders groups nodes':45}{headings}")
     rows = []

@@ -29,6 +29,7 @@ import redraft
 from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
 from redraft.node.flush_cycle import NextFlush
+from redraft.node.transport.node_messages import Delegate, ForwardBatch, ForwardRead
 from redraft.node.transport.reactor import Reactor
 from redraft.simulation.world.stand_ins import bare_front_end
 from tests.support.node.cluster_in_memory import Cluster, Disk
@@ -39,6 +40,8 @@ PACKAGE = str(Path(redraft.__file__).parent) + "/"
 TURN_MS, CALL_MS, SEND_MS, CLIENT_MS = 0.003, 0.0004, 0.008, 0.005
 # These pass without using a core.
 NETWORK_MS, SYNC_MS, NAP_MS = 0.05, 0.2, 0.07
+
+FORWARDS = (ForwardBatch, ForwardRead, Delegate)
 
 Action = Callable[[], object]
 
@@ -178,7 +181,9 @@ class Core:
         answered = [client for client in readable if client.receive()]
         sends = {peer: list(link.queue) for peer, link in self._links.items() if link.queue}
         messages = sum(map(len, sends.values()))
+        forwards = sum(type(message) in FORWARDS for frames in sends.values() for _group, message in frames)
         self.counts.update(calls=calls, messages=messages, sends=len(sends), operations=len(answered))
+        self.counts["forwards"] += forwards
         took_ms = TURN_MS + calls * CALL_MS + len(sends) * SEND_MS + len(answered) * CLIENT_MS
         end_ms = self._busy_until_ms = self._cluster.now + took_ms
 

@@ -226,7 +226,7 @@ class DefaultCluster(Contender):
         self._flags = [*flags, *(["--processes", str(processes)] if processes else [])]
         self._per_machine = processes or 1
         self._settings = settings_of_checkout(checkout) if checkout else {}
-        self._machines: list[Machine] = []
+        self.machines: list[Machine] = []
 
     def _start(self) -> None:
         count = self.nodes * self._per_machine
@@ -246,13 +246,13 @@ class DefaultCluster(Contender):
             zone = self.zones.of(number)
             flags = ["--cluster", members, "--tls-port", str(port + count), *self._flags]
             where = {"number": number, "host": zone.host, "launcher": zone.server}
-            self._machines.append(Machine(self.directory, port, *flags, **where, settings=settings))
-            self._machines[-1].start(None)
+            self.machines.append(Machine(self.directory, port, *flags, **where, settings=settings))
+            self.machines[-1].start(None)
         self._wait_until(self._is_ready, "all processes serve")
 
     def __exit__(self, *raised: Any) -> None:
         # The children of a supervisor would outlive it, and write to the directory that is being removed.
-        for each in self._machines:
+        for each in self.machines:
             if each.process.running:
                 each.kill()
         super().__exit__(*raised)
@@ -263,31 +263,31 @@ class DefaultCluster(Contender):
     def _is_ready(self) -> bool:
         for process in self.processes:
             process.check()
-        return all(each.report(at).ready for each in self._machines for at in range(self._per_machine))
+        return all(each.report(at).ready for each in self.machines for at in range(self._per_machine))
 
     @property
     def processes(self) -> Sequence[Process]:
-        return [each.process for each in self._machines]
+        return [each.process for each in self.machines]
 
     def port(self, turn: int = 0) -> int:  # noqa: ARG002 - always the first node
-        return self._machines[0].node.port
+        return self.machines[0].node.port
 
     def route(self, zone: int, at: int | None = None, *, tls: bool = False) -> Route:
         """Return how the clients of a zone reach their own node, or the one in the zone `at`."""
-        node = self._machines[zone if at is None else at].node
+        node = self.machines[zone if at is None else at].node
         offset = self.tls_port - self.port() if tls else 0
         return Route(node.port + offset, node.host, self.zones.of(zone).client)
 
     def ask_each_process(self, *words: str) -> list[Any]:
         replies = []
-        for each in self._machines:
+        for each in self.machines:
             for number in range(self._per_machine):
                 with each.client(PRIMARY_DISTANCE + number, protocol=2) as client:
                     replies.append(client.execute_command(*words))
         return replies
 
     def status(self) -> Report:
-        return self._machines[0].report()
+        return self.machines[0].report()
 
     def leaders(self) -> dict[int, int | None]:
         """Return the node ID of the leader of each group that has more than one slot."""

@@ -177,8 +177,13 @@ class Running:
 
 
 @contextmanager
-def running(program: Program, system: Contender, routes: Sequence[Route]) -> Iterator[Running]:
-    """Start an instance of a program for each route, and let them do their first jobs."""
+def running(
+    program: Program, system: Contender, routes: Sequence[Route], queue: str = ""
+) -> Iterator[Running]:
+    """Start an instance of a program for each route, and let them do their first jobs.
+
+    BullMQ and Celery use a `queue` of that name instead of their usual one.
+    """
     processes, orders, done = [], [], []
     with ExitStack() as stack:
         for instance, route in enumerate(routes):
@@ -189,6 +194,7 @@ def running(program: Program, system: Contender, routes: Sequence[Route]) -> Ite
                 "REDIS_URL": f"redis://{route.host}:{route.port}",
                 "JOBS_INSTANCE": str(instance),
                 "JOBS_PIPES": str(directory),
+                "JOBS_QUEUE": queue,
                 "JOBS_AFTER_WRITES": system.after_writes,
                 "NODE_PATH": str(ROOT / "tests/programs/node/node_modules"),
             }

@@ -6,6 +6,7 @@ from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
 INSTANCE = int(os.environ["JOBS_INSTANCE"])
+QUEUE = os.environ["JOBS_QUEUE"]
 PAYLOAD = str(INSTANCE) * 64
 _DIRECTORY = Path(os.environ["JOBS_PIPES"])
 _DONE = os.open(_DIRECTORY / "done", os.O_WRONLY)

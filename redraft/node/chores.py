@@ -25,6 +25,7 @@ def chores_of(node: NodeParts) -> Periodic:
     return Periodic([
         # Requests
         (EVERY_TICK, node.requests.time_out),
+        (OFTEN_MS, lambda: context.overload.measure(forwards=len(node.gateways) > len(node.replicas))),
         (EVERY_TICK, node.free_memory),
         # Health and clocks
         (OFTEN_MS, node.health.measure),

@@ -31,7 +31,7 @@ from redraft.node.transport.reactor import Reactor
 from redraft.storage.snapshot.worker import Worker
 
 IDLE_TICK_MS = 50
-"""How often an idle node ticks, until it dozes (`redraft.node.doze`)."""
+"""How often a node ticks while it is starved of CPU time, or idle but not dozing (`redraft.node.doze`)."""
 DISK_FAILURES = frozenset((errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.EUCLEAN, errno.ESTALE))
 """The errno values that indicate a missing or damaged file system, rather than a problem with one file."""
 SWITCH_INTERVAL_S = 0.0005
@@ -160,5 +160,6 @@ class Driver:
         else:
             if self._dozes:
                 self._end_doze()
-            self._reactor.set_interval((IDLE_TICK_MS if node.idle else TICK_MS) / 1000)
+            is_slow = node.context.overload.is_starved or node.idle
+            self._reactor.set_interval((IDLE_TICK_MS if is_slow else TICK_MS) / 1000)
             self.sleep_ms = IDLE_TICK_MS

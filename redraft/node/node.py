@@ -133,7 +133,7 @@ class Node(NodeParts):
 
     def tick(self) -> None:
         """Run the timer-driven work: elections, heartbeats, timeouts and periodic jobs."""
-        now_ms, work, awake = self.context.now_ms(), self.work, self.context.awake
+        now_ms, awake = self.context.now_ms(), self.context.awake
         request_clock = self.context.request_clock
         busy = self.liveness.busy_peers(now_ms)
         was_paused = request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy))
@@ -145,9 +145,8 @@ class Node(NodeParts):
         self._log.maintain(now_ms)
         if now_ms - self._beat_ms >= self.heartbeat.interval_ms - TICK_MS / 2:
             self._beat_ms = now_ms
-            for gateway in work.unanswered:
-                if gateway.route is not None:
-                    self.heartbeat.watch(gateway.route.leader)
+            for leader in self.requests.late_leaders():
+                self.heartbeat.watch(leader)
             self.heartbeat.beat(now_ms)
             if was_paused:
                 # A second pause is excused only after new contact, and it may begin before this turn ends.

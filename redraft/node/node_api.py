@@ -83,7 +83,7 @@ class NodeApi:
         self.divisions = node.divisions
         self.index_files = node.index_files
         self.health, self.index_health = node.health, node.index_health
-        self.pacer = node.context.pacer
+        self.pacer, self.overload = node.context.pacer, node.context.overload
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
 

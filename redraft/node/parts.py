@@ -118,7 +118,7 @@ class NodeParts:
         )
 
         # Request paths and local replicas
-        write_window = BatchWindow(work.timers, context.now_ms, WRITE_CLIENTS_MAX)
+        write_window = BatchWindow(work.timers, context.now_ms, context.overload, WRITE_CLIENTS_MAX)
         self.requests = RequestRouter(context, gateways, work, write_window)
         client = TopologyClient(context, self.requests.submit)
         self.users = ClusterUsers(context, startup, links, self.requests.submit)
@@ -194,7 +194,7 @@ class NodeParts:
             work=work,
             latches=self.requests.holds.latches,
             write_window=write_window,
-            read_window=BatchWindow(work.timers, context.now_ms, READ_CLIENTS_MAX),
+            read_window=BatchWindow(work.timers, context.now_ms, context.overload, READ_CLIENTS_MAX),
             read_rounds=self.read_rounds,
             read_executor=read_executor,
             prefetcher=self.prefetcher,

@@ -273,8 +273,8 @@ class FrontEnd(Services):
 
     @property
     def waiting(self) -> bool:
-        """Whether any command is waiting to be retried because a group did not serve its slot."""
-        return self.redirects.waiting
+        """Whether any command waits for the next wave, or for a group to serve its slot."""
+        return self.redirects.waiting or self.fast_path.waves.arrived > 0
 
     @property
     def over_memory(self) -> bool:

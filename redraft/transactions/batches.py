@@ -101,7 +101,7 @@ class Batches(Generic[Item]):
         """Create the queues.  `execute` will run in a new task for each batch."""
         self._scheduler = node.scheduler
         self._execute = partial(node.scheduler.spawn, execute, may_write=True)
-        self._window = BatchWindow(node.timers, node.now_ms, WRITE_CLIENTS_MAX)
+        self._window = BatchWindow(node.timers, node.now_ms, node.overload, WRITE_CLIENTS_MAX)
         self.queues: dict[Hashable, _Queue[Item]] = {}
 
     def add(self, name: Hashable, items: Sequence[Item], clients: int = 1, size: int = 0) -> None:

@@ -7,7 +7,7 @@ command: one native call divides them by group, and another merges the replies
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
   This happens after a locked, changed or migrating key or a group's error, and before the first attempt if
-  the cluster's groups can't all share a batch (`coordinator`).
+  its groups can't all share a batch (`coordinator`).
 - A client's request becomes individual commands, which are sent in order like commands that a group has
   refused (`redraft.server.execution.redirects`).  This happens only if the request has failed or can't be
   batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
@@ -85,11 +85,19 @@ class BundleTransaction(Transaction):
             return [self]
         return list(map(self._continue_with, self._request.partition(bool)[1]))
 
+    def divide(self, replies: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
+        assert len(replies) == self.clients
+        if all(replies) or not any(replies):
+            return super().divide(replies)
+        each = iter(replies)
+        answered, unanswered = self._request.partition(lambda _data: not next(each), True)
+        return list(map(self._continue_with, answered)), list(map(self._continue_with, unanswered))
+
     def _continue_with(self, request: Request) -> Transaction:
         part = BundleTransaction(self._node, self.start, request)
         part._since_ms, part.conflicts = self._since_ms, self.conflicts
         part.optimistic_tries, part.is_batched = self.optimistic_tries, self.is_batched
-        part.stays_divided = self.stays_divided
+        part.stays_divided, part.may_mix = self.stays_divided, self.may_mix
         if self.plan is not None:
             part.slot_map, part.is_early = self.slot_map, self.is_early
             part.plan = part.make_plan()

@@ -10,7 +10,7 @@ nothing of connections or pipelines.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,7 +24,7 @@ from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import reads, writes
+from redraft.transactions import lookups, reads, writes
 from redraft.transactions.batches import Batches, Execute, Item, RunningBatch
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
@@ -55,7 +55,10 @@ SHARED_QUEUE_GROUPS_MAX: Final = 8
 """The most groups that a cluster may have for commands on different sets of groups to share a batch.
 
 The limit exists because a batch has a branch for every client in each of its groups, even if it is empty.
+Mixed batches accept that cost, because messages cost more.
 """
+_MIXED: Final = "mixed"
+"""The queue key of batches that give up on a late group, and so can have commands on any groups."""
 
 
 def _in_receipt(_outcome: Outcome) -> None:
@@ -71,13 +74,11 @@ class Coordinator:
         self.lock_waits = self.steps.lock_waits
         self.applied = self.lock_waits.applied
         self.recovery = Recovery(self.steps)
-        self.count_lookups: reads.CountLookups = unwired
+        self.lookups = lookups.Lookups(node, self.steps.late)
         self.count_workspace: CountWorkspace = unwired
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
-        self._lookups: Batches[Transaction] = self.new_batches(
-            lambda batch, done: reads.look_up(node, self.count_lookups, batch, done)
-        )
+        self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute)
         self._writes = self.new_batches(partial(writes.execute, self.steps))
         self._on_workspace = self.new_batches(self._run_on_workspace)
         self._kind = TransactionKind()
@@ -131,7 +132,8 @@ class Coordinator:
     def submit(self, request: Request) -> None:
         """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
         bundle = BundleTransaction(self.node, self.start, request)
-        for each in [bundle] if self._has_one_quorum else bundle.by_client():
+        may_share = self._has_one_quorum or not request.write or self.node.overload.wave_ms
+        for each in [bundle] if may_share else bundle.by_client():
             self.start(each)
 
     # ---- attempts ----
@@ -165,8 +167,10 @@ class Coordinator:
 
     def _start_divided(self, write: Transaction) -> None:
         assert write.slot_map is self.node.group_of_slot
-        queue = writes.queue_of(self.steps, write, self.quorums_of(write.branches))
-        is_batched = queue is not None and write.is_batched
+        write.is_mixed = self._may_mix(write) and writes.may_mix(self.steps, write)
+        quorums = self._quorums_for(write, write.branches)
+        queue = writes.queue_of(self.steps, write, quorums)
+        is_batched = queue is not None and write.is_batched and self._stays_whole(write)
         if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
             write.fall_apart()
         elif writes.is_contended(self.steps, write):
@@ -206,11 +210,16 @@ class Coordinator:
             read.slot_map = node.group_of_slot
             read.plan = read.make_plan()
         plan = read.plan
+        read.is_mixed = self._may_mix(read)
         may_share = (
-            read.is_batched and read.conflicts < reads.LOOKUP_TRIES and node.semantics >= SHARED_LOOKUPS
+            read.is_batched
+            and read.conflicts < lookups.LOOKUP_TRIES
+            and node.semantics >= SHARED_LOOKUPS
+            and self._stays_whole(read)
         )
         if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
-            self._lookups.add((plan.proto, self.quorums_of(plan.by_group)), [read], read.clients, read.size)
+            queue = plan.proto, self._quorums_for(read, plan.by_group)
+            self._lookups.add(queue, [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
         elif plan is None or any(each.row.has_patterns for each in read.commands):
@@ -315,6 +324,16 @@ class Coordinator:
         command.
         """
         return None if self._has_one_quorum else frozenset(groups)
+
+    def _may_mix(self, transaction: Transaction) -> bool:
+        return transaction.may_mix and transaction.is_batched and not self._has_one_quorum
+
+    def _quorums_for(self, transaction: Transaction, groups: Iterable[int]) -> Hashable:
+        return _MIXED if transaction.is_mixed else self.quorums_of(groups)
+
+    def _stays_whole(self, transaction: Transaction) -> bool:
+        """Return False for a bundle whose clients must not wait for each other's groups."""
+        return transaction.clients == 1 or transaction.is_mixed or self._has_one_quorum
 
     # ---- the node ----
 

@@ -105,6 +105,8 @@ class ReadSet:
         """All keys that the attempt has tried to read, including those that caused a conflict."""
         self.size = 0
         """The total bytes of the keys and records that the attempt has read."""
+        self.fetches = 0
+        """The number of times that the attempt has waited for groups to answer its reads."""
         self.clock_offset_ms = 0
         """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
 
@@ -286,6 +288,7 @@ class ReadSet:
                 raise ConflictError
             requests[group] = encode_fetch(views[group].index if group in views else NOW, query)
         found = []
+        self.fetches += 1
         for group, fetched in send_all(self._node.submit, requests).result().items():
             if fetched.has_error():
                 self._failures[group] = fetched.reply

@@ -4,111 +4,35 @@ The node notes a log index for each group, and then sends the reads.  If no key 
 its group's index, the replies show the state at the moment when all indexes were known.  The index is the
 local replica's applied index, so a read takes one round trip, or two on a node without a replica.
 
-    look_up        cheap reads of many clients, in one request per group, checked key by key (since 0.4)
     read           any reads: each group executes its part as an EXEC that watches the keys
     read_locked    the fallback if the keys keep changing, or if all keys are read
     read_keyspace  DBSIZE and KEYS outside MULTI
 
-Each function makes one attempt.  All except `look_up` return the outcome, or raise ConflictError or
-AbortError as `redraft.transactions.commit` does.
+Each function makes one attempt, and returns the outcome or raises ConflictError or AbortError as
+`redraft.transactions.commit` does.  Cheap reads are first tried in batches (`redraft.transactions.lookups`).
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from itertools import chain, islice, repeat
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING
 
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import NULL_ARRAY
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import Answer, Status, send_all
+from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.request import TRYAGAIN
-from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit import Commit, Steps
-from redraft.transactions.outcomes import Executed, outcome_of_error
+from redraft.transactions.outcomes import Executed
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.split_commands import SPLIT_BY_KEY, for_slots, merge_replies
 
 if TYPE_CHECKING:
-    from redraft.transactions.batches import Done
-    from redraft.transactions.plan import Plan
     from redraft.transactions.transaction import Transaction
-
-LOOKUP_TRIES: Final = 3
-"""The number of optimistic attempts that a cross-group read makes in a shared batch before going alone."""
-
-CountLookups = Callable[[int, list[bytes]], None]
-"""A callback that records keyspace statistics, given the number of hits and the keys that were missing."""
-
-
-def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: Done) -> None:
-    """Execute many clients' reads together, and retry only those that hit a changed or locked key."""
-    keys: defaultdict[int, list[bytes]] = defaultdict(list)
-    requests: defaultdict[int, list[bytes]] = defaultdict(list)
-    known: dict[int, int] = {}
-    for lookup in batch:
-        plan = cast("Plan", lookup.plan)
-        for group, branch in plan.by_group.items():
-            keys[group] += branch.keys
-            requests[group] += branch.requests
-        known.update(lookup.indexes)
-    node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-    lookups = {
-        group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), requests[group], own)
-        for group, own in keys.items()
-    }
-    answers = send_all(node.submit, lookups, proto=plan.proto).result()
-    done(sum([each.clients for each in batch]))
-    failures = [answer for answer in answers.values() if not answer.is_bulk]
-    if not failures:
-        _answer(count, batch, requests, {group: decode_found(each.reply) for group, each in answers.items()})
-        return
-    # An unavailable group fails the clients that need it.  If the group is gone, or the error may concern
-    # only one command, each client retries alone.
-    for client in [client for each in batch for client in each.by_client()]:
-        if (
-            failures[0].status is Status.MOVED
-            or failures[0].has_error(LIMIT_CODES)
-            or keys.keys() != cast("Plan", client.plan).by_group.keys()
-        ):
-            client.start_alone()
-        else:
-            client.then(outcome_of_error(failures[0].reply))
-
-
-def _answer(
-    count: CountLookups,
-    batch: list[Transaction],
-    requests: Mapping[int, list[bytes]],
-    found: Mapping[int, Found],
-) -> None:
-    following = {group: chain(each.replies, repeat(NO_REPLY)) for group, each in found.items()}
-
-    def finish(lookup: Transaction, replies: list[bytes]) -> None:
-        if all(replies):
-            for group, branch in cast("Plan", lookup.plan).by_group.items():
-                missed = list(filter(found[group].missing.__contains__, branch.keys))
-                count(len(branch.keys) - len(missed), missed)
-            lookup.then(Executed(replies))
-        elif any(len(each.replies) < len(requests[group]) for group, each in found.items()):
-            lookup.start_alone()  # The batch's replies were cut short because the values are large.
-        else:
-            lookup.indexes = {group: each.index for group, each in found.items()}
-            lookup.retry(ConflictError())
-
-    for lookup in batch:
-        replies = cast("Plan", lookup.plan).merge(following)
-        if lookup.clients == 1 or all(replies):
-            finish(lookup, replies)
-            continue
-        rest = iter(replies)
-        for client in lookup.by_client():
-            finish(client, list(islice(rest, client.count)))
 
 
 def read(steps: Steps, transaction: Transaction) -> Executed:

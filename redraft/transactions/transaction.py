@@ -136,8 +136,10 @@ class Transaction(Retries):
         "is_batched",
         "is_early",
         "is_keyspace_read",
+        "is_mixed",
         "is_stuck",
         "is_wanted",
+        "may_mix",
         "plan",
         "size",
         "slot_map",
@@ -181,6 +183,10 @@ class Transaction(Retries):
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
         self.is_batched = True
         """Whether the next attempt may share a batch with other clients' transactions."""
+        self.is_mixed = False
+        """Whether this attempt may share a batch with commands whose groups have other voters."""
+        self.may_mix = True
+        """Whether any attempt may do so.  It may not once a group has kept such a batch waiting."""
         self.is_stuck: bool | None = None
         """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
         self.delegation: Delegation | None = None
@@ -195,7 +201,7 @@ class Transaction(Retries):
         self.slot_map: Sequence[int] = ()
         """The slot-to-group map from which `plan` and `branches` were computed."""
         self.indexes: Mapping[int, int] = {}
-        """Each group's log index (for DBSIZE and KEYS, its commit count) as seen by the last attempt.
+        """For DBSIZE and KEYS, each group's commit count as seen by the last attempt.
 
         A node without a replica has no newer value on which to base the next attempt.
         """
@@ -216,6 +222,13 @@ class Transaction(Retries):
         Only bundles have several.
         """
         return [self]
+
+    def divide(self, replies: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
+        """Return the clients that have all their replies, and the others, in as few transactions as possible.
+
+        Each client of a bundle must have one request.  An empty reply stands for none.
+        """
+        return ([self], []) if all(replies) else ([], [self])
 
     def start_alone(self) -> None:
         """Retry outside any batch, because another client may have caused the last attempt to fail."""

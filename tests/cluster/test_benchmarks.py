@@ -122,6 +122,31 @@ def test_benchmarks_placement_has_work_and_delays_in_every_zone(directory: Path)
 
 
 @pytest.mark.campaign
+def test_benchmarks_scaling_measures_every_size_beside_its_control(directory: Path) -> None:
+    """Without quotas, which need root."""
+    out = directory / "scaling.json"
+    flags = ["--nodes", "3,4", "--share", "0", "--seconds", "1", "--only", "SET", "--json", out]
+    command = [sys.executable, "-m", "benchmarks.scaling", *flags, "--dir", directory]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    rates = {(row["case"], row["machines"]): row["rps"] for row in json.loads(out.read_text())["results"]}
+    cases = "Cluster clients: SET", "Plain clients: SET", "Valkey Cluster: SET"
+    assert list(rates) == [(case, machines) for case in cases for machines in (3, 4)]
+    assert min(rates.values()) > 0
+
+
+@pytest.mark.campaign
+def test_benchmarks_growth_samples_every_step(directory: Path) -> None:
+    out = directory / "growth.json"
+    flags = ["--add", "1", "--seconds", "15", "--share", "0", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.growth", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    samples = json.loads(out.read_text())["samples"]
+    assert {each["machines"] for each in samples if each["rps"] > 0} == {3, 4}
+
+
+@pytest.mark.campaign
 def test_benchmarks_footprint_measures_every_engine(directory: Path) -> None:
     out = directory / "footprint.json"
     page.run("footprint", "--keys", "50000", "--seconds", "0.1", "--json", out, "--dir", directory)

@@ -29,8 +29,12 @@ LIMITS = {
     Case("mget", leaders="together"): (9.4, 0.046, 0, 0),
     Case("set", "cluster"): (5.5, 0.049, 0.044, 0.022),
     # The syncs and entries of this case vary by a tenth around 0.107 and 0.059 with the phases of the nodes.
-    Case("set", "plain", nodes=12): (61, 0.61, 0.12, 0.066),
+    Case("set", "plain", nodes=12): (59, 0.63, 0.12, 0.069),
+    Case("get", "plain", nodes=12): (49, 0.65, 0, 0),
+    Case("mget", "plain", nodes=12): (37, 0.64, 0, 0),
 }
+# The calls that a forwarded message adds on twelve nodes, with its reply and the entries or rounds it causes.
+FORWARDING_LIMITS = {"set": 247, "get": 250}
 
 
 @pytest.fixture
@@ -52,6 +56,13 @@ def test_work_per_operation_does_not_grow(count, case):
     assert total["calls"] > 0
     for measure, limit in zip(("calls", "messages", "syncs", "entries"), LIMITS[case], strict=True):
         assert total[measure] <= limit, measure
+
+
+@pytest.mark.parametrize("load", FORWARDING_LIMITS)
+def test_calls_per_forwarded_message_do_not_grow(count, load):
+    plain, direct = (count(Case(load, clients, nodes=12), 20)["total"] for clients in ("plain", "cluster"))
+    assert direct["forwards"] == 0
+    assert 0 < (plain["calls"] - direct["calls"]) / plain["forwards"] <= FORWARDING_LIMITS[load]
 
 
 @pytest.mark.parametrize("nodes", [24, pytest.param(96, marks=pytest.mark.campaign)])

@@ -206,3 +206,8 @@ LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
     without_it="One group without a quorum blocks the clients of all other groups.",
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
+MIXED_BATCH_SPARES_OTHERS = Rule(
+    "A batch whose commands need different quorums gives up on a late group, and its other clients go on "
+    "without an error. In a batch of writes, one group is asked only after all others have voted yes.",
+    without_it="Any group that loses its quorum keeps the keys of every node's batch locked.",
+)

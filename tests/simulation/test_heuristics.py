@@ -25,18 +25,30 @@ from redraft.node.requests.barriers import Barrier
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.latches import Latch, Latches
 from redraft.node.requests.thrifty import Thrifty
+from redraft.node.runtime.overload import Overload
 from redraft.replica.replica import Replica
 from redraft.replica.state import shared_locks
 from redraft.server.execution import fast_path
+from redraft.server.execution.waves import Waves
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import batches, commit, coordinator, delegation, optimistic, read_set, reads, writes
+from redraft.transactions import (
+    batches,
+    commit,
+    coordinator,
+    delegation,
+    lookups,
+    optimistic,
+    read_set,
+    writes,
+)
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Commit
 from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.lock_waits import LockWaits
+from redraft.transactions.lookups import Lookups
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.transaction import Transaction
 from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Costs, Load, measure
@@ -108,6 +120,27 @@ def no_queue_per_session_group() -> AbstractContextManager[object]:
     return replaced(Coordinator, _shared_by=lambda _self, job: frozenset(job.keys))
 
 
+def overloaded() -> AbstractContextManager[object]:
+    return replaced(Overload, measure=lambda load, **_options: setattr(load, "wave_ms", 64.0))
+
+
+def no_known_indexes() -> AbstractContextManager[object]:
+    """Use the index of a group's last answer only to retry the reads that got it."""
+    execute = Lookups.execute
+
+    def forget_and_execute(self, batch, done):
+        if not any(each.conflicts for each in batch):
+            self._indexes.clear()
+        execute(self, batch, done)
+
+    return replaced(Lookups, execute=forget_and_execute)
+
+
+def no_fetching_scripts() -> AbstractContextManager[object]:
+    note = ScriptCosts.note
+    return replaced(ScriptCosts, note=lambda *given, **found: note(*given, **found | {"has_fetched": False}))
+
+
 NO_DELEGATION = returning(delegation, "is_possible", False)
 QUEUE_PER_GROUPS = setting(coordinator, SHARED_QUEUE_GROUPS_MAX=0)
 
@@ -143,6 +176,20 @@ MANY_MULTIS = profiled((OWN_MULTI,) * 16, (1, 2))
 REMOTE_WRITER = at_one_node((MULTI_2, "@2 " + INCR), (1, 2))
 MANY_WRITERS = nearby((INCR,) * 16, (1,), pause_us=300, warm_up_rounds=8, measured_rounds=12)
 LARGE_WRITES = nearby(("SET a{own}{1} " + "x" * 6000,) * 12, (1,), entry_bytes_max=1 << 14)
+on_six_nodes = partial(
+    Load,
+    leaders=(1, 2, 3, 4),
+    size=6,
+    nodes=(6,),
+    hop_us=100,
+    sync_us=300,
+    warm_up_rounds=20,
+    measured_rounds=40,
+)
+SCATTERED_READS = tuple(" | ".join(f"GET a{{own}}{{{group}}}" for group in each) for each in ("1234", "4213"))
+PAIRS = ["{1} 1 a{own}{2}", "{2} 1 a{own}{3}", "{3} 1 a{own}{4}", "{4} 1 a{own}{1}", "{1} 1 a{own}{3}"]
+BOTH_ENDS = "EVAL return({{redis.call('LINDEX',KEYS[1],0),redis.call('LINDEX',KEYS[1],199)}}) 1 a{own}{1}"
+READING_SCRIPTS = "RPUSH a{own}{1}" + f" {'x' * 100}" * 200 + f" | {BOTH_ENDS}" * 200
 
 HEURISTICS = {
     # Where jobs run
@@ -214,7 +261,7 @@ HEURISTICS = {
         no_queue_per_session_group, Load(OVERLAPPING, (1, 1, 1)), "rounds", 1.5, given=QUEUE_PER_GROUPS
     ),
     "batches-of-reads": Heuristic(
-        setting(reads, LOOKUP_TRIES=0),
+        setting(lookups, LOOKUP_TRIES=0),
         profiled(("MGET a{1} a{2}",) * 8, (1, 2), measured_rounds=3),
         "calls",
         2,
@@ -260,6 +307,33 @@ HEURISTICS = {
         "rounds",
         1.2,
         NO_DELEGATION,
+    ),
+    # Nodes without a replica
+    "mixed-reads": Heuristic(
+        returning(Coordinator, "_may_mix", False),
+        on_six_nodes(tuple("MGET a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
+        "calls",
+        1.3,
+    ),
+    "known-indexes": Heuristic(
+        no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3
+    ),
+    "fetching-scripts-go": Heuristic(
+        no_fetching_scripts, on_six_nodes((READING_SCRIPTS,), leaders=(1,), warm_up_rounds=30), "rounds", 1.5
+    ),
+    "mixed-writes": Heuristic(
+        returning(writes, "may_mix", False),
+        on_six_nodes(tuple(f"MSET a{{own}}{each} 1" for each in PAIRS) * 3, profiled=(1, 6)),
+        "calls",
+        1.3,
+        overloaded,
+    ),
+    "waves": Heuristic(
+        returning(Waves, "delays", False),
+        on_six_nodes(SCATTERED_READS * 16, hop_us=6000, pause_us=3000, warm_up_rounds=8, measured_rounds=12),
+        "messages",
+        1.5,
+        overloaded,
     ),
     # The write path
     "batch-delay": Heuristic(returning(BatchDelay, "is_over", True), MANY_WRITERS, "entries", 1.5),

@@ -25,6 +25,7 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
 - Processes: a machine that is killed while it shrinks; the machine drill.
 - Controller: a node that dies permanently; switching the controller off and on; a plan for 10,000 groups.
 - Cluster clients: `redis-cli`, `redis-benchmark` and redis-py while slots migrate and nodes die.
+- Plain clients: `redraft verify` on twelve overloaded nodes, while nodes are killed and slots move.
 - Crash loops: further engines, and further ways in which a node dies.
 - Extreme values and requests: all extreme values on each way out of a cluster and back; more requests.
 - Tests marked `matrix`: the combinations of parameters that the sample lacks.

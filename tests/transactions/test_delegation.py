@@ -11,9 +11,12 @@ from itertools import count
 
 import pytest
 
+from redraft.accel.scan import key_slot
 from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch
 from redraft.replica.state.receipts import UNDECIDED
+from redraft.server.scripts.calls import Call
+from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import RunningScript
 from redraft.transactions.delegation import Delegation
 from tests.rules import checks, delegation_rules
@@ -459,3 +462,38 @@ def test_script_counts_as_traffic_of_its_clients_node(site):
     with delegations(COMMITTED):
         assert client.call(*script) == 1
     assert [each.take_traffic().commands for each in controllers] == [0, 1]
+
+
+# ---- nodes without a replica ----
+
+
+def far_from_b(site):
+    """Return a client of a node that has no replica of the key "b"."""
+    group = site.cluster.nodes[1].api.group_of_slot[key_slot(b"b")]
+    return site.client(next(node for node, each in site.cluster.nodes.items() if group not in each.replicas))
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [("return redis.call('LINDEX', KEYS[1], 0)", [COMMITTED]), ("return redis.call('TYPE', KEYS[1])", [])],
+)
+def test_reading_script_goes_to_the_leader_if_it_had_to_fetch_data(body, expected):
+    with ServedCluster(size=5) as site:
+        far, near = far_from_b(site), site.client(2)
+        far.call("RPUSH", "b", *["x" * 100] * 200)
+        first = far.call("EVAL", body, 1, "b")
+        with delegations(*expected):
+            assert far.call("EVAL", body, 1, "b") == first
+        with delegations():
+            assert [near.call("EVAL", body, 1, "b") for _ in range(2)] == [first] * 2
+
+
+def test_cost_of_a_script_rises_slowly_and_falls_at_once():
+    """A node that waits for its core in the middle of a script must not take that for the script's cost."""
+    costs, call = ScriptCosts(), Call(None, request("EVAL", COUNT, "1", "b"), 2)
+
+    def goes_after(duration_ms):
+        costs.note(call, duration_ms, has_written=True, has_fetched=False)
+        return costs.favor_leader([call] * 50, has_replicas=False, is_contended=False, has_conflicted=False)
+
+    assert [goes_after(ms) for ms in (0.2, 15, 15, 15, 0.2, 50)] == [True, True, True, False, True, False]

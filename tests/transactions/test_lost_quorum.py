@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.accel.words import split_request
 from redraft.base.resp import error
 from redraft.cli.client.status_view import locks_table
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, SLOT_LOCKED, locked_for_group
-from redraft.replica.request import Request
-from redraft.storage.keyspace.group_votes import Phase
 from redraft.tools.status import GroupRow, LockRow, Report
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Client, Site, request
+from tests.support.server.lost_quorum import fail_group, locks
 from tests.support.server.served_cluster import ServedCluster
 
 # The keys b, c and a are in the groups 1, 2 and 3.
@@ -20,28 +18,6 @@ from tests.support.server.served_cluster import ServedCluster
 
 def post(client: Client, text: str) -> None:
     client.send(b"".join(request(*line.split()) for line in text.split("|")))
-
-
-def fail_group(site: Site, when: bytes | int) -> list[Request]:
-    """From a request with this word on, or after so many, group 3 answers nothing; return what it gets."""
-    execute, answered, lost = site.node.execute, list[Request](), list[Request]()
-
-    def unless_failed(each: Request) -> None:
-        if each.group != 3:
-            execute(each)
-        elif lost or (len(answered) == when if isinstance(when, int) else when in split_request(each.data)):
-            lost.append(each)
-        else:
-            answered.append(each)
-            execute(each)
-
-    site.node.execute = unless_failed
-    return lost
-
-
-def locks(site: Site, group: int) -> list[list[bytes] | None]:
-    votes = site.node.contexts[group].keyspace.transactions.votes.values()
-    return [vote.keys for vote in votes if vote.phase in {Phase.PREPARED, Phase.LOCKED}]
 
 
 @checks(transaction_rules.LOST_QUORUM_BLOCKS_NO_OTHERS)

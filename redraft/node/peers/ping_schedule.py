@@ -5,8 +5,8 @@ Each heartbeat goes to:
 1. The replicas of the groups that this node leads, and any other peer that still supports it as leader.
 2. A leader that this node follows, if the leader's own heartbeat is late.  Also a peer whose replies on a new
    link all came too late to be timed (`ROUNDS_KEPT`), since it counts as silent until a reply is timed.
-3. The *watched* peers.  A peer is watched while this node waits for it because of a forwarded request, a
-   question, a transaction or a tracking client, or when the topology's leader reports it as silent.
+3. The *watched* peers.  A peer is watched while this node waits for it because of a late answer to a request,
+   a question, a transaction or a tracking client, or when the topology's leader reports it as silent.
 4. One of the remaining, *quiet* peers, in rotation.  The rotation is faster while the topology has no leader
    to report silent nodes, and for one pass after a wall clock has stepped.
 5. All peers, when this node's health flags have changed, and while the cluster may have nodes of release 0.2.

@@ -22,6 +22,7 @@ import math
 from collections.abc import Callable
 from typing import Final, Literal
 
+from redraft.node.runtime.overload import Overload
 from redraft.node.runtime.timers import Action, Timers
 
 CLIENTS_MIN: Final = 4
@@ -48,8 +49,11 @@ SAMPLES: Final = 256
 class BatchWindow:
     """Coordinates queues of one kind, such as a node's write queues, so that they send batches together."""
 
-    def __init__(self, timers: Timers, now_ms: Callable[[], float], clients_max: int) -> None:
+    def __init__(
+        self, timers: Timers, now_ms: Callable[[], float], overload: Overload, clients_max: int
+    ) -> None:
         self._timers = timers
+        self._overload, self._waves = overload, 0
         self.now_ms = now_ms
         self.clients_max = clients_max
         self.slack_ms = 0.0
@@ -98,6 +102,9 @@ class BatchWindow:
 
     def decide(self, now_ms: float) -> None:
         """Decide what the next batches wait for, and schedule a retry of the delayed queues."""
+        if self._waves != self._overload.waves:  # The clients of a wave have waited already.
+            self._waves, self._returning = self._overload.waves, 0
+            self._unanswered.clear()
         if self._unanswered and self._sent_clients >= CLIENTS_MIN and now_ms < self._answers_due_ms:
             self.waits_for = "answers"
         elif self.expects_clients(now_ms):
@@ -126,9 +133,12 @@ class BatchWindow:
         self._timers.start_soon(self._retry)
 
     def _retry(self) -> None:
-        if self.waits_for != "nothing":
-            self.waits_for = None
         waiting, self.waiting = self.waiting, {}
+        if self.waits_for != "nothing" and waiting:
+            self.decide(self.now_ms())
+            if self.waits_for == "clients":  # No queue could go, and `decide` has scheduled the next retry.
+                self.waiting = waiting
+                return
         for retry in waiting.values():
             retry()
 

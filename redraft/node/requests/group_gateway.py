@@ -66,12 +66,25 @@ class GatewayServices(PathServices, frozen=True):
 class GroupGateway(GroupQueues):
     """Accepts this node's requests for one group, sends them to its leader and applies its entries."""
 
-    __slots__ = ("_services", "_work", "expiry", "holds", "reads", "refusal", "writes")
+    __slots__ = (
+        "_claimed",
+        "_claims_version",
+        "_services",
+        "_work",
+        "expiry",
+        "holds",
+        "reads",
+        "refusal",
+        "writes",
+    )
 
     def __init__(self, group: Group, services: GatewayServices) -> None:
         super().__init__(group)
         self._services = services
         self._work = services.work
+        self._claims_version = -1
+        self._claimed: Route | None = None
+        """The route to the node that claims to lead the group, valid while no claim or link has changed."""
         self.refusal = b""
         """The error reply to all requests while the group is set aside after a crash loop, or else empty.
 
@@ -155,16 +168,22 @@ class GroupGateway(GroupQueues):
             return None
         services, replica = self._services, self.replica
         if replica is None:
-            leader, term = services.liveness.claimed_leader(self.group_id)
-        else:
-            leader, term = replica.raft.leader_id, replica.raft.term
-            if leader == services.context.node_id:
-                return Route(leader, term, 0) if replica.can_propose else None
-            if not replica.is_voter:  # A removed replica gets no Raft messages from later leaders.
-                claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
-                if claimed and (claimed_term > term or not leader):
-                    leader, term = claimed, claimed_term
-        link_id = services.links.link_id(leader) if leader else 0
+            liveness = services.liveness
+            if (version := liveness.change_count + liveness.claims_heard) != self._claims_version:
+                self._claims_version = version
+                self._claimed = self._route_to(*liveness.claimed_leader(self.group_id))
+            return self._claimed
+        leader, term = replica.raft.leader_id, replica.raft.term
+        if leader == services.context.node_id:
+            return Route(leader, term, 0) if replica.can_propose else None
+        if not replica.is_voter:  # A removed replica gets no Raft messages from later leaders.
+            claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
+            if claimed and (claimed_term > term or not leader):
+                leader, term = claimed, claimed_term
+        return self._route_to(leader, term)
+
+    def _route_to(self, leader: int, term: int) -> Route | None:
+        link_id = self._services.links.link_id(leader) if leader else 0
         return Route(leader, term, link_id) if link_id else None
 
     def can_delegate(self) -> bool:

@@ -1,5 +1,7 @@
 """Everything that can hold a write on its way into the log, in the order in which the write meets it.
 
+    All new commands on the fast path (`redraft.server.execution.waves`)
+        wave            The node is short of CPU time, and many earlier commands are unanswered.
     A connection's commands (`redraft.server.execution.connection_holds`)
         admission       The connection is new, and clients are timing out.
         wake-up         Blocked clients were just woken for the same keys.

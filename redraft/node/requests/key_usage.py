@@ -30,7 +30,7 @@ CELLS_PER_KEY: Final = 2
 CLOCK_MS: Final = 10
 """The resolution of the usage table's 32-bit clock, which wraps around after 497 days."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
-MS_PER_MESSAGE: Final = 8.0
+MS_PER_MESSAGE: Final = 40.0
 """The delay before the next report of key usage, per peer that received the last report.
 
 This keeps the message rate independent of the number of peers.

@@ -29,8 +29,10 @@ class ForwardedRead(Request):
     def __init__(
         self, group: GroupQueues, submit: Submit, links: Links, peer: int, message: ForwardRead
     ) -> None:
-        ((count, proto),) = message.marks
-        super().__init__(group.group_id, message.data, count, proto, write=False)
+        assert message.mark_count == 1
+        # Most reads of a large cluster come through here, so skip the call to Request.__init__.
+        self.group, self.data, self.write, self.submitted_ms = group.group_id, message.data, False, 0.0
+        self.count, self.proto = message.mark >> 1, 2 + (message.mark & 1)
         self.is_search = message.data[: len(SEARCH_HEAD)] == SEARCH_HEAD
         self._queue = group.read_queue
         self._submit = submit

@@ -7,6 +7,7 @@ work here.  `redraft.node.flush_cycle` and the node's ticks then do that work in
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 
 from msgspec import Struct
 
@@ -74,6 +75,17 @@ class GroupQueues:
             or reads.slow
         )
 
+    def waits_since_ms(self) -> float:
+        """Return since when the oldest request has awaited the leader, by the request clock, or infinity."""
+        writes, reads, since_ms = self.proposals, self.read_queue, inf
+        for batches in (writes.inflight.values(), reads.forwarded.values(), reads.unconfirmed):
+            for batch in batches:
+                since_ms = min(since_ms, batch.since_ms)
+        for requests in (writes.pending, writes.postponed, reads.pending):
+            if requests:
+                since_ms = min(since_ms, requests[0].submitted_ms)
+        return since_ms
+
 
 class PendingWork:
     """The sets of groups that have work to do.  The code that does the work empties the set.
@@ -83,7 +95,7 @@ class PendingWork:
 
     def __init__(self, gateways: Mapping[int, GroupQueues], leaders: GroupLeaders) -> None:
         self._gateways = gateways
-        self._leaders = leaders
+        self.leaders = leaders
         self.timers = Timers()
         self.to_pump: dict[GroupQueues, None] = {}
         """The gateways that may be able to propose or forward requests."""
@@ -111,7 +123,7 @@ class PendingWork:
         self.to_collect[replica] = None
         raft = replica.raft
         if (raft.term, raft.leader_id) != replica.known_leadership and replica.leadership_changed():
-            self._leaders.changed(replica)
+            self.leaders.changed(replica)
             self.to_pump[gateway] = None
         if replica.applier.applied_index < raft.commit_index:
             self.to_apply[gateway] = None

@@ -48,6 +48,7 @@ from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
+from redraft.replica.request_batch import mark
 
 INCARNATION_SHIFT: Final = 32
 """A request ID's upper 32 bits are the node's incarnation, so replies from before a restart never match."""
@@ -267,7 +268,7 @@ class ReadPath:
                     count += request.count
             self._request_id = number = self._request_id + 1
             queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms, sibling=sibling)
-            message = ForwardRead(number, ((count, proto),), b"".join(pieces))
+            message = ForwardRead(number, 1, mark(count, proto), b"".join(pieces))
             self._node.links.send(sibling or leader, self._gateway.group_id, message)
 
     def divert_searches(self, leader: int) -> None:
@@ -291,7 +292,8 @@ class ReadPath:
                 request.works_until_ms = now_ms + RELAYED_QUERY_MS
             self._request_id = number = self._request_id + 1
             queue.forwarded[number] = ReadBatch(number, [request], since_ms=now_ms, sibling=peer)
-            node.links.send(peer, group, ForwardRead(number, ((request.count, request.proto),), request.data))
+            message = ForwardRead(number, 1, mark(request.count, request.proto), request.data)
+            node.links.send(peer, group, message)
 
     def _voting_sibling(self, leader: int) -> int:
         """Return a connected voter on this machine other than the leader, or 0 if there is none."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Final
 
 from redraft.base.limits import GIB
@@ -19,6 +20,16 @@ BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 LARGE_WRITES_BYTES_MAX: Final = 2 * GIB
 """The node stops reading from clients while the large writes that it is uploading exceed this size."""
 
+LATE_MS: Final = 40.0
+"""A leader is late once a request has awaited it for this long, plus the wait of an overloaded node."""
+
+REMOTE_SWEEP_MS: Final = 100.0
+"""How often a sweep looks at the groups without a local replica.  It skips those whose leaders aren't late.
+
+Their requests only wait for a message, and a node may have some for every group.  After a change of leader,
+all are checked at once.
+"""
+
 
 class RequestRouter:
     """Passes each request to the gateway of its group."""
@@ -33,6 +44,8 @@ class RequestRouter:
         self._context = context
         self._gateways = gateways
         self._work = work
+        self._swept = (-inf, 0)
+        """The time of the last sweep over all gateways, and the version of the groups' leaders then."""
         self.holds = RequestHolds(context, gateways, work, write_window, self._route)
         self.submit = self.holds.submit
         """Routes a request to its group, once nothing holds it."""
@@ -77,19 +90,42 @@ class RequestRouter:
                 return True
         return False
 
+    def late_leaders(self) -> list[int]:
+        """Return the leaders that are late with an answer."""
+        late_ms = self._late_ms()
+        return [
+            gateway.route.leader
+            for gateway in self._work.unanswered
+            if gateway.route is not None and gateway.waits_since_ms() <= late_ms
+        ]
+
+    def _late_ms(self) -> float:
+        return self._context.request_clock.now_ms() - LATE_MS - self._context.overload.wave_ms
+
     def time_out(self) -> None:
         """Fail requests that have waited too long.  A sweep per tick is cheaper than a timer for each."""
         self._room = 0
-        work = self._work
-        if work.unanswered:
+        work, now_ms = self._work, self._context.request_clock.now_ms()
+        if not work.unanswered:
+            return
+        (swept_ms, version), late_ms = self._swept, self._late_ms()
+        has_news = version != work.leaders.version
+        if is_due := has_news or self._context.now_ms() - swept_ms >= REMOTE_SWEEP_MS:
+            self._swept = self._context.now_ms(), work.leaders.version
             rounds_ms = (self._gateways[gateway.group_id].writes.round.ms for gateway in work.unanswered)
             self.holds.latches.round_ms = min(max(rounds_ms), self._context.config.heartbeat_ms)
         # Copy the set, because a reply may trigger a new request to another gateway.
         for gateway in list(work.unanswered):
-            if gateway.idle and not gateway.proposals.owes_acknowledgement:
+            may_rest = gateway.replica is None and gateway.route is not None and not has_news
+            if may_rest and not is_due:
+                continue
+            owes_acknowledgement = gateway.proposals.owes_acknowledgement
+            if may_rest and not owes_acknowledgement and late_ms < gateway.waits_since_ms() < inf:
+                continue
+            if gateway.idle and not owes_acknowledgement:
                 del work.unanswered[gateway]
             else:
-                self._gateways[gateway.group_id].time_out(self._context.request_clock.now_ms())
+                self._gateways[gateway.group_id].time_out(now_ms)
 
     @property
     def overloaded(self) -> bool:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import Protocol
 
 from redraft.accel import clock
@@ -45,5 +45,9 @@ class SystemClock:
 
     def busy_ms(self) -> float:
         with suppress(OSError, IndexError):  # Some kernels keep no scheduler statistics.
-            self._queued_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+            statistics = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
+            try:
+                self._queued_ns = int(os.read(statistics, 128).split()[1])
+            finally:
+                os.close(statistics)
         return (time.thread_time_ns() + self._queued_ns) / 1e6

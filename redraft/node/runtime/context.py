@@ -12,6 +12,7 @@ from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.measurements import Measurements
+from redraft.node.runtime.overload import Overload
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
 from redraft.node.runtime.scheduler import Scheduler
@@ -26,7 +27,7 @@ class Clients(Protocol):
 
     @property
     def waiting(self) -> bool:
-        """Whether any redirected commands are waiting for a group to serve their slots."""
+        """Whether any accepted commands have yet to be submitted, or resubmitted after a redirect."""
         ...
 
     @property
@@ -136,6 +137,7 @@ class NodeContext:
         "measurements",
         "node_id",
         "now_ms",
+        "overload",
         "pacer",
         "request_clock",
         "role",
@@ -168,6 +170,7 @@ class NodeContext:
         self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()
         self.pacer = Pacer(clock, lambda: self.config.snapshot_bytes_per_s, self.measurements.commit_times)
+        self.overload = Overload(clock)
         self.awake = Awake()
         self.awake.on_remove.append(self.pacer.forget)
         self.clients: Clients = NoClients()

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from redraft.commands.errors import NOT_EXECUTED
 from redraft.commands.reply import REFUSED
-from redraft.node.runtime.scheduler import Event
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.request import TRYAGAIN, Client, Request
 from redraft.replica.topology_applier import topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, Command
@@ -138,6 +138,11 @@ class Round(Event[dict[int, Answer]]):
         if not self._missing:
             self.is_set = True
             self.notify()
+
+    def answers_within(self, timeout_ms: float) -> dict[int, Answer]:
+        """Wait for all answers or until the timeout, and return those that have arrived."""
+        wait(self, timeout_ms)
+        return {group: answer for group, answer in self.value.items() if answer is not _UNANSWERED}
 
 
 def send_all(

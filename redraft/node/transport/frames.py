@@ -13,7 +13,7 @@ depends on the type:
     LEADER_CLAIMS     version u64, full u8, count u32, { group u16, term u64 } * count
     SUPPORT, WITHDRAW_SUPPORT   count u32, { group u16, term u64 } * count
     FORWARD_BATCH     the bytes of the request batch
-    FORWARD_READ      request_id u64, count u32, { commands << 1 | RESP3 u32 } * count, requests
+    FORWARD_READ      request_id u64, 1 u32, commands << 1 | RESP3 u32, requests
     BATCH_REPLY       origin_incarnation u64, sequence u64, status u8, replies
     READ_REPLY        request_id u64, status u8, replies
     WAIT              ticket u64, waited_ms u64, request
@@ -179,6 +179,7 @@ _FREQUENT: Final[tuple[tuple[int, type[Any], str], ...]] = (
     (APPEND_ENTRIES, AppendEntries, "QQQQe"),
     (FORWARD_BATCH, ForwardBatch, "b"),
     (BATCH_REPLY, BatchReply, "QQBr"),
+    (FORWARD_READ, ForwardRead, "QIIb"),
     (READ_REPLY, ReadReply, "QBr"),
     *_FIXED,
 )
@@ -228,7 +229,7 @@ _INSTALL: Final = struct.Struct("<QQQQQ")
 _LEADER_CLAIMS: Final = struct.Struct("<Q?I")
 _COUNT: Final = struct.Struct("<I")
 _PAIR: Final = struct.Struct("<HQ")
-_READ: Final = struct.Struct("<QI")
+_READ: Final = struct.Struct("<QII")
 _BATCH_REPLY: Final = struct.Struct("<QQB")
 _READ_REPLY: Final = struct.Struct("<QB")
 _WAIT: Final = struct.Struct("<QQ")
@@ -322,9 +323,7 @@ def _encode_forward_batch(message: ForwardBatch) -> _Encoded:
 
 
 def _encode_forward_read(message: ForwardRead) -> _Encoded:
-    marks = [count << 1 | (proto == 3) for count, proto in message.marks]
-    head = _READ.pack(message.request_id, len(marks))
-    return FORWARD_READ, 0, (head, struct.pack(f"<{len(marks)}I", *marks), message.data)
+    return FORWARD_READ, 0, (_READ.pack(*astuple(message)[:3]), message.data)
 
 
 def _encode_batch_reply(message: BatchReply) -> _Encoded:
@@ -414,12 +413,9 @@ def _decode_forward_batch(buffer: Buffer, at: int, end: int, _flags: int) -> For
 
 
 def _decode_forward_read(buffer: Buffer, at: int, end: int, _flags: int) -> ForwardRead:
-    request_id, count = _READ.unpack_from(buffer, at)
-    at += _READ.size
-    start = at + 4 * count
-    _check(start <= end)
-    marks = [(coded >> 1, 3 if coded & 1 else 2) for (coded,) in _COUNT.iter_unpack(buffer[at:start])]
-    return ForwardRead(request_id, marks, bytes(buffer[start:end]))
+    _check(at + _READ.size <= end)
+    request_id, mark_count, mark = _READ.unpack_from(buffer, at)
+    return ForwardRead(request_id, mark_count, mark, bytes(buffer[at + _READ.size : end]))
 
 
 def _decode_batch_reply(buffer: Buffer, at: int, end: int, flags: int) -> BatchReply:

@@ -20,7 +20,6 @@ requires the version of 0.6.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final, TypeAlias
 
@@ -70,10 +69,13 @@ class BatchReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class ForwardRead(msgspec.Struct, frozen=True, gc=False):
-    """Reads for the receiver to execute.  `marks` divides them into (command count, RESP version) runs."""
+    """Reads for the receiver to execute."""
 
     request_id: int
-    marks: Sequence[tuple[int, int]]
+    mark_count: int
+    """Always 1.  No release has sent or accepted reads of several RESP versions in one message."""
+    mark: int
+    """The number of commands and their RESP version (`redraft.replica.request_batch.mark`)."""
     data: bytes
 
 

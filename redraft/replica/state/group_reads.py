@@ -1,4 +1,4 @@
-"""A group's side of batched cross-group reads (`redraft.transactions.reads`).
+"""A group's side of batched cross-group reads (`redraft.transactions.lookups`).
 
     REDRAFT LOOKUP index requests keys    -> a bulk string with `Found`
 

@@ -108,7 +108,11 @@ class CommandLogs:
         config = self._node.config
         if len(data) <= KEPT_BYTES_MAX and len(counts) == 1:
             ((name, count),) = counts.items()
-            if count == 1 and name in _WITHOUT_SECRETS and data.find(b"\n*") < 0:
+            is_alone = count == 1 and data.find(b"\n*") < 0
+            # Only the first of the stored requests is shown.
+            if name in _WITHOUT_SECRETS and (
+                is_alone or (config.slowlog_log_slower_than and data.split(b"\r\n", 3)[2].lower() == name)
+            ):
                 self.slow.add(data, usec, client_of(0))
                 return
         wanted = [name for name in counts if "skip_slowlog" not in ROWS[name].flags]

@@ -48,12 +48,22 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, islice
+from itertools import accumulate
 from select import EPOLLIN
 from types import SimpleNamespace
 from typing import cast
 
-from redraft.accel.multiplexer import ANSWERED, JOINED, MEMBER, SCRIPTS, Bundled, Events, Multiplexer, Role
+from redraft.accel.multiplexer import (
+    ANSWERED,
+    JOINED,
+    LOCAL,
+    MEMBER,
+    SCRIPTS,
+    Bundled,
+    Events,
+    Multiplexer,
+    Role,
+)
 from redraft.base.limits import (
     BUNDLE_BYTES,
     CLIENT_READ_BYTES,
@@ -73,6 +83,7 @@ from redraft.server.execution import command_checks, local_calls, queued_command
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, profile_of, watch_of
 from redraft.server.execution.local_calls import Afterwards
 from redraft.server.execution.script_calls import make_call
+from redraft.server.execution.waves import Waves
 from redraft.server.ports.client_sockets import EVENTS
 from redraft.server.scripts.calls import Call, Job
 from redraft.server.sessions.session import Services, Session
@@ -83,7 +94,7 @@ from redraft.transactions.outcomes import Outcome
 class FastPath:
     """Attaches connections to the multiplexer, and submits their bundles."""
 
-    __slots__ = ("_continued", "_front", "_is_over_memory", "_multiplexer")
+    __slots__ = ("_continued", "_front", "_is_over_memory", "_multiplexer", "waves")
 
     def __init__(self, front: Services) -> None:
         self._front = front
@@ -100,6 +111,7 @@ class FastPath:
         )
         self._continued: dict[tuple[int, int], Part] = {}
         """Maps (client id, group) to the `Part` that awaits a bundle's replies for a detached client."""
+        self.waves = Waves(front.node, lambda: self._begin(self._multiplexer.take(), self._submit, []))
 
     def attach(self, connection: Session) -> None:
         """Hand an idle connection's socket to the multiplexer."""
@@ -177,7 +189,7 @@ class FastPath:
             self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, [])), [])
         if local:
             self._begin(local, self._execute_local, events)
-        if arrived:
+        if arrived and not self.waves.delays(arrived, taken_bytes):
             self._begin(self._multiplexer.take(), self._submit, events)
         return events
 
@@ -279,10 +291,10 @@ class FastPath:
         """Record the command statistics of a bundle that has been answered."""
 
         def client_of(nth: int) -> Session | None:
-            numbers = (
-                number for number, _, count, _ in MEMBER.iter_unpack(bundle.members) for _ in range(count)
-            )
-            return self._front.connections.get(next(islice(numbers, nth, None)))
+            for number, _fd, count, _size in MEMBER.iter_unpack(bundle.members):
+                if (nth := nth - count) < 0:
+                    return self._front.connections.get(number)
+            raise AssertionError("every request has a client")
 
         calls = bundle.calls or self._front.stats.begin(
             bundle.data, uses_keys=not bundle.write, is_folded=bundle.has_transactions
@@ -313,7 +325,9 @@ class FastPath:
     def reply(self, bundle: Bundle, replies: list[bytes]) -> None:
         """Send a bundle's replies to its clients, and detach those that the multiplexer can't finish."""
         front = self._front
-        _answered, sent, left, readable = self._multiplexer.reply(bundle.group, bundle.members, replies)
+        answered, sent, left, readable = self._multiplexer.reply(bundle.group, bundle.members, replies)
+        if bundle.group < LOCAL:
+            self.waves.answered(answered)
         front.counters.bytes_out += sent
         for fd in readable:
             front.reactor.modify(fd, EVENTS)
@@ -335,11 +349,20 @@ class FastPath:
         """Yield the connection of each of a bundle's clients, or None if it has been closed."""
         return (self._front.connections.get(member[0]) for member in MEMBER.iter_unpack(bundle.members))
 
+    def are_deferred(self, bundle: Bundle) -> bool:
+        """Return whether all of a bundle's clients have stopped sending.  Each forwarded read asks this."""
+        for number, _fd, _count, _size in MEMBER.iter_unpack(bundle.members):
+            connection = self._front.connections.get(number)
+            if connection is not None and (connection.state is FAST_PATH or not connection.is_deferred):
+                return False
+        return True
+
     def request_of(self, number: int, group: int) -> Part:
         """Detach a connection, and return the request that takes the place of its share of a bundle."""
         connection = self._front.connections.get(number)
         if connection is not None:
             connection.leave_fast_path()
+        self.waves.answered(1)
         return self._continued.pop((number, group))
 
 
@@ -388,7 +411,7 @@ class Bundle(Request):
 
     @property
     def is_deferred(self) -> bool:
-        return all(each is None or each.is_deferred for each in self._fast_path.clients_of(self))
+        return self._fast_path.are_deferred(self)
 
     def named(self, requests: bytes) -> bytes:
         """Rewrite requests from this bundle so that a scan also finds the keys inside transactions."""

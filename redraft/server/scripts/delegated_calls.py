@@ -2,6 +2,9 @@
 
 A batch goes if one of its scripts has written before, and it is cheap or its keys are contended.  Scripts
 that only read, and those whose CPU time matters more than a round trip, thus use the cores of all nodes.
+
+Without a local replica, each read of a collection or an undeclared key takes a round trip.  Scripts that have
+needed any then go too, and a batch counts as cheap if each of its scripts is.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from redraft.transactions.plan import ClientCommand
 
 CHEAP_BATCH_MS: Final = 2.0
 """The most CPU time that a batch on uncontended keys may take from the leader."""
+NOISE_MS: Final = 0.1
 MEASURED_EVERY: Final = 256
 """One in this many batches on uncontended keys stays at its node, which measures its scripts again."""
 PROGRAMS_MAX: Final = 4096
@@ -34,28 +38,42 @@ CountReceivers = Callable[[bytes, bool], int]
 
 
 class ScriptCosts:
-    """The CPU time that each script or function took when it last wrote, or ran for long, on this node."""
+    """The CPU time of the scripts and functions that have written, fetched data or run long on this node."""
 
     def __init__(self) -> None:
         self._ms: dict[int, float] = {}
+        self._readers: set[int] = set()
+        """Those of them that have only fetched data."""
         self._batches = count(1)
 
-    def note(self, call: Call, duration_ms: float, *, has_written: bool) -> None:
-        name = hash(call.words[1])
-        if has_written or duration_ms > SCRIPT_SLICE_MS or name in self._ms:
+    def note(self, call: Call, duration_ms: float, *, has_written: bool, has_fetched: bool) -> None:
+        name, is_long = hash(call.words[1]), duration_ms > SCRIPT_SLICE_MS
+        if name in self._ms:
+            # The node may have waited for a core, so one short run changes little.
+            self._ms[name] = duration_ms if is_long else min(duration_ms, 2 * self._ms[name] + NOISE_MS)
+        elif has_written or is_long or has_fetched:
             if len(self._ms) >= PROGRAMS_MAX:
                 self._ms.clear()
+                self._readers.clear()
             self._ms[name] = duration_ms
+            self._readers.add(name)
+        if has_written or is_long:
+            self._readers.discard(name)
 
-    def favor_leader(self, calls: Sequence[Call], *, is_contended: bool, has_conflicted: bool) -> bool:
+    def favor_leader(
+        self, calls: Sequence[Call], *, has_replicas: bool, is_contended: bool, has_conflicted: bool
+    ) -> bool:
         """Return whether a batch with these calls should run at the leader."""
-        names = [hash(call.words[1]) for call in calls if not call.failure]
-        known = [self._ms[name] for name in names if name in self._ms]
+        names, ignored = [hash(call.words[1]) for call in calls if not call.failure], self._readers
+        known = [
+            self._ms[name] for name in names if name in self._ms and not (has_replicas and name in ignored)
+        ]
         if not known:  # A conflict may have ended the scripts before their first write.
             return is_contended and has_conflicted
         if is_contended:
             return max(known) <= SCRIPT_SLICE_MS
-        return sum(known) <= CHEAP_BATCH_MS and next(self._batches) % MEASURED_EVERY != 0
+        cost_ms = sum(known) if has_replicas else max(known)
+        return cost_ms <= CHEAP_BATCH_MS and next(self._batches) % MEASURED_EVERY != 0
 
 
 class _SentCaller(Struct, array_like=True, frozen=True):

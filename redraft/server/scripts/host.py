@@ -148,6 +148,7 @@ class ScriptHost(Host[Job]):
             now_ms = self._node.now_ms()
         script.begin(call, now_ms)
         written = self._workspace.engine.written_bytes if self.costs else 0
+        fetches = self._workspace.reads.fetches
         try:
             self._set_rules(call, program.flags)
             return interpreter.run(
@@ -158,7 +159,8 @@ class ScriptHost(Host[Job]):
         finally:
             if self.costs:
                 has_written = self._workspace.engine.written_bytes != written
-                self.costs.note(call, script.cost_ms, has_written=has_written)
+                has_fetched = self._workspace.reads.fetches != fetches
+                self.costs.note(call, script.cost_ms, has_written=has_written, has_fetched=has_fetched)
             if not interpreter.is_reusable:
                 self.close()
             if script.is_long:
@@ -367,6 +369,11 @@ class RunningScript:
         return "FUNCTION" if self.call.is_function else "SCRIPT"
 
     @property
+    def awaits_other_nodes(self) -> bool:
+        """Whether the call waits for an answer, and has used only groups that this node doesn't host."""
+        return self._task.event is not None and self._long.node.replicas.keys().isdisjoint(self._reads.views)
+
+    @property
     def duration_ms(self) -> float:
         return self._now_ms() - self._since_ms
 
@@ -374,7 +381,8 @@ class RunningScript:
     def cost_ms(self) -> float:
         """The time for which the call has computed since it last waited, or infinity if it must stay."""
         resumed_ms = self._task.slice_end_ms - SCRIPT_SLICE_MS
-        return inf if self.must_stay else self._now_ms() - max(self._since_ms, resumed_ms)
+        passed_ms = self._now_ms() - max(self._since_ms, resumed_ms)
+        return inf if self.must_stay else passed_ms / self._long.node.overload.slowdown
 
     def mark_slow(self) -> None:
         """Mark the call as too slow for a leader to run for others.  May raise DeclinedError."""

@@ -82,7 +82,8 @@ class ScriptRunner:
         def admit() -> None:
             jobs = received_jobs(delegation, count_receivers)
             self.catalog.resolve(calls := _calls_of(jobs))
-            if self.long_scripts.running or any(map(_FAILURE, calls)):
+            is_occupied = not all(each.awaits_other_nodes for each in self.long_scripts.running)
+            if is_occupied or any(map(_FAILURE, calls)):
                 delegation.decline()
             else:
                 queue = self._queue_of([key for job in jobs for key in job.keys])
@@ -126,7 +127,11 @@ class ScriptRunner:
 
     def favors_leader(self, jobs: list[Job], is_contended: bool, has_conflicted: bool) -> bool:
         calls = _calls_of(jobs)
-        return self.costs.favor_leader(calls, is_contended=is_contended, has_conflicted=has_conflicted)
+        node, slots = self.node, slots_of_keys(jobs[0].keys)
+        has_replicas = set(map(node.group_of_slot.__getitem__, slots)) <= node.replicas.keys()
+        return self.costs.favor_leader(
+            calls, has_replicas=has_replicas, is_contended=is_contended, has_conflicted=has_conflicted
+        )
 
     def prepare_to_send(self, jobs: list[Job]) -> None:
         """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""

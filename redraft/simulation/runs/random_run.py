@@ -56,6 +56,8 @@ SEARCH_SHARE = 0.2
 """The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
 """The fraction of runs with front ends that begin with one group's clock ahead of the others."""
+OVERLOADED_SHARE = 0.3
+"""The fraction of runs in which nodes act as if overloaded, among those without busy nodes."""
 DIFFERING_SHARE = 0.3
 """The fraction of runs in which each start of a node draws its own settings."""
 
@@ -120,6 +122,8 @@ class RandomRun(Run):
             shape = replace(shape, disk_engines=0.8)
         shape = replace(shape, old_semantics=random.Random(f"{seed} release").choice(RELEASED[:-1]))
         shape = replace(shape, delegates=random.Random(f"{seed} delegates").random() < DELEGATING_SHARE)
+        if self.kind is not Kind.BUSY and random.Random(f"{seed} overload").random() < OVERLOADED_SHARE:
+            shape = replace(shape, overloaded=True)
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )

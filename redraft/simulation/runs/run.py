@@ -19,6 +19,7 @@ from redraft.commands import semantics
 from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_feed
 from redraft.node.requests import thrifty
+from redraft.node.runtime import overload
 from redraft.node.snapshots import snapshot_receiver
 from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.availability import Availability
@@ -34,6 +35,7 @@ from redraft.simulation.workloads.backups import Backups
 from redraft.simulation.workloads.caches import Caches
 from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.expiring_fields import FieldClients
+from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.searches import Searches, small_slices
 from redraft.simulation.workloads.transactions import Transactions
@@ -86,6 +88,8 @@ class Shape:
     """Whether slot migrations may copy keys in tiny batches (`redraft.simulation.faults.slot_migrations`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
+    overloaded: bool = False
+    """Whether nodes often act as if overloaded (`redraft.simulation.workloads.overloads`)."""
     search: bool = False
     """Whether search uses tiny time slices (`redraft.simulation.workloads.searches`)."""
 
@@ -213,6 +217,10 @@ class Run(ABC):
                 stack.enter_context(small_imports(self.rng_of("imports")))
             if self.shape.adaptive:
                 stack.enter_context(layouts.quick_controller())
+            # A node's busy time is made up for the controller, and its CPU time isn't simulated at all.
+            stack.enter_context(replaced(overload, SLOWDOWN_MAX=1.0))
+            if self.shape.overloaded:
+                stack.enter_context(overloaded_nodes(self.rng_of("overloads"), self.faults.counts))
             if self.shape.search:
                 stack.enter_context(small_slices(self.rng_of("slices")))
             stack.callback(random.setstate, random.getstate())

@@ -20,7 +20,7 @@ from redraft.simulation.workloads.transactions import LISTS_PER_GROUP, Kind
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.topology.group_changes import CreateGroup
-from redraft.transactions import reads
+from redraft.transactions import lookups
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 RECOVERED_MS = 800
@@ -290,7 +290,7 @@ def _write_between_reads(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def write_between_unshared_reads(stage: Stage) -> None:
     """Transactions commit during cross-group reads that run unbatched, as they do after several conflicts."""
-    with replaced(reads, LOOKUP_TRIES=0):
+    with replaced(lookups, LOOKUP_TRIES=0):
         _write_between_reads(stage)
 
 

@@ -40,7 +40,7 @@ def bare_front_end(node: NodeApi, reactor: Reactor) -> FrontEnd:
 def bare_coordinator(node: NodeApi) -> Coordinator:
     """Return a coordinator that runs without a front end, so it counts nothing and declines scripts."""
     coordinator = Coordinator(node)
-    coordinator.count_lookups = lambda _hits, _missed: None
+    coordinator.lookups.count = lambda _hits, _missed: None
     coordinator.count_workspace = lambda _workspace: None
     coordinator.run_scripts = Delegation.decline
     return coordinator

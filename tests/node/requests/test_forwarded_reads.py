@@ -45,7 +45,7 @@ def are_answered(cluster: Cluster, requests: list[RecordedRequest]) -> bool:
 def forwarded(cluster: Cluster, leader: int) -> list[tuple[int, int]]:
     """Return the commands and the protocol of each message on its way from node 1."""
     queue = cluster.links[1, leader].queue
-    return [mark for _group, each in queue if isinstance(each, ForwardRead) for mark in each.marks]
+    return [(each.mark >> 1, 2 + each.mark % 2) for _group, each in queue if isinstance(each, ForwardRead)]
 
 
 def test_clients_that_come_one_by_one_share_a_message_for_each_group_and_protocol() -> None:

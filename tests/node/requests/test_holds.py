@@ -6,7 +6,7 @@ import inspect
 import re
 
 from redraft.node.requests import holds, write_path
-from redraft.server.execution import connection_holds
+from redraft.server.execution import connection_holds, waves
 from tests.support.cluster.harness import ROOT
 
 LISTED = re.findall(r"^ {8}(\S+(?: \S+)?) {2,}\S", holds.__doc__, re.MULTILINE)
@@ -23,6 +23,7 @@ def test_only_the_write_path_queues_batches_for_the_log() -> None:
 def test_holds_are_checked_in_the_listed_order() -> None:
     """Each check begins with a comment that names its hold."""
     checks = (
+        waves.Waves.delays,
         connection_holds.hold_commands,
         holds.RequestHolds.submit,
         holds.QueueHolds.propose,
@@ -35,5 +36,5 @@ def test_holds_are_checked_in_the_listed_order() -> None:
 def test_manual_explains_each_hold_in_the_listed_order() -> None:
     page = (ROOT / "docs" / "internals" / "architecture.md").read_text()
     section = page.partition("### Where a write waits")[2].partition("\n#")[0]
-    assert len(LISTED) >= 10
+    assert len(LISTED) >= 11
     assert re.findall(r"^\| ([a-z][a-z -]*) \|", section, re.MULTILINE) == LISTED

@@ -92,5 +92,5 @@ def test_a_refusal_sends_reads_to_the_leader_for_a_while(cluster: Cluster) -> No
 
 
 def test_reads_of_other_nodes_are_passed_on_to_the_leader(cluster: Cluster) -> None:
-    cluster.nodes[FRONT].on_frame(SIBLING, 1, ForwardRead(1, ((1, 2),), b"*1\r\n$6\r\nDBSIZE\r\n"))
+    cluster.nodes[FRONT].on_frame(SIBLING, 1, ForwardRead(1, 1, 2, b"*1\r\n$6\r\nDBSIZE\r\n"))
     read_at(cluster, LEADER)

@@ -25,9 +25,9 @@ PEER_DISTANCE = PEER_PORT_OFFSET
 DISTANCES = (0, PRIMARY_DISTANCE, REPLICA_DISTANCE, PEER_DISTANCE)
 
 _BASES = range(12_000, 21_900)
-_NODES_MAX = 10
+_BLOCK = 10
 _ATTEMPTS_MAX = 200
-_own = itertools.count(_BASES.start, _NODES_MAX)
+_own = itertools.count(_BASES.start, _BLOCK)
 
 
 def _is_free(host: str, port: int) -> bool:
@@ -42,9 +42,12 @@ def _is_free(host: str, port: int) -> bool:
 
 def free_client_port(nodes: int, host: str = HOST) -> int:
     """Return a client port such that it and the `nodes - 1` next ones have all their four ports free."""
-    assert nodes <= _NODES_MAX or host == LOCALHOST
     for _ in range(_ATTEMPTS_MAX):
-        base = random.choice(_BASES) if host == LOCALHOST else _BASES.start + next(_own) % PRIMARY_DISTANCE
+        if host == LOCALHOST:
+            base = random.choice(_BASES)
+        else:
+            first, *_rest = (next(_own) for _block in range(0, max(1, nodes), _BLOCK))
+            base = _BASES.start + first % PRIMARY_DISTANCE
         if all(_is_free(host, base + number + distance) for number in range(nodes) for distance in DISTANCES):
             return base
     raise RuntimeError(f"no {nodes} free client ports in {_BASES} after {_ATTEMPTS_MAX} attempts")

@@ -106,7 +106,7 @@ GOLDEN: list[tuple[int, Message, str]] = [
         "25:4 41 01 9:2 2:8 3:8 00 2:4 2b610d0a",
     ),
     (9, BatchReply(2, 3, ForwardStatus.NOT_LEADER, []), "21:4 41 00 9:2 2:8 3:8 01 0:4"),
-    (9, ForwardRead(4, [(1, 2), (2, 3)], b"get"), "23:4 42 00 9:2 4:8 2:4 2:4 5:4 676574"),
+    (9, ForwardRead(4, 1, 5, b"get"), "19:4 42 00 9:2 4:8 1:4 5:4 676574"),
     (9, ReadReply(4, ForwardStatus.DONE, [b"_\r\n"]), "20:4 43 00 9:2 4:8 00 1:4 3:4 5f0d0a"),
     (9, ReadIndexRequest(4), "8:4 44 00 9:2 4:8"),
     (9, ReadIndexReply(4, True, 7, 8), "25:4 45 00 9:2 4:8 01 7:8 8:8"),
@@ -186,7 +186,6 @@ pairs = st.lists(st.tuples(groups, u64), max_size=4).map(tuple)
 replies = st.one_of(
     st.lists(st.binary(max_size=20), max_size=6), st.builds(lambda n: [b"+OK\r\n"] * n, st.integers(0, 9))
 )
-marks = st.lists(st.tuples(st.integers(0, 2**31 - 1), st.sampled_from((2, 3))), max_size=4)
 outcomes = st.sampled_from(ForwardStatus)
 
 
@@ -213,7 +212,7 @@ messages = st.one_of(
     st.builds(WithdrawSupport, pairs),
     st.builds(ForwardBatch, st.binary(max_size=100)),
     st.builds(BatchReply, u64, u64, outcomes, replies),
-    st.builds(ForwardRead, u64, marks, st.binary()),
+    st.builds(ForwardRead, u64, st.just(1), st.integers(0, 2**32 - 1), st.binary()),
     st.builds(ReadReply, u64, outcomes, replies),
     st.builds(ReadIndexRequest, u64),
     st.builds(ReadIndexReply, u64, st.booleans(), u64, u64),

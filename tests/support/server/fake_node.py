@@ -143,6 +143,8 @@ class FakeClock:
     def cpu_ms(self) -> float:
         return 0.0
 
+    busy_ms = cpu_ms
+
 
 class FakeReplica:
     """What transactions ask of a replica."""
@@ -239,9 +241,9 @@ class FakeNode:
         self.index_health = SimpleNamespace(review=lambda: None)
         self.index_files = SimpleNamespace(keep_only=lambda _is_wanted: None)
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
-        self.latches = Latches(
-            {}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.timers, self.submit
-        )
+        self.overload = node_context.overload
+        window = BatchWindow(self.timers, self.now_ms, self.overload, WRITE_CLIENTS_MAX)
+        self.latches = Latches({}, window, self.timers, self.submit)
         self.replicas = {group: FakeReplica(context.keyspace) for group, context in self.contexts.items()}
         self.awake_replicas = self.replicas
         self.topology_commands: list[Command] = []

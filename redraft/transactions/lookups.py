@@ -1,0 +1,138 @@
+"""Executes the cheap cross-group reads of many clients together, in one request per group.
+
+As in `redraft.transactions.reads`, each group checks that the keys are unlocked and unchanged since a log
+index that this node knew beforehand.  Here it checks key by key, so only the clients that meet a changed or
+locked key try again.  The index is that of the local replica, or of the group's last answer.
+
+A *mixed* batch has reads whose groups have different voters.  It doesn't wait long for any group: the clients
+that need a late group then continue in a queue for their own groups, and the others get their replies.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from itertools import chain, islice, repeat
+from typing import Final, cast
+
+from redraft.base.wiring import unwired
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.questions import Answer, Status, send_all
+from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.transactions.batches import Done
+from redraft.transactions.late_groups import LateGroups
+from redraft.transactions.outcomes import Executed, outcome_of_error
+from redraft.transactions.plan import Plan
+from redraft.transactions.transaction import Transaction
+
+LOOKUP_TRIES: Final = 3
+"""The number of optimistic attempts that a cross-group read makes in a shared batch before going alone."""
+
+CountLookups = Callable[[int, list[bytes]], None]
+"""A callback that records keyspace statistics, given the number of hits and the keys that were missing."""
+
+
+class Lookups:
+    """Executes a node's batches of lookups."""
+
+    def __init__(self, node: NodeApi, late: LateGroups) -> None:
+        self._node, self._late = node, late
+        self.count: CountLookups = unwired
+        self._indexes: dict[int, int] = {}
+        """Maps each group to the log index of its last answer."""
+
+    def execute(self, batch: list[Transaction], done: Done) -> None:
+        """Make one attempt, and answer or retry each read."""
+        node = self._node
+        keys: defaultdict[int, list[bytes]] = defaultdict(list)
+        requests: defaultdict[int, list[bytes]] = defaultdict(list)
+        for lookup in batch:
+            plan = cast("Plan", lookup.plan)
+            for group, branch in plan.by_group.items():
+                keys[group] += branch.keys
+                requests[group] += branch.requests
+        node.latches.wait_for_commit(chain.from_iterable(keys.values()))
+        known, is_mixed = {group: self._indexes.get(group, 0) for group in keys}, batch[0].is_mixed
+        lookups = {
+            group: encode_lookup(max(node.applied_index(group), known[group]), requests[group], own)
+            for group, own in keys.items()
+            if not is_mixed or self._late.is_prompt(group)
+        }
+        sent = send_all(node.submit, lookups, proto=plan.proto)
+        answers = self._late.answers_in_time(sent, lookups.keys()) if is_mixed else sent.result()
+        done(clients := sum([each.clients for each in batch]))
+        failures = [answer for answer in answers.values() if not answer.is_bulk]
+        if failures and (clients == 1 or not is_mixed):
+            _fail(batch, keys, failures[0])
+            return
+        found = {group: decode_found(each.reply) for group, each in answers.items() if each.is_bulk}
+        for group, each in found.items():
+            self._indexes[group] = each.index
+            if each.index < known[group]:  # A recovery from a lost quorum has shortened the log.
+                each.replies = [NO_REPLY] * len(requests[group])
+        self._answer(batch, requests, found)
+
+    def _answer(
+        self, batch: list[Transaction], requests: Mapping[int, list[bytes]], found: Mapping[int, Found]
+    ) -> None:
+        following = {
+            group: chain(found[group].replies if group in found else (), repeat(NO_REPLY))
+            for group in requests
+        }
+        is_cut_short = any(len(each.replies) < len(requests[group]) for group, each in found.items())
+        for lookup in batch:
+            replies = cast("Plan", lookup.plan).merge(following)
+            if all(replies):
+                self._deliver(lookup, replies, found)
+            elif is_cut_short or lookup.count > lookup.clients:
+                rest = iter(replies)
+                for client in lookup.by_client():
+                    own = replies if lookup.clients == 1 else list(islice(rest, client.count))
+                    if all(own):
+                        self._deliver(client, own, found)
+                    elif is_cut_short:  # The values are large.
+                        client.start_alone()
+                    else:
+                        _retry(client, found)
+            else:
+                answered, unanswered = lookup.divide(replies)
+                rest = filter(None, replies)
+                for part in answered:
+                    self._deliver(part, list(islice(rest, part.count)), found)
+                for part in unanswered:
+                    _retry(part, found)
+
+    def _deliver(self, lookup: Transaction, replies: list[bytes], found: Mapping[int, Found]) -> None:
+        hits = 0
+        missed: list[bytes] = []
+        for group, branch in cast("Plan", lookup.plan).by_group.items():
+            hits += len(branch.keys)
+            missed += filter(found[group].missing.__contains__, branch.keys)
+        self.count(hits - len(missed), missed)
+        lookup.then(Executed(replies))
+
+
+def _retry(lookup: Transaction, found: Mapping[int, Found]) -> None:
+    """Retry reads that have met a changed key, or that need a group which has not answered."""
+    if cast("Plan", lookup.plan).by_group.keys() <= found.keys():
+        lookup.retry(ConflictError())
+    else:
+        lookup.may_mix = False
+        lookup.start(lookup)
+
+
+def _fail(batch: list[Transaction], keys: Mapping[int, list[bytes]], failure: Answer) -> None:
+    """Fail the clients that need an unavailable group.
+
+    If the group is gone, or the error may concern only one command, each client retries alone.
+    """
+    for client in [client for each in batch for client in each.by_client()]:
+        if (
+            failure.status is Status.MOVED
+            or failure.has_error(LIMIT_CODES)
+            or keys.keys() != cast("Plan", client.plan).by_group.keys()
+        ):
+            client.start_alone()
+        else:
+            client.then(outcome_of_error(failure.reply))
