@@ -112,24 +112,32 @@ def redis_load(port: int, case: Case, requests: int) -> Rate:
     raise LoadError(f"redis-benchmark said nothing of {case}: {said}")
 
 
-def timed_load(to: Route | int, options: Sequence[str], words: Sequence[str], seconds: int) -> Rate:
+def timed_load(
+    to: Route | int, options: Sequence[str], words: Sequence[str], seconds: int, warmup_s: int = 0
+) -> Rate:
     """Run valkey-benchmark 9 once with any commands, separated by `;`.  The rate counts each command."""
     route = to if isinstance(to, Route) else Route(to)
     command = [*route.launcher, "valkey-benchmark", "-h", route.host, "-p", str(route.port)]
-    said = _run([*command, "--duration", str(seconds), *options, "--csv", "--", *words], seconds + GRACE_S)
+    command += ["--duration", str(seconds), *(["--warmup", str(warmup_s)] if warmup_s else ())]
+    said = _run([*command, *options, "--csv", "--", *words], warmup_s + seconds + GRACE_S)
     # The first column repeats the commands without escaping their quotes.
     rps, _mean, _least, p50_ms, _p95, p99_ms, _most = map(float, said.rstrip('"\n').split('","')[-7:])
     return Rate(rps, p50_ms, p99_ms, round(rps * seconds))
 
 
 def divided_load(
-    routes: Sequence[Route], clients: int, options: Sequence[str], words: Sequence[str], seconds: int
+    routes: Sequence[Route],
+    clients: int,
+    options: Sequence[str],
+    words: Sequence[str],
+    seconds: int,
+    warmup_s: int = 0,
 ) -> Rate:
     """Run `timed_load` with clients dealt out to the routes.  The latencies are those of the slowest."""
 
     def load(number: int) -> Rate:
         share = len(range(number, clients, len(routes)))
-        return timed_load(routes[number], [*options, "-c", str(share)], words, seconds)
+        return timed_load(routes[number], [*options, "-c", str(share)], words, seconds, warmup_s)
 
     with ThreadPoolExecutor(len(routes)) as pool:
         rates = list(pool.map(load, range(min(clients, len(routes)))))

@@ -24,6 +24,7 @@ from benchmarks.load import Route, divided_load, timed_load
 from benchmarks.programs import PROGRAMS, Program, running
 from benchmarks.results import short_rate, write_json
 from benchmarks.slow_machines import SlowCluster, SlowValkeyCluster
+from benchmarks.systems import NODES
 from benchmarks.workloads import GET, KEY, KEYS, SET
 from tests.support import resources
 
@@ -35,6 +36,7 @@ ENQUEUE: Final = (
 PEEK: Final = "return {redis.call('get',KEYS[1]),redis.call('lindex',KEYS[2],0)}"
 QUEUES: Final = 12
 QUEUE_PROGRAMS: Final = ("BullMQ", "Celery")
+SPREADING_S_PER_NODE: Final = 15
 SPREAD, CHOSEN = "spread", "controller"
 
 
@@ -45,6 +47,8 @@ class Load:
     name: str
     words: Sequence[str]
     knows_slots: bool = False
+    spreads: bool = False
+    """Whether the load makes the controller spread the slots, for which its warm-up must allow."""
 
     def __str__(self) -> str:
         return f"{'Cluster' if self.knows_slots else 'Plain'} clients: {self.name}"
@@ -62,8 +66,7 @@ LOADS: Final = (
     Load("GET", GET.split()),
     Load("MGET of 5", ["MGET", *[KEY] * 5]),
     Load("MULTI of two keys", f"MULTI ; {SET} ; INCR o:__rand_int__ ; EXEC".split()),
-    # These come last, because they make the controller spread the slots.
-    Load("script on one tag", _on_tag(ENQUEUE, "__rand_1st__")),
+    Load("script on one tag", _on_tag(ENQUEUE, "__rand_1st__"), spreads=True),
     Load("script that only reads", _on_tag(PEEK, "__rand_1st__")),
 )
 
@@ -100,11 +103,13 @@ class Plan:
 
 def _rate_of_load(plan: Plan, load: Load, entrances: Sequence[Route], clients: int) -> float:
     """Warm up and measure on the same connections.  After clients hang up, new ones wait for admission."""
-    options = [*OPTIONS, "--warmup", str(plan.warmup_s)]
+    warmup_s = plan.warmup_s
     if load.knows_slots:
-        options += ["-c", str(clients), "--cluster"]
-        return timed_load(entrances[0], options, load.words, plan.seconds).rps
-    return divided_load(entrances, clients, options, load.words, plan.seconds).rps
+        options = [*OPTIONS, "-c", str(clients), "--cluster"]
+        return timed_load(entrances[0], options, load.words, plan.seconds, warmup_s).rps
+    if load.spreads and plan.layout == CHOSEN and not plan.warmup:
+        warmup_s += SPREADING_S_PER_NODE * max(0, len(entrances) - NODES)
+    return divided_load(entrances, clients, OPTIONS, load.words, plan.seconds, warmup_s).rps
 
 
 def _rate_of_queues(plan: Plan, program: Program, cluster: SlowCluster) -> float:

@@ -44,7 +44,7 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
 from redraft.replica import local_reads
-from redraft.replica.proposals import FENCED, MISCONF, TIMEOUT
+from redraft.replica.proposals import FENCED, MISCONF
 from redraft.replica.state.group_transactions import (
     ALL,
     LOCKED,
@@ -60,7 +60,6 @@ from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
 from redraft.transactions.contended_keys import ContendedKeys
-from redraft.transactions.late_groups import LateGroups
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.step_results import (
@@ -104,7 +103,6 @@ class Steps:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
         self.contended = ContendedKeys(node.scheduler)
-        self.late = LateGroups(node)
         self.delegated_jobs = self.returned_jobs = 0
         """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
         self.lined_up = 0
@@ -291,7 +289,6 @@ class Commit:
         branches: Branches,
         *,
         in_order: bool = False,
-        one_last: bool = False,
         frees_reads: bool = False,
         latest_ms: Mapping[int, int] | None = None,
     ) -> set[int]:
@@ -299,8 +296,7 @@ class Commit:
 
         Locked keys are waited for only with `in_order`.  After `lock`, `frees_reads` unlocks the keys that
         the branches don't name, and the branches must then name only keys that are already locked.  A group
-        refuses if its clock has passed its time in `latest_ms`.  With `one_last`, one group is asked only
-        after the others have voted yes.
+        refuses if its clock has passed its time in `latest_ms`.
         """
         leased = self._leased
         mode = ALL if in_order or leased else SOME
@@ -328,7 +324,7 @@ class Commit:
             ]
             for group, own in branches.items()
         }
-        votes = (self._ask_in_order if in_order else self._ask_one_last if one_last else self._ask)(steps)
+        votes = self._ask_in_order(steps) if in_order else self._ask(steps)
         if self._keeper is not None:
             self._keeper.cancel()
         if other_than(votes, Result.YES):
@@ -497,19 +493,6 @@ class Commit:
         answers = self._steps.send_all(steps, self._retries.has_priority, self.goes_first)
         steps.clear()  # They may be large, and the requests have their own copies.
         return decode_steps(answers.result())
-
-    def _ask_one_last(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
-        """Ask the nearest group only if all others vote yes in time.  Until then, the attempt can abort."""
-        node, late, has_priority = self._node, self._steps.late, self._retries.has_priority
-        last = max(steps, key=lambda group: (node.leader_of(group) == node.node_id, group in node.replicas))
-        final = {last: steps.pop(last)}
-        answers = late.answers_in_time(self._steps.send_all(steps, has_priority), steps.keys())
-        votes = decode_steps(dict.fromkeys(steps, Answer(TIMEOUT)) | answers)
-        if other_than(votes, Result.YES):
-            return votes
-        sent = self._steps.send_all(final, has_priority, self.goes_first)
-        late.answers_in_time(sent, final.keys())  # This batch must wait longer, but no others need to.
-        return votes | decode_steps(sent.result())
 
     def _ask_in_order(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
         """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""

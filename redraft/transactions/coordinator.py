@@ -10,7 +10,7 @@ nothing of connections or pipelines.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -55,10 +55,10 @@ SHARED_QUEUE_GROUPS_MAX: Final = 8
 """The most groups that a cluster may have for commands on different sets of groups to share a batch.
 
 The limit exists because a batch has a branch for every client in each of its groups, even if it is empty.
-Mixed batches accept that cost, because messages cost more.
+Mixed batches of reads accept that cost, because messages cost more.
 """
 _MIXED: Final = "mixed"
-"""The queue key of batches that give up on a late group, and so can have commands on any groups."""
+"""The queue key of batches that give up on a late group, and so can have reads of any groups."""
 
 
 def _in_receipt(_outcome: Outcome) -> None:
@@ -74,7 +74,7 @@ class Coordinator:
         self.lock_waits = self.steps.lock_waits
         self.applied = self.lock_waits.applied
         self.recovery = Recovery(self.steps)
-        self.lookups = lookups.Lookups(node, self.steps.late)
+        self.lookups = lookups.Lookups(node)
         self.count_workspace: CountWorkspace = unwired
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
@@ -132,8 +132,7 @@ class Coordinator:
     def submit(self, request: Request) -> None:
         """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
         bundle = BundleTransaction(self.node, self.start, request)
-        may_share = self._has_one_quorum or not request.write or self.node.overload.wave_ms
-        for each in [bundle] if may_share else bundle.by_client():
+        for each in [bundle] if self._has_one_quorum or not request.write else bundle.by_client():
             self.start(each)
 
     # ---- attempts ----
@@ -167,10 +166,8 @@ class Coordinator:
 
     def _start_divided(self, write: Transaction) -> None:
         assert write.slot_map is self.node.group_of_slot
-        write.is_mixed = self._may_mix(write) and writes.may_mix(self.steps, write)
-        quorums = self._quorums_for(write, write.branches)
-        queue = writes.queue_of(self.steps, write, quorums)
-        is_batched = queue is not None and write.is_batched and self._stays_whole(write)
+        queue = writes.queue_of(self.steps, write, self.quorums_of(write.branches))
+        is_batched = queue is not None and write.is_batched
         if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
             write.fall_apart()
         elif writes.is_contended(self.steps, write):
@@ -218,7 +215,7 @@ class Coordinator:
             and self._stays_whole(read)
         )
         if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
-            queue = plan.proto, self._quorums_for(read, plan.by_group)
+            queue = plan.proto, _MIXED if read.is_mixed else self.quorums_of(plan.by_group)
             self._lookups.add(queue, [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
@@ -325,15 +322,12 @@ class Coordinator:
         """
         return None if self._has_one_quorum else frozenset(groups)
 
-    def _may_mix(self, transaction: Transaction) -> bool:
-        return transaction.may_mix and transaction.is_batched and not self._has_one_quorum
+    def _may_mix(self, read: Transaction) -> bool:
+        return read.may_mix and read.is_batched and not self._has_one_quorum
 
-    def _quorums_for(self, transaction: Transaction, groups: Iterable[int]) -> Hashable:
-        return _MIXED if transaction.is_mixed else self.quorums_of(groups)
-
-    def _stays_whole(self, transaction: Transaction) -> bool:
+    def _stays_whole(self, read: Transaction) -> bool:
         """Return False for a bundle whose clients must not wait for each other's groups."""
-        return transaction.clients == 1 or transaction.is_mixed or self._has_one_quorum
+        return read.clients == 1 or read.is_mixed or self._has_one_quorum
 
     # ---- the node ----
 

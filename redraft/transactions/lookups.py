@@ -36,8 +36,8 @@ CountLookups = Callable[[int, list[bytes]], None]
 class Lookups:
     """Executes a node's batches of lookups."""
 
-    def __init__(self, node: NodeApi, late: LateGroups) -> None:
-        self._node, self._late = node, late
+    def __init__(self, node: NodeApi) -> None:
+        self._node, self._late = node, LateGroups(node)
         self.count: CountLookups = unwired
         self._indexes: dict[int, int] = {}
         """Maps each group to the log index of its last answer."""

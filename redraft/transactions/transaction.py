@@ -184,7 +184,7 @@ class Transaction(Retries):
         self.is_batched = True
         """Whether the next attempt may share a batch with other clients' transactions."""
         self.is_mixed = False
-        """Whether this attempt may share a batch with commands whose groups have other voters."""
+        """Whether this attempt may share a batch with reads whose groups have other voters."""
         self.may_mix = True
         """Whether any attempt may do so.  It may not once a group has kept such a batch waiting."""
         self.is_stuck: bool | None = None

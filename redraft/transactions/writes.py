@@ -10,9 +10,6 @@ lock delays only the writes that need it.
 A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
 client is blocked therefore never shares a batch with a write that could push it.
 
-An overloaded node also *mixes* writes whose groups have different voters.  One group then votes last, so the
-batch can be aborted if any other is late, and the clients of the other groups needn't wait for it.
-
 SET and MSET can't fail once all groups have voted yes, so they are answered then.  Their keys stay locked
 until COMMIT, so no client can observe that they aren't written yet.
 """
@@ -28,7 +25,7 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.base.resp import error
-from redraft.commands.errors import NO_LEADER, NO_QUORUM, SLOT_UNSERVED
+from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
@@ -117,12 +114,6 @@ def objection(write: Transaction) -> Outcome | None:
     return None
 
 
-def may_mix(steps: Steps, write: Transaction) -> bool:
-    """Return whether a divided write should share a batch with writes on any other groups."""
-    is_plain = not (write.waits_for_locks or write.absent or write.watched)
-    return bool(steps.node.overload.wave_ms) and is_plain and all(map(steps.late.is_prompt, write.branches))
-
-
 def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | None:
     """Return the name of the batch queue for a divided write, or None if the write must run alone."""
     if write.absent:
@@ -206,8 +197,6 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     in_order = first.waits_for_locks and not first.absent
     if in_order and sum(map(_CLIENTS, batch)) > 1 and first.is_stuck is None:
         commit.until_ms = steps.node.request_clock_ms() + LOCK_WAIT_MS_MAX
-    if is_mixed := first.is_mixed and sum(map(_CLIENTS, batch)) > 1 and len(groups) > 1:
-        commit.until_ms = steps.node.request_clock_ms()  # Don't wait for a leader.
     try:
         if any([each.slot_map is not slot_map for each in batch]):  # noqa: C419 - faster
             done(0)
@@ -215,14 +204,11 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
                 each.start(each)
             return
         branches = {group: [each.branches.get(group, _NOTHING) for each in batch] for group in groups}
-        left_out = commit.vote(branches, in_order=in_order, one_last=is_mixed)
+        left_out = commit.vote(branches, in_order=in_order)
     except (AbortError, ConflictError) as failure:
         done(0)
         is_overdue = steps.node.request_clock_ms() >= commit.until_ms
         clients = [client for each in batch for client in each.by_client()]
-        if is_mixed and not (isinstance(failure, AbortError) and failure.reply == error(NO_QUORUM)):
-            _unmix(clients, failure)
-            return
         for each in clients:
             # A group could lock none of the branches, so the retry should wait for its locks.
             if len(clients) == len(batch) and isinstance(failure, LockedError):
@@ -284,17 +270,6 @@ def _still_wanted(node: NodeApi, batch: list[Transaction]) -> list[Transaction]:
         else:
             each.then(WatchedKeyChanged())
     return wanted
-
-
-def _unmix(clients: list[Transaction], failure: AbortError | ConflictError) -> None:
-    """Retry the writes of a mixed batch that had no effect.  Only locked keys let them mix again."""
-    is_locked = isinstance(failure, LockedError) and failure.reply != error(NO_LEADER)
-    for each in clients:
-        each.may_mix = is_locked
-        if is_locked:
-            each.retry(LockedError())
-        else:
-            each.start(each)
 
 
 def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, is_alone: bool) -> None:

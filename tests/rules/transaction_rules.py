@@ -207,7 +207,7 @@ LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
 MIXED_BATCH_SPARES_OTHERS = Rule(
-    "A batch whose commands need different quorums gives up on a late group, and its other clients go on "
-    "without an error. In a batch of writes, one group is asked only after all others have voted yes.",
-    without_it="Any group that loses its quorum keeps the keys of every node's batch locked.",
+    "A batch of reads that need different quorums gives up on a late group, and its other clients go on "
+    "without an error.",
+    without_it="Any group that loses its quorum holds up the reads of every node's batch.",
 )

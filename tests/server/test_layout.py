@@ -183,7 +183,7 @@ def test_traffic_counts_commands_on_keys_by_port():
         ):
             client.call(*line.split())
         client.call("EVAL", "return redis.call('get', KEYS[1])", 1, "a")
-        assert take() == Traffic(6)  # The script counts once, whatever it calls.
+        assert take() == Traffic(6, scripts=1)  # The script counts once, whatever it calls.
         client.call("CONFIG", "RESETSTAT")
         site.run(2 * TICK_MS)
         site.client(1, port="primary_port").call("GET", "b")

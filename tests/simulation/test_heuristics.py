@@ -321,13 +321,6 @@ HEURISTICS = {
     "fetching-scripts-go": Heuristic(
         no_fetching_scripts, on_six_nodes((READING_SCRIPTS,), leaders=(1,), warm_up_rounds=30), "rounds", 1.5
     ),
-    "mixed-writes": Heuristic(
-        returning(writes, "may_mix", False),
-        on_six_nodes(tuple(f"MSET a{{own}}{each} 1" for each in PAIRS) * 3, profiled=(1, 6)),
-        "calls",
-        1.3,
-        overloaded,
-    ),
     "waves": Heuristic(
         returning(Waves, "delays", False),
         on_six_nodes(SCATTERED_READS * 16, hop_us=6000, pause_us=3000, warm_up_rounds=8, measured_rounds=12),

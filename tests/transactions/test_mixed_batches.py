@@ -1,4 +1,4 @@
-"""Commands on groups with different voters share batches, and one group's failure spares the others' clients.
+"""Reads of groups with different voters share batches, and one group's failure spares the others' clients.
 
 The keys "b", "c" and "a" are in the groups 1, 2 and 3.  The node leads group 1, and does not host group 3.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.base.resp import error
-from redraft.commands.errors import OVER_MEMORY
 from redraft.replica.state import group_reads
 from redraft.transactions import coordinator
 from tests.rules import checks, transaction_rules
@@ -40,9 +38,6 @@ def send_together(site, *lines):
 def asked(site, word):
     """Return the groups that were sent a request with this word, in order."""
     return [group for group, data, _count, _write in site.node.submitted if word in data]
-
-
-# ---- reads ----
 
 
 def test_reads_of_different_groups_need_one_request_per_group(site):
@@ -104,47 +99,11 @@ def test_readers_do_not_wait_for_a_group_without_a_leader(site):
     assert send_together(site, "MGET a b", "MGET b c")[1].reply() == NULLS
 
 
-# ---- writes ----
-
-WRITES = ("MSET a 1 b 1", "MSET {b}2 2 c 2", "MSET {c}3 3 {a}3 3")
-
-
-def test_node_that_keeps_up_does_not_mix_writes(site):
-    assert [each.reply() for each in send_together(site, *WRITES)] == [OK] * 3
-    assert len(asked(site, b"PREPARE")) == 6
-
-
-def test_overloaded_node_mixes_writes_and_asks_its_own_group_last(site):
-    site.node.overload.wave_ms = 1
-    assert [each.reply() for each in send_together(site, *WRITES)] == [OK] * 3
-    assert (len(asked(site, b"PREPARE")), asked(site, b"PREPARE")[-1]) == (3, 1)
-    assert site.client().ask("EXISTS", "a", "b", "{b}2", "c", "{c}3", "{a}3") == b":6\r\n"
-
-
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
-def test_writes_on_other_groups_go_on_when_a_group_does_not_vote(site):
+def test_writes_on_different_groups_never_mix(site):
+    """If a group lost its quorum during the vote, the keys of the whole batch would stay locked."""
     site.node.overload.wave_ms = 1
     fail_group(site, 0)
-    stuck, spared = send_together(site, *WRITES[:2])
-    assert 1 not in asked(site, b"PREPARE")
-    site.tick(site.node.overload.late_ms)
+    stuck, spared = send_together(site, "MSET a 1 b 1", "MSET {b}2 2 c 2")
     assert spared.reply() == OK
     site.tick()
     assert (locks(site, 1), locks(site, 2), stuck.read()) == ([[b"b"]], [], b"")
-
-
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
-def test_writers_wait_for_a_silent_group_only_once(site):
-    site.node.overload.wave_ms = 1
-    fail_group(site, 0)
-    send_together(site, *WRITES[:2])
-    site.tick(site.node.overload.late_ms)
-    assert send_together(site, "MSET {a}4 4 {b}4 4", "MSET {b}5 5 {c}5 5")[1].reply() == OK
-
-
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
-def test_error_of_one_group_reaches_only_its_clients(site):
-    site.node.overload.wave_ms, execute = 1, site.node.execute
-    site.node.execute = lambda each: each.fail(error(OVER_MEMORY)) if each.group == 3 else execute(each)
-    assert [each.reply() for each in send_together(site, *WRITES[:2])] == [error(OVER_MEMORY), OK]
-    assert site.client().ask("GET", "b") == b"$-1\r\n"

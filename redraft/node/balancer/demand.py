@@ -2,9 +2,10 @@
 
 Every replica applies every write, so more leaders on the same nodes add little capacity.  They also make
 batches smaller: the node of a plain client must then forward to several others, which multiplies the cost of
-a cheap command by about five.  More leaders therefore help in only three cases:
+a cheap command by about five.  More leaders therefore help in only four cases:
 
 - Cluster clients connect to them directly.
+- Most commands are scripts, which only the leader runs, and which cost the same to forward anywhere.
 - Most nodes are nearly idle, because the commands cost the leader far more than forwarding costs them.
 - The requests are scattered already, and some node leads nothing.
 
@@ -29,6 +30,8 @@ class Demand(NamedTuple):
     """The number of commands per second."""
     cluster_share: float
     """The fraction of commands that came from cluster clients."""
+    script_share: float
+    """The fraction of commands that are scripts."""
     shares: dict[int, float]
     """The fraction of commands that each node received."""
     top_node: int
@@ -59,7 +62,8 @@ def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
         return None
     shares = {node: sent[node].commands / commands for node in sorted(sent)}
     cluster_share = sum(each.cluster for each in sent.values()) / commands
-    return Demand(commands, cluster_share, shares, max(shares, key=shares.__getitem__))
+    script_share = sum(each.scripts for each in sent.values()) / commands
+    return Demand(commands, cluster_share, script_share, shares, max(shares, key=shares.__getitem__))
 
 
 def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
@@ -73,7 +77,8 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     if demand is None or cluster.changes or len(cluster.may_lead) < 2 or not node:
         return 0
     is_scattered = len(leaders) > 1
-    others_have_time = median_low(busy.values()) <= (limits.light_cpu if is_scattered else limits.idle_cpu)
+    costs_no_more = is_scattered or demand.script_share >= limits.spread_script_share
+    others_have_time = median_low(busy.values()) <= (limits.light_cpu if costs_no_more else limits.idle_cpu)
     works_for_idle_nodes = (
         cluster.has_spare_nodes
         and busy[node] >= limits.busy_cpu

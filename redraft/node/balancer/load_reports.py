@@ -3,11 +3,11 @@
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
                        free_memory]
     group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled]
-    traffic = [commands, compound, cluster]
+    traffic = [commands, compound, cluster, scripts]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
 `median_slot`.  `free_memory` is omitted if it is None, as it always is before release 0.4.  From that release
-on, a message without a report is a request for one.
+on, a message without a report is a request for one.  Releases before 0.6 omit `scripts`, and ignore it.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -50,6 +50,8 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     """The commands with several keys.  Only release 0.3 counts or uses them."""
     cluster: float = 0.0
     """The commands sent by cluster clients."""
+    scripts: float = 0.0
+    """The calls of scripts and functions."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):

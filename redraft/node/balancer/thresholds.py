@@ -86,8 +86,8 @@ class Thresholds:
     light_cpu: float = 0.375
     """The fraction of busy time up to which a node counts as lightly loaded: half of `busy_cpu`."""
 
-    idle_cpu: float = 0.15
-    """Plain clients get a second leader only if most nodes are busy for at most this fraction of the time.
+    idle_cpu: float = 0.1
+    """Plain clients' cheap commands get a second leader only if most nodes are at most this busy.
 
     Otherwise forwarding to several leaders would cost the nodes more than they gain.
     """
@@ -197,6 +197,9 @@ class Thresholds:
 
     spread_cluster_share: float = 0.5
     """The fraction of commands that cluster clients must send for more leaders to relieve a saturated one."""
+
+    spread_script_share: float = 0.5
+    """The fraction of commands that must be scripts for `light_cpu` to apply instead of `idle_cpu`."""
 
     spread_node_share: float = 0.6
     """More leaders help non-cluster clients only if no node receives more than this fraction of commands."""

@@ -412,7 +412,7 @@ def thresholds_of(config: Config) -> Thresholds:
         busy_cpu=config.controller_busy_percent / 100,
         spread_cpu=config.controller_busy_percent / 150,
         light_cpu=config.controller_busy_percent / 200,
-        idle_cpu=config.controller_busy_percent / 500,
+        idle_cpu=config.controller_busy_percent / 750,
     )
     size = config.controller_split_bytes
     if not size:

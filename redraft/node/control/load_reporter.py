@@ -11,6 +11,8 @@ import math
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import astuple
+
 from redraft.commands.gates import DETAILED_LOAD_REPORTS, FREE_SPACE_REPORTS
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
@@ -95,7 +97,7 @@ class LoadReporter:
         head = round(self._cpu, 4), is_full, tuple(self._reports.values())
         if self._context.semantics < DETAILED_LOAD_REPORTS:
             return NodeReport(*head)
-        rates = (round(each * 1000 / passed_ms, 1) for each in (sent.commands, sent.compound, sent.cluster))
+        rates = (round(each * 1000 / passed_ms, 1) for each in astuple(sent))
         stored = self._stored_bytes()
         before_ms, self._busy_ms = self._busy_ms, self._context.clock.busy_ms()
         recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)

@@ -2,10 +2,7 @@
 
 In a cluster with more nodes than a group has replicas, requests scatter over many messages, each of which
 costs far more than a command.  A node that keeps up sends them at once.  One that can't keep up answers
-sooner if it sends fewer:
-
-- It submits its clients' commands in waves (`redraft.server.execution.waves`).
-- Their transactions share batches even if they use different groups (`redraft.transactions.writes`).
+sooner if it sends fewer, so it submits its clients' commands in waves (`redraft.server.execution.waves`).
 
 The wait shrinks as the load does, so it settles where the node just keeps up.
 """

@@ -27,6 +27,7 @@ _ON_KEYS: Final = frozenset(
     for name, row in ROWS.items()
     if row.has_movable_keys or (row.keys[0] and row.kind is not CommandKind.LOCAL)
 ) | {b"exec"}
+_SCRIPTS: Final = frozenset({b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"})
 
 
 class Counted(Protocol):
@@ -39,7 +40,7 @@ class Counted(Protocol):
 class TrafficMeter:
     def __init__(self, totals: Mapping[bytes, Counted]) -> None:
         self._totals = totals
-        self._before = 0
+        self._before: dict[frozenset[bytes], int] = {}
         self._sampled = [0, 0]
         """The estimated numbers of commands from standalone clients and from cluster clients."""
         self._cluster_share = 0.0
@@ -56,13 +57,14 @@ class TrafficMeter:
 
     def take(self) -> Traffic:
         """Return the client traffic since the previous call."""
-        totals, before = self._totals, self._before
-        commands = sum(
-            [totals[name].calls - totals[name].script_calls for name in _ON_KEYS.intersection(totals)]
-        )
-        self._before, self._samples, self.to_skip = commands, 0, 0
-        if commands >= before:  # A smaller total means that the statistics were reset.
-            commands -= before
+        commands = self._new_calls(_ON_KEYS)
+        self._samples = self.to_skip = 0
         if sampled := sum(self._sampled):
             self._cluster_share, self._sampled = self._sampled[True] / sampled, [0, 0]
-        return Traffic(commands, cluster=commands * self._cluster_share)
+        return Traffic(commands, cluster=commands * self._cluster_share, scripts=self._new_calls(_SCRIPTS))
+
+    def _new_calls(self, names: frozenset[bytes]) -> int:
+        totals, before = self._totals, self._before.get(names, 0)
+        calls = sum([totals[name].calls - totals[name].script_calls for name in names.intersection(totals)])
+        self._before[names] = calls
+        return calls - before if calls >= before else calls  # The statistics may have been reset.

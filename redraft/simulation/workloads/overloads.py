@@ -1,8 +1,8 @@
 """Makes nodes behave as if they were overloaded, which a simulated node never is.
 
-Each node changes at random between calm and overloaded (`redraft.node.runtime.overload`), so waves and mixed
-batches begin and end amid the run's faults.  A run has few clients and groups, so the thresholds are
-lowered too.
+Each node changes at random between calm and overloaded (`redraft.node.runtime.overload`), so waves begin and
+end amid the run's faults.  A run has few clients and groups, so the thresholds for waves and for mixed
+batches of reads are lowered too.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from redraft.node.runtime.overload import Overload
 from redraft.server.execution import waves
 from redraft.simulation.world.patching import replaced
 from redraft.transactions import coordinator, late_groups
-from redraft.transactions.commit import Commit
-from redraft.transactions.step_results import StepAnswer
 
 WAVES_MS = (0.0, 3.0, 12.0, 12.0)
 LATE_GROUPS_MS = (3.0, 40.0)
@@ -26,19 +24,19 @@ LATE_GROUPS_MS = (3.0, 40.0)
 
 @contextmanager
 def overloaded_nodes(rng: random.Random, counts: Counter[str]) -> Iterator[None]:
-    """Replace the nodes' measurement of their load, and count the mixed batches of writes."""
-    ask_one_last = Commit._ask_one_last
+    """Replace the nodes' measurement of their load, and count the waves that have waited."""
+    end_wait = waves.Waves._end_wait
 
     def measure(load: Overload, *, forwards: bool) -> None:  # noqa: ARG001 - all nodes act as if they did
         load.wave_ms = rng.choice(WAVES_MS)
 
-    def counted(commit: Commit, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
-        counts["mixed batch"] += 1
-        return ask_one_last(commit, steps)
+    def counted(wave: waves.Waves) -> None:
+        counts["delayed wave"] += 1
+        end_wait(wave)
 
     with (
         replaced(Overload, measure=measure, late_ms=rng.choice(LATE_GROUPS_MS)),
-        replaced(Commit, _ask_one_last=counted),
+        replaced(waves.Waves, _end_wait=counted),
         replaced(waves, CLIENTS_MIN=1),
         replaced(late_groups, LEFT_OUT_MS=50.0),
         replaced(coordinator, SHARED_QUEUE_GROUPS_MAX=0),

@@ -295,18 +295,22 @@ def test_nodes_that_join_a_gathered_cluster_get_a_slot_and_then_a_share_of_the_l
     assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
 
 
-def grow(model: Model, nodes: int) -> None:
+def grow(model: Model, nodes: int, scripts: float = 0.0) -> None:
     """Add nodes, and give each its share of plain clients that could saturate all of them."""
     for port in range(7000 + model.topology.next_node_id, 7001 + nodes):
         model.do(Join(f"{port:040x}", "10.0.0.1", port, 0, 0, 0))
-    model.clients = dict.fromkeys(range(1, nodes + 1), Traffic(40_000.0))
+    model.clients = dict.fromkeys(range(1, nodes + 1), Traffic(40_000.0, scripts=40_000.0 * scripts))
 
 
-@pytest.mark.parametrize(("forwarding", "leaders"), [(0.25, 1), (0.05, 6)])
-def test_plain_clients_get_more_leaders_only_if_forwarding_is_cheap(forwarding: float, leaders: int) -> None:
+@pytest.mark.parametrize(
+    ("forwarding", "scripts", "leaders"), [(0.25, 0.1, 1), (0.25, 0.9, 6), (0.5, 0.9, 1), (0.05, 0.1, 6)]
+)
+def test_plain_clients_get_more_leaders_only_if_the_other_nodes_can_afford_it(
+    forwarding: float, scripts: float, leaders: int
+) -> None:
     model = gathered()
     model.cpu_of_forwarding = forwarding
-    grow(model, 6)
+    grow(model, 6, scripts)
     model.run(120, step_s=2)
     assert sum(slots > 1 for slots in model.slots()) == leaders
 
