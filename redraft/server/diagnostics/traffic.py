@@ -27,7 +27,7 @@ _ON_KEYS: Final = frozenset(
     for name, row in ROWS.items()
     if row.has_movable_keys or (row.keys[0] and row.kind is not CommandKind.LOCAL)
 ) | {b"exec"}
-_SCRIPTS: Final = frozenset({b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro"})
+_SCRIPTS: Final = frozenset(name for name, row in ROWS.items() if row.program_by)
 
 
 class Counted(Protocol):
