@@ -138,6 +138,7 @@ nav:
           - internals/data-types.md
           - internals/scripts.md
           - internals/delegation.md
+          - internals/local-reads.md
           - internals/messaging.md
           - internals/search.md
       - Storage:

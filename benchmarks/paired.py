@@ -42,6 +42,7 @@ from tests.support.cluster.wait import wait_until
 PEER: Final = "Valkey"
 DEFAULT: Final = "redraft"
 DURABLE: Final = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
+LOCAL_READS: Final = ("--read-mode", "local")
 WAIT_FOR_MAJORITY: Final = "WAITAOF 1 1 0"
 CLONE_NEWNET: Final = 0x40000000  # This is from <sched.h>.
 MTU: Final = 9000
@@ -342,6 +343,7 @@ class Plan:
     warmup: int
     only: str
     groups: tuple[int, ...]
+    local_reads: bool
     before: Path | None
     json_path: Path | None
     parent: Path
@@ -354,6 +356,7 @@ def plan_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option("--json", "json_path", type=Path, help="Write everything measured there."),
         before_option,
         click.option("--groups", type=int, multiple=True, help="Also a cluster with this fixed number."),
+        click.option("--local-reads", is_flag=True, help="Also a cluster with local reads."),
         click.option("--only", default="", help="Only the rows whose name contains this."),
         click.option("--warmup", default=0, help="Seconds of each row for the controller to act on."),
         click.option("--seconds", default=1, show_default=True, help="The length of each measurement."),
@@ -373,6 +376,8 @@ def side_by_side(plan: Plan, *more: Contender, zones: Zones = LOOPBACK) -> Itera
             systems.append(
                 DefaultCluster(plan.parent, zones, " ".join([*flags, "before"]), flags, plan.before)
             )
+    if plan.local_reads:
+        systems.append(DefaultCluster(plan.parent, zones, "local reads", LOCAL_READS))
     resources.raise_open_files()
     with ExitStack() as stack:
         started = [stack.enter_context(system) for system in (*systems, *more)]

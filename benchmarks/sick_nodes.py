@@ -2,6 +2,8 @@
 
 Three nodes in three zones use `rocksdb`, with more data than they can cache.  A client at each healthy node
 sends writes, reads and scripts.  The run fails if one gets an error or waits for five seconds.  Needs root.
+
+With local reads, the sick node has a reader too, so a sick follower holds a lease.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -27,14 +29,18 @@ import redis
 
 from benchmarks import machine
 from benchmarks.load import Route
-from benchmarks.paired import LOOPBACK, DefaultCluster, Zones, open_zones, zone_options
+from benchmarks.paired import LOCAL_READS, LOOPBACK, DefaultCluster, Zones, open_zones, zone_options
 from benchmarks.results import write_json
-from benchmarks.systems import NODES
+from benchmarks.systems import NODES, START_S
+from redraft.commands.errors import LEADER_WENT_SILENT
 from tests.support.cluster.harness import connect
+from tests.support.cluster.namespaces import ip
+from tests.support.cluster.wait import wait_until
 
 FLAGS: Final = ("--engine", "rocksdb", "--memory-budget", "32mb", "--groups", "1", "--controller", "no")
 KEYS, VALUE_BYTES = 6000, 10_000
 WAIT_S_MAX: Final = 5.0
+SLOW_S: Final = 0.1
 PAUSE_S: Final = 0.02
 RUNNING_S, STOPPED_S = 0.005, 0.195
 """A starved process gets 2.5% of a core, in the way that a CPU quota hands it out."""
@@ -59,6 +65,22 @@ class Patient:
                 os.kill(self._cluster.processes[self._zone].pid, number)
                 time.sleep(duration_s)
 
+    def pause(self) -> None:
+        os.kill(self._cluster.processes[self._zone].pid, signal.SIGSTOP)
+        time.sleep(self._seconds)
+        os.kill(self._cluster.processes[self._zone].pid, signal.SIGCONT)
+
+    def kill(self) -> None:
+        patient = self._cluster.machines[self._zone]
+        patient.kill()
+        time.sleep(self._seconds)
+        patient.start(None)
+
+    def cut_off(self) -> None:
+        ip(f"link set link{self._zone} down")
+        time.sleep(self._seconds)
+        ip(f"link set link{self._zone} up")
+
     def lose_packets(self) -> None:
         os.kill(self._cluster.zones.wire_pid, signal.SIGRTMIN + self._zone)
         time.sleep(self._seconds)
@@ -70,6 +92,12 @@ SICKNESSES: Final[dict[str, Callable[[Patient], None]]] = {
     "cpu": Patient.starve,
     "link": Patient.lose_packets,
 }
+FAILURES: Final[dict[str, Callable[[Patient], None]]] = {
+    "kill": Patient.kill,
+    "pause": Patient.pause,
+    "cut": Patient.cut_off,
+}
+"""The rows that run only if they are named."""
 
 
 @contextmanager
@@ -87,6 +115,12 @@ def with_hung_disks(zones: Zones) -> Iterator[tuple[Zones, Path]]:
         yield replace(zones, members=tuple(members)), Path(folder)
 
 
+def has_lease(cluster: DefaultCluster, zone: int) -> bool:
+    """Return whether the node in a zone leads the group, or holds a read lease."""
+    (group,) = cluster.machines[cluster.leader_of("counter")].report().groups
+    return cluster.machines[zone].report().node in {group.leader, *group.lease_holders}
+
+
 def use(route: Route, is_over: threading.Event, waits_s: list[float], errors: list[str]) -> None:
     """Send one request after another, and record how each has fared."""
     with connect(route.port, host=route.host) as client:
@@ -100,8 +134,16 @@ def use(route: Route, is_over: threading.Event, waits_s: list[float], errors: li
             waits_s.append(time.monotonic() - began_s)
 
 
+def read(route: Route, has_read: threading.Event, is_over: threading.Event) -> None:
+    """Keep reading at the sick node, whether it answers or not."""
+    while not is_over.wait(PAUSE_S):
+        with suppress(redis.RedisError), connect(route.port, host=route.host, timeout_s=1.0) as client:
+            client.exists("counter")
+            has_read.set()
+
+
 def measure(
-    cluster: DefaultCluster, zone: int, make_sick: Callable[[], None]
+    cluster: DefaultCluster, zone: int, make_sick: Callable[[], None], *, has_reader: bool
 ) -> tuple[list[float], list[str]]:
     """Return the waits and the errors of the clients outside a zone."""
     is_over, waits_s, errors = threading.Event(), list[float](), list[str]()
@@ -109,6 +151,11 @@ def measure(
     with ThreadPoolExecutor() as threads:
         clients = [threads.submit(use, route, is_over, waits_s, errors) for route in routes]
         try:
+            if has_reader:
+                has_read = threading.Event()
+                clients.append(threads.submit(read, cluster.route(zone), has_read, is_over))
+                wait_until(has_read.is_set, timeout_s=START_S, what="a read")
+                wait_until(partial(has_lease, cluster, zone), timeout_s=START_S, what="a lease")
             make_sick()
         finally:
             is_over.set()
@@ -118,32 +165,41 @@ def measure(
 
 
 @click.command(help=__doc__)
-@click.argument("names", nargs=-1, type=click.Choice(list(SICKNESSES)))
+@click.argument("names", nargs=-1, type=click.Choice([*SICKNESSES, *FAILURES]))
 @click.option("--seconds", default=10.0, type=click.FloatRange(1), show_default=True, help="Of each row.")
+@click.option("--local-reads", is_flag=True, help="Set read_mode to local.")
 @click.option("--json", "json_path", type=Path, help="Write the longest waits there.")
 @zone_options
-def main(names: tuple[str, ...], seconds: float, json_path: Path | None, **network: Any) -> None:
+def main(
+    names: tuple[str, ...], seconds: float, local_reads: bool, json_path: Path | None, **network: Any
+) -> None:
     failed, results = [], []
     with open_zones(**network) as plain:
         if plain is LOOPBACK:
             raise click.ClickException("This benchmark needs zones.")
         with (
             with_hung_disks(plain) as (zones, switches),
-            DefaultCluster(switches, zones, flags=FLAGS) as cluster,
+            DefaultCluster(switches, zones, flags=FLAGS + LOCAL_READS * local_reads) as cluster,
         ):
             with cluster.client() as client:
                 for first in range(0, KEYS, 50):
                     client.mset({key: os.urandom(VALUE_BYTES) for key in range(first, first + 50)})
-            click.echo("| Sickness | At | Longest wait | Median | Requests | Errors |\n" + "| --- " * 6 + "|")
+            click.echo(f"| Sickness | At | Longest wait | Median | Requests | Over {SLOW_S} s | Errors |")
+            click.echo("| --- " * 7 + "|")
             for name in names or SICKNESSES:
                 for offset, role in enumerate(("the leader", "a follower")):
                     cluster.pin_leaders(spread=True)
                     zone = (cluster.leader_of("counter") + offset) % NODES
                     patient = Patient(cluster, zone, switches, seconds)
-                    waits_s, errors = measure(cluster, zone, partial(SICKNESSES[name], patient))
+                    make_sick = partial((SICKNESSES | FAILURES)[name], patient)
+                    waits_s, errors = measure(cluster, zone, make_sick, has_reader=local_reads)
                     figures = f"{max(waits_s):.2f} s | {median(waits_s) * 1000:.0f} ms | {len(waits_s)}"
+                    figures += f" | {sum(each > SLOW_S for each in waits_s)}"
                     click.echo(f"| {name} | {role} | {figures} | {len(errors)} |")
                     results.append({"case": name, "at": role, "longest_s": max(waits_s)})
+                    if name in FAILURES and role == "the leader":
+                        # A script may be what stopped its leader, so it is refused instead of being repeated.
+                        errors = [each for each in errors if each not in LEADER_WENT_SILENT.decode()]
                     if errors or max(waits_s) >= WAIT_S_MAX:
                         failed.append(" ".join([name, "at", role, *errors[:1]]))
     facts = machine.facts(Path(tempfile.gettempdir()))

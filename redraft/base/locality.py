@@ -41,6 +41,12 @@ def zone_of(locality: str) -> str:
     return dict(tier.split("=") for tier in tiers_of(locality)).get("zone", "")
 
 
+def down_to_zone(locality: str) -> list[str]:
+    """Return the tiers of a locality without those that are narrower than `zone`."""
+    tiers = tiers_of(locality)
+    return tiers[: next((at + 1 for at, tier in enumerate(tiers) if tier.startswith("zone=")), None)]
+
+
 def is_within(locality: str, wanted: str) -> bool:
     """Return whether a locality includes every `KEY=VALUE` pair of `wanted`."""
     return set(tiers_of(wanted)) <= set(tiers_of(locality))

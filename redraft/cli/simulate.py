@@ -84,6 +84,7 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
     help="Run scenarios without faults, in which slow snapshots and migrations must finish while clients "
     "write.",
 )
+@click.option("--local-reads", is_flag=True, help="Set read_mode to local in every run, not only in a third.")
 @click.option(
     "--scenario", type=click.Choice(list(SCENARIOS)), metavar="NAME", help="Run a directed scenario instead."
 )
@@ -123,6 +124,7 @@ def simulate(
     search: bool,
     caches: bool,
     long_operations: bool,
+    local_reads: bool,
     scenario: str | None,
     mutations: int | None,
     names: tuple[str, ...],
@@ -147,7 +149,7 @@ def simulate(
         Kind.CACHES: caches,
         Kind.LONG: long_operations,
     }
-    options = scenario or RunOptions(nodes, groups, steps, next(filter(flags.get, flags), None))
+    options = scenario or RunOptions(nodes, groups, steps, next(filter(flags.get, flags), None), local_reads)
     if seed is not None:
         with ExitStack() as stack:
             for name in names:
@@ -278,7 +280,7 @@ def _command(seed: int, options: Subject) -> str:
         words += ["--steps", str(options.steps)]
     if options.kind is not None:
         words.append(f"--{options.kind.value}")
-    return " ".join(words)
+    return " ".join([*words, "--local-reads"] if options.local_reads else words)
 
 
 def _report(totals: Totals) -> None:

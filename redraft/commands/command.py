@@ -166,6 +166,8 @@ class Command:
     """Whether this write command returns stored values, so that small requests can have large replies."""
     has_patterns: bool = False
     """Whether the command may read keys that are named by patterns, as with SORT's BY and GET."""
+    shows_time: bool = False
+    """Whether the reply of this read, or of one of its subcommands, has a duration from or to the present."""
 
     # ---- effects of a write ----
     event: bytes | EventFinder | None = None

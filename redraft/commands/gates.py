@@ -288,3 +288,7 @@ ANNOUNCED_TIMING: Final[Peers] = RELEASE_0_6
 """A node tells its peers its timing settings in the handshake."""
 MOVES_OF_NEW_GROUPS: Final[Replay] = RELEASE_0_6
 """A group that gets other voters in the entry that created it counts as moving."""
+READ_LEASES: Final[Peers] = RELEASE_0_6
+"""A follower can ask its leader for a read lease."""
+REMOTE_WAKING_AHEAD: Final[Peers] = RELEASE_0_6
+"""A leader wakes the blocked clients of other nodes too before the push is applied, and tells them so."""

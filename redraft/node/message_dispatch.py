@@ -58,9 +58,14 @@ from redraft.raft.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
     LeaderClaims,
+    LeaseGrant,
+    LeaseRequest,
     Ping,
     Pong,
+    Received,
+    ReleaseLease,
     RequestVote,
+    RevokeLease,
     Support,
     TimeoutNow,
     VoteReply,
@@ -96,18 +101,25 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         node.heartbeat.step(peer, group, message)
         node.heartbeat.flush()  # Queue the reply now instead of at the end of the turn.
 
+    def on_claims(peer: int, group: int, message: LeaderClaims) -> None:
+        node.leaders.keep_promises(peer, message)
+        on_support(peer, group, message)
+
     def on_pong(peer: int, group: int, message: Pong) -> None:
         node.heartbeat.step(peer, group, message)
         node.read_rounds.answered()
 
     return {
         **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
+        **dict.fromkeys((LeaseGrant, Received, RevokeLease, ReleaseLease), raft.on_lease_message),
+        LeaseRequest: lambda peer, group, message: gateways[group].reads.on_lease_request(peer, message),
         InstallSnapshot: raft.on_install_snapshot,
         InstallSnapshotReply: raft.on_install_snapshot_reply,
         SnapshotOffer: raft.on_install_snapshot,
         SnapshotRefusal: node.snapshots.sender.on_refusal,
         SnapshotFloor: lambda _peer, _group, message: node.context.pacer.raise_floor(message.bytes_per_s),
-        **dict.fromkeys((LeaderClaims, Support, WithdrawSupport), on_support),
+        LeaderClaims: on_claims,
+        **dict.fromkeys((Support, WithdrawSupport), on_support),
         # At the end of the turn, one Pong answers all Pings that arrived together.
         Ping: node.heartbeat.step,
         Pong: on_pong,
@@ -195,6 +207,12 @@ class RaftMessages:
             if type(message) is RequestVote and self._context.request_clock.is_late():
                 # This node was paused, so the leader's Pings may still be unread.
                 self._heartbeat.resume((replica,), self._context.now_ms())
+            replica.raft.step(peer, message, self._context.now_ms())
+            self._work.stepped(replica)
+
+    def on_lease_message(self, peer: int, group: int, message: Any) -> None:
+        """Pass a message about a read lease to the group's replica.  It must not wait for one to appear."""
+        if (replica := self._replicas.get(group)) is not None:
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)
 

@@ -15,6 +15,7 @@ from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.node.parts import NodeParts
 from redraft.node.requests.barriers import Barrier
+from redraft.node.requests.leased_reads import LeasedView
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import Clients, Transactions
 from redraft.node.runtime.machine_share import MachineShare
@@ -105,6 +106,14 @@ class NodeApi:
             return None  # A new leader has no clock until it has applied its own first entry.
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
+
+    def leased_view(self, group: int) -> LeasedView | None:
+        """Return what a read lease shows of a group.  Without a lease, ask for one and return None."""
+        replica = self._node.replicas.get(group)
+        if replica is None or replica.leads or (leases := self._node.gateways[group].reads.leases) is None:
+            return None
+        leases.want()
+        return leases.view(replica)
 
     def barrier_in(
         self, groups: Iterable[int], keys: list[bytes], has_priority: bool, is_gathered: Callable[[], bool]

@@ -60,6 +60,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "disk_full": node.health.is_full,
         "clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
         **({} if own else _members_status(node)),
+        **_reads_status(node),
         "groups": [],
         "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving),
         "moves": _migrations_status(node),
@@ -77,6 +78,16 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
     }, (_group_status(node, group, moving) for group in groups)
+
+
+def _reads_status(node: NodeParts) -> dict[str, Any]:
+    """Count the reads that the node's replicas have answered, and those among them that needed no round."""
+    appliers = [each.applier for group, each in node.replicas.items() if group != TOPOLOGY_GROUP]
+    return {
+        "read_mode": node.context.config.read_mode,
+        "reads": sum(each.reads for each in appliers),
+        "local_reads": sum(each.local_reads for each in appliers),
+    }
 
 
 def _migrations_status(node: NodeParts) -> list[dict[str, Any]]:
@@ -174,6 +185,7 @@ def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, 
         **statistics.status_fields(replica),
         "sessions": len(applier.sessions),
         "locks": _locks_status(node, replica),
+        "lease_holders": sorted(raft.grants),
         "log_bytes": raft.log.bytes,
         **node.snapshots.status(group.group_id),
         "replicas": [
@@ -214,6 +226,7 @@ def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
         "raft_groups_led": sum(replica.leads for replica in replicas.values()),
         "raft_peers_connected": sum(1 for _peer in node.links.by_peer),
         "raft_read_rounds": node.read_rounds.count,
+        "raft_local_reads": sum(replica.applier.local_reads for replica in replicas.values()),
         "raft_clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
     }
     for group_id, replica in replicas.items():

@@ -13,8 +13,8 @@ It must also:
 - with shared heartbeats (`liveness`): pass `leader_contact_ms`, call `quorum_contact` on each heartbeat, and
   report a new (leader, term) to `Liveness` before sending anything else.
 
-The rules are in `follower`, `election`, `replication`, `membership` and `leader_transfer`, the invariants in
-`state`.
+The rules are in `follower`, `election`, `replication`, `membership`, `leader_transfer` and `read_leases`,
+the invariants in `state`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from redraft.raft import (
     install_snapshot,
     leader_transfer,
     membership,
+    read_leases,
     replication,
 )
 from redraft.raft.configuration import Configuration
@@ -36,8 +37,13 @@ from redraft.raft.messages import (
     AppendReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    LeaseGrant,
+    LeaseRequest,
     RaftMessage,
+    Received,
+    ReleaseLease,
     RequestVote,
+    RevokeLease,
     TimeoutNow,
     VoteReply,
 )
@@ -147,9 +153,47 @@ class Raft(State):
             election.on_request_vote(self, sender, message, now_ms)
         elif isinstance(message, VoteReply):
             election.on_vote_reply(self, sender, message, now_ms)
-        else:
-            assert isinstance(message, TimeoutNow)
+        elif isinstance(message, TimeoutNow):
             election.on_timeout_now(self, message, now_ms)
+        elif message.term == self.term:
+            self._step_lease(sender, message)
+
+    def _step_lease(self, sender: int, message: RaftMessage) -> None:
+        if type(message) is Received:
+            if sender in self.grants:
+                read_leases.on_received(self, sender, message.index)
+                replication.advance_commit(self)
+        elif type(message) is LeaseGrant:
+            read_leases.on_grant(self, sender, message)
+        elif type(message) is RevokeLease:
+            read_leases.release(self)
+        else:
+            assert type(message) is ReleaseLease
+            self.offers.pop(sender, None)
+            if self.grants.pop(sender, None) is not None:
+                replication.on_leases_ended(self)
+
+    def offer_lease(
+        self, sender: int, message: LeaseRequest, until_ms: float, clock_ms: int, now_ms: float
+    ) -> None:
+        """Answer a request for a read lease, given the end of the leader's own and the group's time."""
+        self.now_ms = now_ms
+        if sender in self.spare:
+            self.send_deferred()
+        read_leases.on_request(self, sender, message, until_ms, clock_ms)
+
+    def request_lease(self, now_ms: float) -> None:
+        """Ask for a read lease.  The node must follow a leader."""
+        self.now_ms = now_ms
+        read_leases.request(self)
+
+    def release_lease(self) -> None:
+        """Give up the read lease, and any that is on its way."""
+        read_leases.release(self)
+
+    def lease_end_ms(self, drift: float) -> float:
+        """Return until when this follower has all committed entries, given the drift of the clocks."""
+        return read_leases.end_ms(self, drift)
 
     def on_install_snapshot(self, sender: int, message: InstallSnapshot, now_ms: float) -> bool:
         """Return True if the driver should store and answer a snapshot chunk, False if the core replied.

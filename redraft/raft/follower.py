@@ -8,7 +8,7 @@ from __future__ import annotations
 from redraft.raft.entry import Entry
 from redraft.raft.log_view import find_conflict_by_term
 from redraft.raft.membership import configurations_in, update_configurations
-from redraft.raft.messages import AppendEntries, AppendReply
+from redraft.raft.messages import AppendEntries, AppendReply, Received
 from redraft.raft.state import FOLLOWER, LEADER, State
 
 
@@ -48,6 +48,8 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
             if found or state.configurations[-1][0] >= entries[0].index:
                 update_configurations(state, entries[0].index, found)
             state.wrote = True
+            if state.lease is not None:
+                state.send(sender, Received(state.term, match_index))
     # Commit "min(leaderCommit, index of last new entry)", since later entries may not be the leader's.
     commit_index = message.commit_index if message.commit_index < match_index else match_index
     state.commit_index = max(state.commit_index, commit_index)

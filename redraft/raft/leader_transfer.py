@@ -2,11 +2,12 @@
 
 During a transfer the leader accepts no proposals.  After an election timeout it gives up and resumes.  A
 transfer ends the lease for the rest of the term, because voters support the target even if they have just
-heard from the leader.
+heard from the leader.  For the same reason, it waits until the followers' read leases have ended.
 """
 
 from __future__ import annotations
 
+from redraft.raft import read_leases
 from redraft.raft.messages import TimeoutNow
 from redraft.raft.state import State
 
@@ -18,13 +19,14 @@ def begin_transfer(state: State, target: int, now_ms: float) -> None:
     state.transferring_to = target
     state.transferred_in_term = True
     state.transfer_deadline_ms = now_ms + state.options.election_timeout_ms
+    read_leases.revoke(state)
     try_transfer(state)
 
 
 def try_transfer(state: State) -> None:
     """Tell the target of the leadership transfer to campaign, if its log is up to date."""
     progress = state.progress[state.transferring_to]
-    if progress.match_index == state.log.last_index:
+    if progress.match_index == state.log.last_index and not state.grants:
         state.send(state.transferring_to, TimeoutNow(state.term))
         if not state.configuration.is_voter(state.node_id):
             # A removed leader gets neither a vote request nor appends from the next leader.

@@ -29,6 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from redraft.raft import read_leases
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.leader_transfer import transfer_to_best_voter
@@ -111,6 +112,7 @@ def change(state: State, voters: tuple[int, ...], learners: tuple[int, ...]) -> 
 def _propose_configuration(state: State, configuration: Configuration) -> int:
     assert configuration.is_valid
     assert configuration.voters
+    read_leases.revoke(state)
     index = state.append_entry(EntryKind.CONFIGURATION, configuration.encode())
     _add_configuration(state, index, configuration)
     state.configuration_pending = True

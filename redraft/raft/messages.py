@@ -105,8 +105,51 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, gc=False):
     done: bool
 
 
-RaftMessage: TypeAlias = RequestVote | VoteReply | AppendEntries | AppendReply | TimeoutNow
-"""Messages handled by `Raft.step`."""
+# ---- read leases (read_leases.py), since release 0.6 ----
+
+
+class LeaseRequest(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A follower asks for a read lease.  `asked_ms` is its own monotonic time."""
+
+    term: int
+    asked_ms: float
+
+
+class LeaseGrant(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """For `length_ms` after the request of `asked_ms`, no entry after `index` commits without the follower.
+
+    `clock_ms` is the group's time when that request arrived.
+    """
+
+    term: int
+    asked_ms: float
+    length_ms: float
+    index: int
+    clock_ms: int
+
+
+class Received(msgspec.Struct, frozen=True, gc=False):
+    """The holder of a lease has the leader's entries up to `index`, though perhaps not yet on its disk."""
+
+    term: int
+    index: int
+
+
+class RevokeLease(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The leader asks a holder to release its lease."""
+
+    term: int
+
+
+class ReleaseLease(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The follower will use no lease that it has asked for so far."""
+
+    term: int
+
+
+LeaseMessage: TypeAlias = LeaseRequest | LeaseGrant | Received | RevokeLease | ReleaseLease
+RaftMessage: TypeAlias = RequestVote | VoteReply | AppendEntries | AppendReply | TimeoutNow | LeaseMessage
+"""Messages handled by `Raft.step`, except for LeaseRequest, which goes to `Raft.offer_lease`."""
 SnapshotMessage: TypeAlias = InstallSnapshot | InstallSnapshotReply
 """The snapshot transfer messages, which the driver handles.
 

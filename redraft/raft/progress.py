@@ -36,6 +36,7 @@ class Progress:
     """The replication state of one follower, kept by the leader."""
 
     __slots__ = (
+        "barred_until_ms",
         "inflight",
         "inflight_bytes",
         "joined_index",
@@ -73,6 +74,8 @@ class Progress:
         """Whether the link to the follower is up.  Nothing is sent while it is down."""
         self.waiting_since_ms: float | None = None
         """When the oldest append without an answer was sent, or last followed up by a probe."""
+        self.barred_until_ms = float("-inf")
+        """The time until which the follower gets no read lease."""
 
     def become_probe(self) -> None:
         """Probe from the last entry known to match."""

@@ -6,13 +6,14 @@ position share.  *Spare* followers, which the quorum does not need, get the entr
 message (`defer`).
 
 Invariants: commit_index only advances to entries of the current term (§5.4.2); the leader counts its own log
-only as far as it is durable.
+only as far as it is durable; no entry is committed that the holder of a read lease lacks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
+from redraft.raft import read_leases
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.leader_transfer import abort_transfer, try_transfer
 from redraft.raft.log_view import CompactedError, find_conflict_by_term
@@ -45,8 +46,10 @@ def defer(state: State, spare: Collection[int]) -> None:
     """Hold back the last entry and all later ones from the `spare` followers until the next tick.
 
     The entries are sent earlier if a follower needs commit_index, if they grow large, or if the configuration
-    or the leader is about to change.  A follower that lacks older entries is not delayed.
+    or the leader is about to change.  A follower that lacks older entries or has a read lease is not delayed.
     """
+    if state.grants:
+        spare = [peer for peer in spare if peer not in state.grants]
     if not state.spare:
         state.deferred_index, state.deferred_bytes = state.log.last_index, 0
     state.spare = spare
@@ -84,7 +87,8 @@ def _replicate_to(state: State, peer: int, progress: Progress, shared: _Append |
         if progress.state is REPLICATE:
             may_send = (
                 progress.next_index <= state.log.last_index
-                and len(progress.inflight) < options.inflight_appends_max
+                # Commits would wait for a holder's disk, if its syncs had to free the window.
+                and (len(progress.inflight) < options.inflight_appends_max or peer in state.grants)
                 and progress.inflight_bytes < options.inflight_bytes_max
             )
         else:
@@ -171,6 +175,8 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
     elif progress.state is PROBE or match_index >= min(progress.snapshot_index, state.log.first_index - 1):
         # If the follower's snapshot is already outdated, the next append requests another.
         progress.become_replicate()
+    if state.grants or state.offers:
+        read_leases.on_received(state, sender, match_index)
     if advanced and match_index > state.commit_index:
         advance_commit(state)
     if progress.next_index <= state.log.last_index:
@@ -211,12 +217,21 @@ def _next_index_after(state: State, hint_index: int, hint_term: int) -> int:
 def advance_commit(state: State) -> None:
     """Commit the highest entry of the current term that a quorum has stored (figure 2, "Leaders")."""
     index = state.configuration.quorum_value(state.durable_index)
+    if state.grants:
+        index = read_leases.limit_commit(state, index)
     # Terms never decrease along the log: from this term's first entry on, all entries are of this term.
     if index > state.commit_index and index >= state.term_start_index:
         state.commit_index = index
         state.committed_in_term = True
         if state.configuration_pending:
             on_commit(state)
+
+
+def on_leases_ended(state: State) -> None:
+    """Go on with the commits and the leadership transfer that have waited for the holders."""
+    advance_commit(state)
+    if state.transferring_to:
+        try_transfer(state)
 
 
 def on_durable(state: State, index: int, term: int) -> None:
@@ -308,6 +323,8 @@ def tick_leader(state: State, now_ms: float) -> None:
             _send_probe(state, peer, progress)
     if state.transferring_to and now_ms >= state.transfer_deadline_ms:
         abort_transfer(state)
+    if state.grants and read_leases.expire(state):
+        on_leases_ended(state)
 
 
 def _takes_no_entries(progress: Progress) -> bool:
@@ -324,6 +341,8 @@ def leader_deadline_ms(state: State) -> float:
     if state.spare:
         return state.now_ms
     deadline = state.transfer_deadline_ms if state.transferring_to else float("inf")
+    if state.grants:
+        deadline = min(deadline, read_leases.next_end_ms(state))
     for progress in state.progress.values():
         if progress.removed_index and _takes_no_entries(progress):
             return state.now_ms

@@ -21,7 +21,7 @@ import msgspec
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, HardState
 from redraft.raft.log_view import LogView
-from redraft.raft.messages import RaftMessage
+from redraft.raft.messages import LeaseGrant, RaftMessage
 from redraft.raft.options import RaftOptions
 from redraft.raft.progress import Progress
 
@@ -62,6 +62,25 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     """
 
 
+class Grant(msgspec.Struct, gc=False):
+    """A read lease that a leader has given to a follower."""
+
+    until_ms: float
+    index: int
+    """The last entry that may be committed: the holder has it, or won't read without it."""
+    is_revoked: bool = False
+    awaited_ms: float = float("inf")
+    """The time since which a commit has waited for the holder's next report, or infinity."""
+
+
+class Offer(msgspec.Struct, gc=False):
+    """A read lease that a follower gets once it has the entry at `index`."""
+
+    message: LeaseGrant
+    until_ms: float
+    index: int
+
+
 def read_configuration(log: LogView, index: int) -> Configuration:
     (entry,) = log.slice(index, index + 1, 0)
     return Configuration.decode(entry.data)
@@ -79,10 +98,14 @@ class State:
         "deadline_ms",
         "deferred_bytes",
         "deferred_index",
+        "grants",
         "heard_ms",
         "is_uninitialized",
         "leader_contact_ms",
         "leader_id",
+        "lease",
+        "lease_accepted_from_ms",
+        "lease_asked_ms",
         "log",
         "may_vote_from_ms",
         "messages",
@@ -90,6 +113,7 @@ class State:
         "needs_snapshot",
         "node_id",
         "now_ms",
+        "offers",
         "options",
         "own_match_index",
         "progress",
@@ -175,6 +199,11 @@ class State:
         self.deadline_ms = 0.0
         self.restart_timer(now_ms)
 
+        # ---- a follower's read lease ----
+        self.lease: LeaseGrant | None = None
+        self.lease_accepted_from_ms = self.lease_asked_ms = now_ms
+        """The times of the first request for a lease that is not released, and of the last."""
+
         # ---- candidate ----
         self.votes: dict[int, bool] = {}
 
@@ -195,6 +224,8 @@ class State:
         """The followers from which entries are held back, starting at `deferred_index`."""
         self.deferred_index = 0
         self.deferred_bytes = 0
+        self.grants: dict[int, Grant] = {}
+        self.offers: dict[int, Offer] = {}
 
         # ---- pending output ----
         self.messages: list[tuple[int, RaftMessage]] = []
@@ -303,6 +334,8 @@ class State:
         """Reset the state of the current role.  The caller sets the next one."""
         self.consult_liveness()
         if self.role is Role.LEADER:
+            self.outwait_grants()
+            self.grants, self.offers = {}, {}
             self.progress = {}
             self.own_match_index = 0
             self.committed_in_term = False
@@ -317,6 +350,12 @@ class State:
         self.votes = {}
         self.wants_snapshot = False
         self.leader_id = 0
+        self.lease = None
+
+    def outwait_grants(self) -> None:
+        """Vote for no node, not even for this one, until the read leases that it granted have ended."""
+        for grant in self.grants.values():
+            self.may_vote_from_ms = max(self.may_vote_from_ms, grant.until_ms)
 
     def become_follower(self, term: int, leader_id: int, now_ms: float) -> None:
         """Become a follower in `term`, not below the current one (figure 2, "Rules for Servers").

@@ -96,6 +96,7 @@ class Applier:
         "guard",
         "is_waiting",
         "keyspace",
+        "local_reads",
         "may_end_split",
         "read_memory",
         "reads",
@@ -144,6 +145,8 @@ class Applier:
         """The bytes of memory that one read may use.  This limit is local and not replicated."""
         self.reads = self.writes = 0
         """The numbers of read commands that this replica served and of logged commands that it applied."""
+        self.local_reads = 0
+        """How many of `reads` needed no message to another node."""
         self._context = Context(keyspace)
         self._reader = Context(keyspace)
         self._reserved_until_ms = 0.0
@@ -245,6 +248,7 @@ class Applier:
             self.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
         self.wants_digest = False
         self.reads, self.writes, self.evicted_keys = old.reads, old.writes, old.evicted_keys
+        self.local_reads = old.local_reads
         self.keyspace.hits, self.keyspace.misses = old.keyspace.hits, old.keyspace.misses
         self.keyspace.transactions.releases = old.keyspace.transactions.releases
 

@@ -30,6 +30,14 @@ def index_of(replica: Replica) -> int:
     return replica.applier.keyspace.index
 
 
+def begin_leased(replica: Replica, clock_ms: int) -> tuple[int, int, int]:
+    """Count a read under a lease, and return its log index, its time and that time's offset."""
+    applier = replica.applier
+    applier.reads += 1
+    applier.local_reads += 1
+    return applier.keyspace.index, applier.begin_reads(clock_ms), applier.clock_offset_ms
+
+
 def can_read(
     replica: Replica | None, index: int, keys: Sequence[bytes] = (), has_priority: bool = False
 ) -> TypeGuard[Replica]:

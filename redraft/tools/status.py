@@ -77,6 +77,8 @@ class GroupRow(msgspec.Struct):
     applied_index: int = 0
     last_index: int = 0
     replicas: list[ReplicaRow] = []
+    lease_holders: list[int] = []
+    """The followers that hold a read lease.  Only the leader knows them."""
     keys: int = 0
     stored_bytes: int = 0
     snapshot_index: int = 0
@@ -150,6 +152,10 @@ class Report(msgspec.Struct):
     home_group: int = 0
     """The group in which the slots are gathered, or 0."""
     why_together: str = ""
+    read_mode: str = ""
+    reads: int = 0
+    local_reads: int = 0
+    """How many of the `reads` that the node's replicas have answered needed no message to another node."""
     broken_links: list[tuple[int, int]] = []
     """The pairs of running nodes that can't reach each other, with the lower ID first."""
     replication: dict[str, str | int | float] = {}

@@ -66,6 +66,9 @@ class JobKind(Protocol[JobT]):
     def prepare(self, jobs: list[JobT], /) -> bool:
         """Get jobs ready to run here, and return whether any is likely to write.  This may wait."""
 
+    def seem_to_read(self, jobs: list[JobT], /) -> bool:
+        """Return whether the jobs will probably only read, and are cheap to run again if they don't."""
+
     def new_host(self, jobs: list[JobT], workspace: Workspace, denial: Denial, /) -> Host[JobT]:
         """Return the host for one attempt to run the jobs."""
 
@@ -145,6 +148,9 @@ class TransactionKind:
 
     def prepare(self, jobs: list[Transaction]) -> bool:
         return jobs[0].writes
+
+    def seem_to_read(self, jobs: list[Transaction]) -> bool:
+        return not jobs[0].writes
 
     def new_host(self, _jobs: list[Transaction], workspace: Workspace, denial: Denial) -> Host[Transaction]:
         return _TransactionHost(workspace, denial)

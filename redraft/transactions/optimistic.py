@@ -297,6 +297,7 @@ class Batch(Generic[JobT]):
 
     def _new_reads(self, tries: _Tries, attempt: Attempt, locked: Collection[bytes] | None) -> ReadSet:
         may_skip_round = not self._needs_round and (attempt.has_barrier or not tries.conflicts)
+        has_leases = self._node.config.read_mode == "local" and bool(self._jobs)
         return ReadSet(
             self._node,
             attempt.slot_map,
@@ -304,6 +305,7 @@ class Batch(Generic[JobT]):
             self._failures,
             self._kind.too_large,
             expects_writes=self._expects_writes and may_skip_round,
+            uses_leases=may_skip_round and has_leases and self._kind.seem_to_read(self._jobs),
             waits_for_leaders=attempt.until_ms == inf,
             has_priority=tries.has_priority,
         )

@@ -10,6 +10,10 @@ applied state and the leader's clock.  Such a view is *unconfirmed*, because the
 No client sees a result from it until the group has verified that the keys are unchanged, either in the entry
 that writes or votes, or in a linearizable read (`redraft.transactions.attempt`).  The view's time is verified
 too, to within SCRIPT_CLOCK_LAG_MS_MAX, because the clocks of a suspended machine stand still.
+
+An attempt that seems to only read skips that read in groups for which this node holds a read lease.
+Such a *leased* view counts only if the attempt writes nothing, doesn't show the time, and reads no key that
+an unapplied entry may change (`redraft.replica.unapplied_writes`).
 """
 
 from __future__ import annotations
@@ -44,6 +48,7 @@ from redraft.replica.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
+from redraft.replica.unapplied_writes import UnappliedWrites
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
@@ -79,6 +84,7 @@ class ReadSet:
         too_large: bytes,
         *,
         expects_writes: bool = False,
+        uses_leases: bool = False,
         has_priority: bool = False,
         waits_for_leaders: bool = True,
     ) -> None:
@@ -94,6 +100,9 @@ class ReadSet:
         self._has_priority = has_priority
         self._failures, self._waits_for_leaders = failures, waits_for_leaders
         self._may_skip_round = expects_writes and locked is not None and not locked
+        self._may_use_leases = uses_leases and locked is not None and not locked
+        self.leased: dict[int, UnappliedWrites] = {}
+        """Maps each group that has a leased view to the entries that were unapplied then."""
         self._gaps: deque[tuple[bytes, bytes, bytes | None]] = deque(maxlen=GAPS_MAX)
         self.too_large = too_large
         self.slot_map = slot_map
@@ -131,7 +140,7 @@ class ReadSet:
             missing = []
             if not local_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
                 missing = [key for key in dict.fromkeys(own) if view is None or key not in view.records]
-            if missing or (view is None and not self._view_as_leader(group)):
+            if missing or (view is None and not self._view_without_round(group)):
                 self.wanted += missing
                 queries[group] = Records(missing, self.unlocked(missing))
         for (group, query), records in zip(
@@ -142,7 +151,7 @@ class ReadSet:
     def view_of(self, slot: int) -> GroupView:
         """Return the view of the group that owns a slot, creating the view on first use."""
         group = self.slot_map[slot]
-        if group not in self.views and not self._view_as_leader(group):
+        if group not in self.views and not self._view_without_round(group):
             self.fetch({group: Records((), ())})
         return self.views[group]
 
@@ -158,8 +167,12 @@ class ReadSet:
 
         return min(set(slots_of_keys(keys)), key=time_ms)
 
-    def _view_as_leader(self, group: int) -> bool:
-        """Try to view a group that this node leads without a linearizable read.  Return True on success."""
+    def _view_without_round(self, group: int) -> bool:
+        """Try to view a group without a linearizable read.  Return True on success."""
+        if self._may_use_leases and (view := self._node.leased_view(group)) is not None:
+            self.leased[group] = view.unapplied
+            self._add_view(group, *local_reads.begin_leased(self._replicas[group], view.clock_ms))
+            return True
         if not self._may_skip_round or not group or group in self._failures:
             return False
         time = self._node.leader_time(group)
@@ -167,6 +180,10 @@ class ReadSet:
             return False
         self._add_view(group, local_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
         return True
+
+    def has_unsettled_keys(self) -> bool:
+        """Return whether a leased view has shown a key that an unapplied entry may have changed."""
+        return any(each.may_change(list(self.views[group].records)) for group, each in self.leased.items())
 
     def latest_clock_ms(self, view: GroupView) -> int | None:
         """Return the latest group time at which an unconfirmed view is valid, or None if it is confirmed."""

@@ -67,6 +67,9 @@ _WEIGHTS: Final = SlotWeights()
 _MODIFIED: Final = SlotNumbers()
 """A write-only dummy for `Keyspace.modified`, which the commands in C always update."""
 _TOUCHING: Final = frozenset(name for name, row in COMMANDS_BY_NAME.items() if not row.no_touch)
+_SHOWING_TIME: Final = frozenset(
+    each.name for row in COMMANDS_BY_NAME.values() if row.shows_time for each in (row, *row.subcommands)
+)
 
 Call = Callable[[int, list[bytes]], bytes]
 """A function that executes a command, given its RESP version and arguments, and returns the reply."""
@@ -109,7 +112,7 @@ class Workspace:
         """The lists and sorted sets that earlier jobs have created in slots where clients are blocked."""
         self.has_seen_push = False
         """Whether a job has read a key that an earlier job filled, and a blocked client should see first."""
-        self._has_written = self._is_closed = False
+        self._has_written = self._has_shown_time = self._is_closed = False
         self.calls: defaultdict[tuple[bytes, bool | None], int] = defaultdict(int)
         """Counts scripts' calls by (command name, failed).  `failed` is None for a rejected call."""
         self._calls_in_c: dict[bytes, int] = {}
@@ -159,6 +162,11 @@ class Workspace:
         return self._has_written or CommandKind.WRITE in kinds
 
     @property
+    def has_shown_time(self) -> bool:
+        """Whether a command has run whose reply depends on the exact time."""
+        return self._has_shown_time or not _SHOWING_TIME.isdisjoint(self._calls_in_c)
+
+    @property
     def random(self) -> SplitMix64:
         """The random number generator that serves the workspace's commands and seeds its scripts."""
         if self._overlay is not None:
@@ -204,6 +212,7 @@ class Workspace:
         if self.waited_slots:
             self._note_waited_keys(command, words)
         self._has_written |= command.kind is CommandKind.WRITE
+        self._has_shown_time |= command.name in _SHOWING_TIME
         ctx, (first, last, _step), reply = self._context, command.keys, None
         if first and first == last and len(command.key_specs) == 1:
             ctx.slot = key_slot(words[first])

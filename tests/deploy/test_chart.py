@@ -27,6 +27,7 @@ RECIPIENT = str(x25519.Identity.generate().to_public())
 VALUES: dict[str, Object] = {
     "default": {},
     "all": {
+        "localReads": True,
         "tls": {"enabled": True},
         "backup": {"enabled": True},
         "serviceMonitor": {"enabled": True},
@@ -324,6 +325,11 @@ def test_values_stay_text():
 def test_memory_settings_follow_the_limit(release, expected):
     settings = tomllib.loads(settings_file(rendered(release)))
     assert (settings.get("maxmemory"), settings.get("maxmemory_clients")) == expected
+
+
+@pytest.mark.parametrize(("release", "mode"), [("default", None), ("all", "local")])
+def test_local_reads_set_the_read_mode(release, mode):
+    assert tomllib.loads(settings_file(rendered(release))).get("read_mode") == mode
 
 
 @pytest.mark.slow

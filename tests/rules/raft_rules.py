@@ -146,6 +146,51 @@ NO_EARLY_CAMPAIGN = Rule(
     "an election timeout.",
     without_it="A follower campaigns while a leader relies on its promise for a lease.",
 )
+GRANT_WITHIN_LEADER_LEASE = Rule(
+    "A follower's read lease ends no later than its leader's lease. If the leader steps down, neither it nor "
+    "its followers vote before then.",
+    without_it="A new leader commits a write while a follower of the old one still serves reads.",
+    mutations=("grant-outlasts-own-lease", "vote-despite-grants", "promise-ends-with-claim"),
+)
+COMMIT_WAITS_FOR_HOLDERS = Rule(
+    "An entry is committed only after each holder of a read lease has received it, or that lease has ended.",
+    without_it="A holder is cut off, and serves the old value of an acknowledged write.",
+    mutations=("commit-without-holders",),
+)
+HOLDER_COUNTS_FROM_REQUEST = Rule(
+    "A holder counts its lease from the sending of its request, and shortens it by the drift of the clocks. "
+    "It ignores a grant that it asked for before it released its lease.",
+    without_it="The holder still reads when the leader has stopped waiting for it.",
+    mutations=("lease-counted-from-grant", "holder-ignores-drift", "released-grant-accepted"),
+)
+GRANT_COVERS_EARLIER_COMMITS = Rule(
+    "A holder reads only once it has the entries that were committed before its grant.",
+    without_it="A grant reaches a follower that lacks an acknowledged write.",
+    mutations=("grant-index-ignored",),
+)
+CHANGES_END_READ_LEASES = Rule(
+    "A leadership transfer or a change of the configuration takes effect only after all read leases have "
+    "ended.",
+    without_it="The next leader doesn't know the holders, and commits without them.",
+    mutations=("revoked-leases-forgotten",),
+)
+HOLDER_DELAYS_WRITES_ONCE = Rule(
+    "A lease is renewed only when its holder has every entry from before its request. A holder that has kept "
+    "a commit waiting for a fifth of an election timeout gets no further lease for ten timeouts.",
+    without_it="A holder that receives no entries, or keeps hanging, holds up the writes again and again.",
+    mutations=("lease-renewed-for-lagging-holder", "failed-holder-not-barred"),
+)
+HOLDER_AVOIDS_UNAPPLIED_KEYS = Rule(
+    "A holder answers a read or a script alone only if none of its unapplied entries may change the keys.",
+    without_it="It has an acknowledged write in its log, but doesn't know yet that it is committed.",
+    mutations=("unapplied-writes-ignored", "script-ignores-unapplied-writes"),
+)
+HOLDER_CLOCK_IS_AHEAD = Rule(
+    "A holder reads at a time that the group's clock can't have passed. It reports a key as expired only "
+    "after the leader has removed it, and asks the leader for any reply that shows the time.",
+    without_it="A key outlives its expiry at a holder, or is gone there and then found at the leader.",
+    mutations=("holder-clock-stands-still",),
+)
 TRANSFER_ENDS_LEASE = Rule(
     "A leader that has started a leadership transfer has no lease for the rest of its term.",
     without_it="The target is elected despite all promises. The old leader had aborted the transfer, and "

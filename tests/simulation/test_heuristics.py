@@ -299,7 +299,7 @@ HEURISTICS = {
         returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "entries", 2
     ),
     "leader-skips-read": Heuristic(
-        returning(ReadSet, "_view_as_leader", False), SCRIPTS_AND_WRITES, "rounds", 2
+        returning(ReadSet, "_view_without_round", False), SCRIPTS_AND_WRITES, "rounds", 2
     ),
     "cached-gaps-of-streams": Heuristic(
         setting(read_set, GAPS_MAX=0),

@@ -17,6 +17,10 @@ clusterDomain: cluster.local
 # `kubectl scale` survives `helm upgrade`.
 replicas: null
 
+# Lets every replica answer reads without leaving its zone (`read_mode: local`). The nodes' clocks must then run
+# at nearly the same speed: see docs/operating/localities.md.
+localReads: false
+
 # Settings from docs/reference/configuration.md, such as `engine: rocksdb`. A change restarts the pods one by one.
 settings: {}
 

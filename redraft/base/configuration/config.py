@@ -224,7 +224,7 @@ class Config(Settings):
     @property
     def timing(self) -> Timing:
         """What this node tells its peers.  Without leases it may vote early, and so promises nothing."""
-        return Timing(self.heartbeat_ms, self.election_timeout_ms if self.read_mode == "lease" else 0)
+        return Timing(self.heartbeat_ms, 0 if self.read_mode == "index" else self.election_timeout_ms)
 
     def lease_ms(self, peer: Timing) -> float:
         """Return for how long a leader may rely on a peer's reply, from the sending of the heartbeat."""

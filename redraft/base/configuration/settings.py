@@ -504,14 +504,14 @@ class Settings(SecuritySettings):
         low=TICK_MS,
         high=20_000,
     )
-    read_mode: Literal["index", "lease"] = setting(
+    read_mode: Literal["index", "lease", "local"] = setting(
         "index",
         WORD,
         CONSENSUS,
-        """How leaders make reads linearizable. With `index`, a leader confirms its leadership with a quorum,
-        in one round trip for all waiting reads. `lease` saves that round trip, but is safe only if the speeds
-        of the nodes' clocks differ by at most `clock_drift_percent_max`.""",
-        choices=("index", "lease"),
+        """How reads are made linearizable. With `index`, they share a round trip between nodes. `lease` saves
+        that round trip at the leader, and `local` at every replica. Both are safe only if the speeds of the
+        nodes' clocks differ by at most `clock_drift_percent_max`.""",
+        choices=("index", "lease", "local"),
     )
     clock_drift_percent_max: int = setting(
         5,

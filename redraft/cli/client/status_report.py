@@ -91,7 +91,7 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
     """Combine the status reports of several nodes, starting from `first`.
 
     Each group is taken from its leader's report, and each migration from that of the source group's leader.
-    The long-running operations and the refusals of all nodes are included.
+    The long-running operations, the refusals and the reads of all nodes are included.
     """
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
@@ -107,4 +107,6 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         migrations=list(migrations.values()),
         operations=[each for report in (first, *others) for each in report.operations],
         refusals=[each for report in (first, *others) for each in report.refusals],
+        reads=sum(report.reads for report in (first, *others)),
+        local_reads=sum(report.local_reads for report in (first, *others)),
     )

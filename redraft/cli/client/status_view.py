@@ -52,6 +52,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         ("  uptime ", "dim"),
         format_duration(report.uptime_s),
     )
+    if report.read_mode in {"lease", "local"} and report.reads:
+        head.append("  local reads ", "dim").append(f"{min(1, report.local_reads / report.reads):.0%}")
     if (role := report.replication).get("cluster_role") == "standby":
         state = "loading" if role["standby_loading"] else f"{role['standby_lag_seconds']:.1f} s behind"
         head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
@@ -346,6 +348,8 @@ def _followers(group: GroupRow, report: Report) -> Text:
             text.append(f" (snapshot {100 * received // size}%)", style="dim")
         elif (state := states.get(node, "")) not in ("", "replicate"):
             text.append(f" ({state})", style="dim")
+        elif node in group.lease_holders:
+            text.append(" (lease)", style="dim")
     if group.reconfiguring:
         text.append(", " if text else "")
         text.append(f"moving to {', '.join(map(str, group.voters))}", style="yellow")

@@ -144,12 +144,12 @@ _EXPIRY_COMMANDS = (
         idempotent=True,
     ),
     _expiry(
-        "httl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
+        "httl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}", shows_time=True,
         summary="Returns the seconds until fields of a hash expire", tips="nondeterministic_output",
         handler=partial(field_expiry_commands.httl, unit_ms=1000, is_relative=True),
     ),
     _expiry(
-        "hpttl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
+        "hpttl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}", shows_time=True,
         summary="Returns the milliseconds until fields of a hash expire", tips="nondeterministic_output",
         handler=partial(field_expiry_commands.httl, unit_ms=1, is_relative=True),
     ),

@@ -164,7 +164,7 @@ _COMMANDS = (
         complexity=_BY_IDS, handler=consumer_group_commands.xack, only_adds=True, verbatim=True,
     ),
     _stream(
-        "xpending", -3, "readonly", ONE_KEY, "RO access",
+        "xpending", -3, "readonly", ONE_KEY, "RO access", shows_time=True,
         summary="Returns the pending entries of a consumer group: delivered but not acknowledged",
         usage="key group [[IDLE min-idle-time] start end count [consumer]]", complexity=_BY_REPLY,
         tips="nondeterministic_output", handler=pending_entries.xpending, cost=costs.SEARCHES,
@@ -202,7 +202,7 @@ _COMMANDS = (
     ),
     _stream("xgroup", -2, summary="Manages consumer groups", complexity="By subcommand", subcommands=_XGROUP),
     _stream("xinfo", -2, summary="Describes streams and their consumer groups", complexity="By subcommand",
-            subcommands=_XINFO),
+            shows_time=True, subcommands=_XINFO),
 )  # fmt: skip
 
 STREAMS = DataType(

@@ -166,13 +166,13 @@ GENERIC: tuple[Command, ...] = (
         "ttl", 2, "readonly fast", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns the remaining time to live of a key in seconds", usage="key",
         tips="nondeterministic_output",
-        handler=partial(expiry.ttl, unit_ms=1000, is_relative=True), no_touch=True,
+        handler=partial(expiry.ttl, unit_ms=1000, is_relative=True), no_touch=True, shows_time=True,
     ),
     _generic(
         "pttl", 2, "readonly fast", ONE_KEY, "RO access",
         since="2.6.0", summary="Returns the remaining time to live of a key in milliseconds", usage="key",
         tips="nondeterministic_output",
-        handler=partial(expiry.ttl, unit_ms=1, is_relative=True), no_touch=True,
+        handler=partial(expiry.ttl, unit_ms=1, is_relative=True), no_touch=True, shows_time=True,
     ),
     _generic(
         "expiretime", 2, "readonly fast", ONE_KEY, "RO access",

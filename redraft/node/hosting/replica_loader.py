@@ -238,7 +238,7 @@ class ReplicaLoader:
                 inflight_appends_max=config.inflight_appends_max,
                 inflight_bytes_max=config.inflight_bytes_max,
                 append_bytes_max=config.append_bytes_max,
-                lease=config.read_mode == "lease",
+                lease=config.read_mode != "index",
             ),
             random=self._rng.random,
             now_ms=now_ms,

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 
 from redraft.base.wiring import unwired
 from redraft.raft.liveness import Liveness
+from redraft.raft.messages import LeaderClaims
 from redraft.replica.replica import Replica
 
 log = logging.getLogger("redraft.node")
@@ -48,6 +49,16 @@ class GroupLeaders:
             if raft.leader_id:
                 log.debug("group %d: node %d leads in term %d", group, raft.leader_id, raft.term)
         self.liveness.update_support(group)
+
+    def keep_promises(self, peer: int, claims: LeaderClaims) -> None:
+        """Make the promises not to vote outlast the claims that a peer is about to replace.
+
+        A leader that steps down gives up its own lease, but the read leases that it has granted go on.
+        """
+        followed = self.liveness.peer(peer).supporting
+        for group in followed if claims.full else followed.keys() & dict(claims.groups):
+            if (replica := self._replicas.get(group)) is not None and replica.raft.options.lease:
+                replica.raft.consult_liveness()
 
     def removed(self, group: int) -> None:
         """Record that this node no longer hosts a replica of a group."""

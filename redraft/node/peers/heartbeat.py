@@ -252,11 +252,14 @@ class Heartbeat:
 
     def lease_holds(self, replica: Replica) -> bool:
         """Return whether a leader's lease is valid: a quorum recently promised to elect no other node."""
+        return self.lease_end_ms(replica) > self._context.now_ms()
+
+    def lease_end_ms(self, replica: Replica) -> float:
+        """Return when a leader's lease ends, or NEVER_MS if it has none."""
         raft = replica.raft
         if raft.transferred_in_term:
-            return False
-        end_ms = self._liveness.lease_end_ms(replica.group.group_id, raft.configuration)
-        return self._context.now_ms() < end_ms
+            return NEVER_MS
+        return self._liveness.lease_end_ms(replica.group.group_id, raft.configuration)
 
     def wall_ms(self) -> float:
         """Return the median wall clock of the linked nodes."""

@@ -160,7 +160,7 @@ class GroupGateway(GroupQueues):
             if self.proposals.pending:
                 self.holds.forward(route)
             if reads.pending or reads.followers:
-                self.reads.ask(route)
+                (self.reads.ask if self.reads.leases is None else self.reads.read_or_ask)(route)
 
     def find_route(self) -> Route | None:
         """Return the current route to the group's leader, or None if no leader is reachable."""

@@ -1,18 +1,20 @@
 """Linearizable reads of one group, using the ReadIndex protocol (thesis §6.4).
 
 - The leader confirms with a liveness round that a quorum still follows it.  Reads that arrive during a round
-  share the next round.  With `read_mode = "lease"`, a recent round is enough.
+  share the next round.  With leases, a recent round is enough.
 - A follower asks the leader for the read index, waits until it has applied that entry
   (`redraft.replica.read_index`), and answers from its own state.  The request shows that the follower
-  supports the leader, so in a group of three voters the leader replies without a round.
+  supports the leader, so in a group of three voters the leader replies without a round.  With
+  `read_mode = "local"`, most reads need no read index (`leased_reads`).
 - A node forwards its reads if it has no voting replica, its replica lags, or it is unhealthy.  They go to a
-  voting *sibling* (another process of the same machine), or else to the leader.  The receiver treats them
-  like local reads, so the choice can't make a read stale.  If a sibling rejects a read or takes half an
-  election timeout, the node uses the leader for BYPASS_MS.
+  voting *sibling*, or else to the leader.  A sibling is another process of the same machine or, with leases
+  at followers, another node of the same zone.  The receiver treats the reads like its own, so the choice
+  can't make one stale.  If a sibling rejects a read or takes half an election timeout, the node uses the
+  leader for BYPASS_MS.
 - Search queries go to another voter while the local indexes are not ready (`node.control.index_health`).
 
-A read is executed only at an index that a current leader confirmed after the read was submitted.  When the
-route to the leader changes, all unanswered requests are resent.
+Without a lease, a read is executed only at an index that a current leader confirmed after the read was
+submitted.  When the route to the leader changes, all unanswered requests are resent.
 
 A read that is pipelined between unanswered writes of its connection doesn't take this path.  It goes into the
 log with them, which preserves their order.
@@ -29,21 +31,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from functools import partial
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from redraft.commands.reply import REFUSED
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
 from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.leased_reads import keeps_up, leased_reads_for
 from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
-from redraft.node.runtime.health import has_backlog
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness
-from redraft.raft.messages import SICK
+from redraft.raft.messages import SICK, LeaseRequest
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
@@ -55,7 +58,8 @@ INCARNATION_SHIFT: Final = 32
 RELAYED_QUERY_MS: Final = 600_000.0
 """How long a leader awaits the answer to a peer's query that it has passed on.  No timeout is longer."""
 BYPASS_MS: Final = 10_000.0
-"""How long reads go straight to the leader after a voter on this machine rejects one or times out."""
+"""How long reads go straight to the leader after a sibling rejects one or times out."""
+_COUNT: Final = attrgetter("count")
 
 
 class ReadRounds:
@@ -124,6 +128,7 @@ class ReadPath:
         )
         self._confirmed_round = 0
         self._bypass_until_ms = -inf
+        self.leases = leased_reads_for(gateway, node)
 
     # ---- at the leader ----
 
@@ -140,9 +145,10 @@ class ReadPath:
         alone = len(voters) == 1 and raft.configuration.sole_voter == context.node_id
         index, clock_ms = raft.commit_index, self._node.heartbeat.group_clock_ms(replica)
         needs_no_round = alone or (
-            context.config.read_mode == "lease" and self._node.heartbeat.lease_holds(replica)
+            context.config.read_mode != "index" and self._node.heartbeat.lease_holds(replica)
         )
         if needs_no_round:
+            replica.applier.local_reads += sum(map(_COUNT, queue.pending))
             queue.begin(0, index, clock_ms, context.request_clock.now_ms())
             self._answer_followers(replica, queue.confirm(0))
             self.execute()
@@ -219,7 +225,25 @@ class ReadPath:
             self.queue.followers.append((peer, message.request_id))
             self._node.work.touch(gateway)
 
+    def on_lease_request(self, peer: int, message: LeaseRequest) -> None:
+        """Give a follower a read lease, if this node is set to local reads too."""
+        if self.leases is not None:
+            self.leases.on_request(peer, message)
+
     # ---- away from the leader ----
+
+    def read_or_ask(self, route: Route) -> None:
+        """Execute the pending reads that a lease can serve, and `ask` for the others."""
+        assert self.leases is not None
+        replica, settled, clock_ms = self._gateway.replica, list[Request](), 0
+        if replica is not None:
+            settled, clock_ms = self.leases.take_settled(replica)
+        if self.queue.pending:
+            self.ask(route)
+        # This comes last, because the replies may add pending reads, which must get their chance too.
+        if replica is not None and settled:
+            replica.applier.local_reads += sum(map(_COUNT, settled))
+            self._executor.execute(Read(self._gateway, replica, self._expiry, settled, clock_ms))
 
     def ask(self, route: Route) -> None:
         """Request a read index from the leader, or forward the pending reads if they can't run locally."""
@@ -228,13 +252,7 @@ class ReadPath:
             return
         self._request_id += 1
         replica = gateway.replica
-        can_read_locally = (
-            replica
-            and replica.is_voter
-            and not (replica.applier.guard.set_aside or has_backlog(replica) or self._node.health.sickness)
-            and self._node.health.has_room(0)
-        )
-        if can_read_locally:
+        if replica is not None and keeps_up(replica, self._node):
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._node.links.send(route.leader, gateway.group_id, ReadIndexRequest(self._request_id))
@@ -245,7 +263,7 @@ class ReadPath:
             self._forward(route.leader)  # There is no voting replica here that keeps up with the log.
 
     def _forward(self, leader: int) -> None:
-        """Forward the pending reads to a voter on this machine, or else to the leader.
+        """Forward the pending reads to a sibling, or else to the leader.
 
         Each RESP version, search query and deferred read gets its own message.  Reads that were already
         forwarded to this node always go to the leader, which rules out loops.
@@ -296,8 +314,12 @@ class ReadPath:
             node.links.send(peer, group, message)
 
     def _voting_sibling(self, leader: int) -> int:
-        """Return a connected voter on this machine other than the leader, or 0 if there is none."""
-        for voter in self._node.context.share.processes.keys() & self._gateway.group.voters:
+        """Return a connected voter that is nearer than the leader, or 0 if there is none."""
+        share, voters = self._node.context.share, self._gateway.group.voters
+        near: Iterable[int] = share.processes.keys() & voters
+        if not near and self.leases is not None and not share.is_in_own_zone(leader):
+            near = filter(share.is_in_own_zone, voters)
+        for voter in near:
             is_sick = self._node.heartbeat.flags_of(voter) & SICK
             if voter != leader and self._node.links.link_id(voter) and not is_sick:
                 return voter
@@ -388,9 +410,9 @@ class ReadPath:
             node.heartbeat.open_read_round(quiet)
 
     def _is_stuck_at_sibling(self, batch: ReadBatch, now_ms: float) -> bool:
-        """Return whether reads forwarded to another process of this machine are overdue or lost.
+        """Return whether reads forwarded to a sibling are overdue or lost.
 
-        That process may have died, hung, fallen behind or lost contact with the leader.
+        The sibling may have died, hung, fallen behind or lost contact with the leader.
         """
         config = self._node.context.config
         is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.leader_wait_ms) / 2

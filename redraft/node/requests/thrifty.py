@@ -78,5 +78,9 @@ class Thrifty:
         if len(quorum) < needed or outgoing or raft.transferring_to:
             return ()
         if len(quorum) > needed:
-            quorum = sorted(quorum, key=lambda peer: (peer != self.preferred, peer in raft.spare))[:needed]
+            # The holders of read leases get every entry at once anyway.
+            quorum.sort(
+                key=lambda peer: (peer not in raft.grants, peer != self.preferred, peer in raft.spare)
+            )
+            del quorum[needed:]
         return raft.progress.keys() - quorum

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from redraft.base.configuration.config import Config
+from redraft.base.locality import down_to_zone
 from redraft.topology.machines import processes_of
 from redraft.topology.records import NodeRecord, Topology
 from redraft.topology.slots import slot_count
@@ -43,6 +44,14 @@ class MachineShare:
             self._members = topology.nodes
             self._processes = {each.node_id: each for each in processes_of(topology, self._node_id)}
         return self._processes
+
+    def is_in_own_zone(self, peer: int) -> bool:
+        """Return whether a peer has this node's zone.  A node without a label is in no zone."""
+        assert self._topology is not None
+        own, other = map(self._topology().node, (self._node_id, peer))
+        if own is None or other is None or not own.locality:
+            return False
+        return down_to_zone(own.locality) == down_to_zone(other.locality)
 
     @property
     def maxclients(self) -> int:

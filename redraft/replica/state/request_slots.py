@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterator, Sequence
 
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
+from redraft.accel.words import slots_of_keys
 from redraft.base.resp import CommandError
 from redraft.commands.generic.keyspace_commands import COMMITS, parse_cursor
 from redraft.commands.generic.sort import patterns_leave_slot
@@ -131,13 +132,13 @@ def slots_of_requests(requests: bytes) -> set[int]:
 
 def named_keys(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, bytes]]:
     """Yield (command id, key) for each key in a client's requests.  Keys outside `slots` may be omitted."""
-    for number, _slot, words in _requests_in(requests, slots):
+    for number, _slot, words in requests_in(requests, slots):
         command = COMMANDS[number]
         if command.accepts(len(words)):
             yield from ((number, words[at]) for at in command.key_positions(words))
 
 
-def _requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, int, list[bytes]]]:
+def requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, int, list[bytes]]]:
     """Yield the command id, slot and arguments of each known command that may involve any of `slots`."""
     commands, spans = scan_args(requests)
     named = commands[1::3]
@@ -157,7 +158,7 @@ def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], 
     """
     found: list[bytes] = []
     whole_slots: list[int] = []
-    for number, slot, words in _requests_in(requests, slots):
+    for number, slot, words in requests_in(requests, slots):
         keys: Collection[bytes] | None
         if slot >= 0 and COMMANDS[number].keys == (1, 1, 1):
             found.append(words[1])  # Most commands have a single key.
@@ -178,14 +179,16 @@ def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], 
 def pushed_keys(requests: bytes, slots: Container[int]) -> list[bytes]:
     """Return the keys to which requests are likely to add elements.  Keys outside `slots` may be omitted."""
     found: list[bytes] = []
-    for number, _slot, words in _requests_in(requests, slots):
+    for number, _slot, words in requests_in(requests, slots):
         if number in _PUSHES:
             found += words[1:2]
         elif number == _EXEC and len(words) > 1:
             for _count, _proto, segment in segments_of(words):
                 found += pushed_keys(segment, slots)
         elif number == _REDRAFT and words[1] == write_sets.NAME:
-            found += write_sets.keys_of_write_set(words)
+            is_wanted = any(map(slots.__contains__, slots_of_keys(write_sets.keys_of_write_set(words))))
+            writes = write_sets.writes_of(words) if is_wanted else ()
+            found += [each.key for each in writes if each.record is not None]
     return found
 
 

@@ -263,6 +263,12 @@ STAMP_REQUEST: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for
 """A request that changes nothing.  In a log entry, it replies with the index of the preceding entry."""
 
 
+def keys_of_later_fetch(words: Sequence[bytes]) -> list[bytes] | None:
+    """Return the keys of a `Records` query as of a given index, or None for any other REDRAFT FETCH."""
+    query = None if int(words[2]) == NOW else _decode_query(words[3])
+    return [*query.keys, *query.checked] if isinstance(query, Records) else None
+
+
 def decode_answer(reply: bytes) -> Answer:
     return _decode_answer(memoryview(reply)[reply.index(b"\n") + 1 : -2])
 

@@ -40,6 +40,16 @@ _BY_REPLICA: Final[tuple[tuple[str, str, Callable[[Replica], float]], ...]] = (
     ),
     ("writes_total", "Commands applied from the log, on every replica.", lambda each: each.applier.writes),
     ("reads_total", "Reads that this replica has answered.", lambda each: each.applier.reads),
+    (
+        "local_reads_total",
+        "Reads that this replica has answered without asking another node.",
+        lambda each: each.applier.local_reads,
+    ),
+    (
+        "holds_lease",
+        "Whether this follower holds a read lease.",
+        lambda each: each.raft.lease is not None,
+    ),
 )
 
 

@@ -60,6 +60,11 @@ class ScriptCosts:
         if has_written or is_long:
             self._readers.discard(name)
 
+    def is_short_reader(self, call: Call) -> bool:
+        """Return whether a script has neither written nor run long on this node."""
+        name = hash(call.words[1])
+        return name in self._readers or name not in self._ms
+
     def favor_leader(
         self, calls: Sequence[Call], *, has_replicas: bool, is_contended: bool, has_conflicted: bool
     ) -> bool:

@@ -105,6 +105,9 @@ class ScriptRunner:
         self.catalog.resolve(calls := _calls_of(jobs))
         return any(map(_MAY_WRITE, calls))
 
+    def seem_to_read(self, jobs: list[Job]) -> bool:
+        return all(isinstance(job, Call) and self.costs.is_short_reader(job) for job in jobs)
+
     def new_host(self, jobs: list[Job], workspace: Workspace, denial: Denial) -> ScriptHost:
         for job in jobs if self.audit.pending else ():
             # Discard the audit entries of an earlier attempt, which had no effect.

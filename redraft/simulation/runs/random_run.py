@@ -60,6 +60,8 @@ OVERLOADED_SHARE = 0.3
 """The fraction of runs in which nodes act as if overloaded, among those without busy nodes."""
 DIFFERING_SHARE = 0.3
 """The fraction of runs in which each start of a node draws its own settings."""
+LOCAL_SHARE = 0.7
+"""The fraction of those starts that keep local reads, if the options ask for them."""
 
 
 class Kind(Enum):
@@ -103,6 +105,8 @@ class RunOptions:
     groups: int | None = None
     steps: int = STEPS
     kind: Kind | None = None
+    local_reads: bool = False
+    """Whether nodes use local reads, except at some of the starts at which they draw their own settings."""
 
 
 class RandomRun(Run):
@@ -115,6 +119,8 @@ class RandomRun(Run):
         self.kind = options.kind or drawn
         self._steps = options.steps
         shape = _shape(rng, self.kind, options)
+        self._read_mode = {"read_mode": "local"} if options.local_reads else {}
+        shape = replace(shape, settings={**shape.settings, **self._read_mode})
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"]
         may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
@@ -135,6 +141,8 @@ class RandomRun(Run):
     def _draw_own_settings(self, process: Process) -> None:
         """Give a process other settings than its peers and its predecessor, as a rolling change does."""
         process.machine.settings = _own_settings(self._own_rng)
+        if self._read_mode and self._own_rng.random() < LOCAL_SHARE:
+            process.machine.settings |= self._read_mode
         self.cluster.trace_event(process.number, f"has the settings {process.machine.settings}")
 
     def _provoke(self) -> None:
@@ -345,7 +353,7 @@ def _own_settings(rng: random.Random) -> dict[str, Any]:
 
 def _tuning(rng: random.Random) -> dict[str, Any]:
     return {
-        "read_mode": rng.choice(("index", "lease", "lease")),
+        "read_mode": rng.choice(("index", "lease", "local")),
         "entry_commands_max": rng.choice((2, 4096)),
         "append_bytes_max": rng.choice((4096, 1 << 20)),
         "inflight_appends_max": rng.choice((1, 4, 64)),

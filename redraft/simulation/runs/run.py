@@ -26,6 +26,7 @@ from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
+from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.injector import Faults
@@ -160,6 +161,7 @@ class Run(ABC):
             cluster, self.administration, self.rng_of("faults"), self.clients.probe, self.clients.pause_writes
         )
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
+        self._counts.append(Leases(cluster).counts)
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         if shape.only_busy:
             Availability(cluster)

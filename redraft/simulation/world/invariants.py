@@ -331,7 +331,7 @@ class Invariants:
             return
         slots = frozenset(slot for slot in keyspace.slots if slot not in foreign)
         self._served[group] = index, foreign, slots
-        self._check_splits(group, keyspace)
+        self._check_splits(group, keyspace, replica.raft.configuration_at(index))
         before = known[2] if known is not None else frozenset()
         for slot in before - slots:
             del self._server_of[slot]
@@ -344,13 +344,18 @@ class Invariants:
                     f" and by group {other} as of its entry {at}",
                 )
 
-    def _check_splits(self, group: int, keyspace: Keyspace) -> None:
+    def _check_splits(self, group: int, keyspace: Keyspace, configuration: Configuration) -> None:
         """Check that a group deletes the slots of a split only when a majority of the new group has them."""
         outgoing = keyspace.ownership.outgoing.values() if keyspace.ownership is not None else ()
         splits = {each.target: each.index for each in outgoing if each.split is not None}
         for child, index in self._splits.get(group, {}).items():
+            # The child's leader may have crashed in the turn of its first commit, which was then not seen.
+            logs = {number: node.durable.get(child, EMPTY) for number, node in self._nodes.items()}
+            is_stored = configuration.is_quorum(
+                {number for number, log in logs.items() if log.last_index > index}
+            )
             Checker.SLOTS.require(
-                child in splits or len(self.committed.get(child, ())) > index,
+                child in splits or len(self.committed.get(child, ())) > index or is_stored,
                 f"group {group} has deleted the slots of group {child}, which has committed nothing",
             )
         self._splits[group] = splits

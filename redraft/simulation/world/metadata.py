@@ -7,6 +7,7 @@ may happen just before a change.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from redraft.commands import semantics
 from redraft.topology.records import Topology
@@ -45,7 +46,8 @@ class SimulatedMetadata:
         self.role = role
 
     def save_promise(self, promise_ms: int) -> None:
-        self.effect()
+        with suppress(OSError):  # A real node keeps space in reserve for its metadata.
+            self.effect()
         self.promise_ms = promise_ms
 
     def save_wall_offset(self, offset_ms: float) -> None:

@@ -33,7 +33,12 @@ from redraft.raft.messages import (
     AppendReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    LeaseGrant,
+    LeaseRequest,
+    Received,
+    ReleaseLease,
     RequestVote,
+    RevokeLease,
     TimeoutNow,
     VoteReply,
 )
@@ -52,7 +57,10 @@ UNORDERED_MESSAGES = frozenset(
     )
 )
 """The Raft messages, which the network may lose, duplicate and reorder."""
-SOFT_STATE_MESSAGES = frozenset((Wait, Wake, Reserved, CancelWait, Waiting, Hold, WaitedSlots))
+LEASE_MESSAGES = (LeaseRequest, LeaseGrant, Received, RevokeLease, ReleaseLease)
+SOFT_STATE_MESSAGES = frozenset(
+    (Wait, Wake, Reserved, CancelWait, Waiting, Hold, WaitedSlots, *LEASE_MESSAGES)
+)
 """The messages that may be lost even on a healthy link, because their state is resent or expires."""
 Message = tuple[int, Any]
 """A peer message with its group, as (group id, message)."""

@@ -16,6 +16,7 @@ class Checker(Enum):
     RECOVERY = "recovery"
     MEMBERSHIP = "membership"
     SLOTS = "slots"
+    LEASES = "leases"
     SEMANTICS = "semantics"
     LOCK_RULES = "lock rules"
     CRASH_LOOPS = "crash loops"

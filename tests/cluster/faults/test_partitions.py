@@ -32,6 +32,7 @@ def directions(network: Network, leader: int, which: str) -> list[Pair]:
     [
         ("isolated", "index"),
         pytest.param("isolated", "lease", marks=pytest.mark.campaign),
+        ("isolated", "local"),
         pytest.param("deaf", "index", marks=pytest.mark.campaign),
         pytest.param("mute", "lease", marks=pytest.mark.campaign),
     ],

@@ -22,6 +22,9 @@
 {{- $_ := set $settings "maxmemory" (printf "%dmb" (div (mul . 2) 5)) }}
 {{- end }}
 {{- end }}
+{{- if .Values.localReads }}
+{{- $_ := set $settings "read_mode" "local" }}
+{{- end }}
 {{- if .Values.tls.enabled }}
 {{- $_ := set $settings "tls_auth_clients" "no" }}
 {{- end }}
