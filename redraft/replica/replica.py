@@ -21,7 +21,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
-from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, SMALL_EXPIRY_ENTRIES
+from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, REMOTE_WAKING_AHEAD, SMALL_EXPIRY_ENTRIES
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
@@ -391,7 +391,8 @@ class Replica:
     def wake_ahead(self, requests: list[bytes]) -> None:
         """Wake the blocked clients that queued batches or `requests` will supply, before those commit."""
         assert self.wait_queue is not None
-        self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace)
+        only_own = self._semantics() < REMOTE_WAKING_AHEAD
+        self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace, only_own=only_own)
 
     def leadership_changed(self) -> bool:
         """Return whether the term or leader has changed since the last call, and if so reset leader state."""

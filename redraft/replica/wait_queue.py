@@ -10,8 +10,8 @@ A request with a *claim* makes log entries reserve its keys against other client
 enough elements for all waiters.  A backlog is thus served without reservations, while transactions still
 can't keep a non-empty key locked forever.
 
-A pop from the leader's own node is woken *ahead*, just before the push is proposed.  Its retry follows in the
-same entry, so an idle worker gets a job in one round of replication.
+A pop is woken *ahead*, just before the push is proposed.  The retry of the leader's own client follows in the
+same entry, and that of another node's client is replicated while the push still is.
 
 Only *active* queues are checked, so idle requests cost nothing.  A queue is active if its key has elements,
 is locked, or appears in an unapplied entry.  `sweep` detects the changes that name no key, such as a stream's
@@ -91,26 +91,26 @@ class WaitQueue:
 
     __slots__ = (
         "_active", "_by_name", "_by_node", "_by_slot", "_foreign", "_group_ms", "_idle_due_ms", "_node_id",
-        "_now_ms", "_queues", "_unclaimed", "_unswept", "_waiters", "_wake_own",
+        "_now_ms", "_queues", "_unclaimed", "_unswept", "_waiters", "_wake_ahead",
     )  # fmt: skip
 
     def __init__(
         self,
         now_ms: Callable[[], float],
         node_id: int = 0,
-        wake_own: Callable[[Waiter], None] | None = None,
+        wake_ahead: Callable[[Waiter], None] | None = None,
         group_ms: Callable[[], float] | None = None,
     ) -> None:
         """Create an empty queue.
 
-        `wake_own` is called with each local request that is woken ahead of its push.  `group_ms` reads the
+        `wake_ahead` is called with each request that is woken ahead of its push.  `group_ms` reads the
         group's clock.
         """
         self._group_ms = group_ms or now_ms
         self._idle_due_ms: dict[_ConditionQueue, float] = {}
         """Maps each queue to the group time at which a pending stream entry becomes claimable."""
         self._node_id = node_id
-        self._wake_own = wake_own
+        self._wake_ahead = wake_ahead
         self._now_ms = now_ms
         self._waiters: dict[Ticket, Waiter] = {}
         self._by_node: dict[int, set[int]] = {}
@@ -213,28 +213,38 @@ class WaitQueue:
 
     # ---- waking ----
 
-    def wake_ahead(self, batches: Iterable[bytes], requests: Iterable[bytes], keyspace: Keyspace) -> None:
-        """Wake a local blocked pop for each push in the batches and requests that are about to be proposed.
+    def wake_ahead(
+        self,
+        batches: Iterable[bytes],
+        requests: Iterable[bytes],
+        keyspace: Keyspace,
+        *,
+        only_own: bool = False,
+    ) -> None:
+        """Wake a blocked pop for each push in the batches and requests that are about to be proposed.
 
-        Only the oldest waiter of a queue is woken, and only if no remote waiter is already awake: if the push
-        failed, the local pop could steal the remote waiter's element.  A move to another group is not woken
-        early, because it would gain nothing.
+        Only the oldest waiter of a queue is woken, and only if no waiter of another node is already awake: if
+        the push failed, it could steal that waiter's element.  A remote waiter also stays behind those that
+        were woken earlier, whose retries may have come too soon.  A move to another group is not woken early,
+        because it would gain nothing.  `only_own` leaves out all remote waiters.
         """
-        if self._wake_own is None or not self._by_node.get(self._node_id):
+        if self._wake_ahead is None or not (self._by_node.get(self._node_id) if only_own else self._waiters):
             return
-        now_ms, is_own = self._now_ms(), dict[_ConditionQueue, bool]()
+        now_ms, awake = self._now_ms(), dict[_ConditionQueue, set[int]]()
+        own_only = set[_ConditionQueue]()
         for data in [*map(commands_of, batches), *requests]:
             for key in pushed_keys(data, self._by_slot):
                 for queue in list(self._by_name.get(name_of(key), ())):
                     if not queue.waiting or queue.condition.key != key:
                         continue
-                    if queue not in is_own:
-                        is_own[queue] = all(node_id == self._node_id for node_id, _ in queue.woken)
+                    if queue not in awake:
+                        awake[queue] = {node_id for node_id, _ in queue.woken}
+                        own_only.update([queue] if only_own or queue.woken else ())
                     waiter = self._waiters[queue.waiting[0][1]]
-                    command = waiter.command
+                    command, node_id = waiter.command, waiter.ticket[0]
                     if (
-                        is_own[queue]
-                        and waiter.ticket[0] == self._node_id
+                        awake[queue] <= {node_id}
+                        and (node_id == self._node_id or queue not in own_only)
                         and waiter.has_claim
                         and (command.destination is None or command.blocks.moves)
                         and keyspace.foreign.isdisjoint(command.slots)
@@ -243,7 +253,8 @@ class WaitQueue:
                         self._active[queue] = None
                         self._mark_woken(waiter, queue, now_ms)
                         waiter.is_ahead = True
-                        self._wake_own(waiter)
+                        awake[queue].add(node_id)
+                        self._wake_ahead(waiter)
 
     def take_woken(self, applier: Applier) -> list[Waiter]:
         """Wake and return the blocked requests that can now be served.  Each is returned once per `add`."""

@@ -6,12 +6,13 @@ Time is virtual, so the figures don't depend on the machine.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from cProfile import Profile
 from functools import cache, partial
 from itertools import cycle, islice
 from statistics import mean
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import redraft.simulation
 from redraft.node.control.leader_balance import LeaderBalance
@@ -20,6 +21,8 @@ from redraft.simulation.scenarios.stage import Scenario, Stage
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
+
+Result = TypeVar("Result")
 
 PACKAGE, SIMULATOR = redraft.__path__[0], redraft.simulation.__path__[0]
 TURN_US = 30
@@ -190,10 +193,15 @@ def _calls_in_server(profile: Profile) -> int:
 
 
 def measure(load: Load, seed: int = 1) -> Costs:
-    found: list[Costs] = []
+    return on_stage(load, _count, seed)
+
+
+def on_stage(load: Load, script: Callable[[Stage, Load], Result], seed: int = 1) -> Result:
+    """Run `script` on a cluster with the shape and the delays of `load`, and return its result."""
+    found: list[Result] = []
     settings = SETTINGS | {"entry_bytes_max": load.entry_bytes_max}
     shape = Shape(nodes=load.size, groups=len(load.leaders), front_ends=True, settings=settings)
-    stage = Stage(seed, Scenario("rounds", shape, lambda stage: found.append(_count(stage, load))))
+    stage = Stage(seed, Scenario("rounds", shape, lambda stage: found.append(script(stage, load))))
     # Nodes remember their shortest round, so the delays must apply from the start.
     stage.network.conditions.latency_us = (load.hop_us, load.hop_us + 40)
     stage.cluster.reads_all = True

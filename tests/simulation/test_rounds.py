@@ -6,12 +6,16 @@ machine.  `pytest -n0 -s tests/simulation/test_rounds.py` prints them.
 
 from __future__ import annotations
 
+from functools import partial
+from statistics import mean
 from typing import NamedTuple
 
 import pytest
 
+from redraft.simulation.scenarios.stage import Stage
+from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.transactions.attempt import Attempt
-from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Load, measure
+from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Load, measure, on_stage
 
 
 class Row(NamedTuple):
@@ -25,6 +29,8 @@ class Row(NamedTuple):
     """The bound on the mean latency of all operations."""
     slowest_max: float
     """The bound on the mean latency of the slowest client."""
+    seeds: int = 1
+    """The number of runs to average, for a load whose slowest client depends much on the seed."""
 
 
 ROWS = {
@@ -32,7 +38,7 @@ ROWS = {
     "script-beside-writes": Row([SCRIPT, SCRIPT, INCR], (1,), 1.9, 2.5),
     "multi-one-leader": Row([MULTI] * 3, (1, 1, 1), 2.6, 2.6),
     "multi-spread-leaders": Row([MULTI] * 3, (1, 2, 3), 4.3, 4.3),
-    "pops-beside-pushes": Row([POP, POP, PUSH, PUSH], (1,), 1.7, 1.8),
+    "pops-beside-pushes": Row([POP, POP, PUSH, PUSH], (1,), 1.7, 1.8, seeds=4),
     "pops-that-wait": Row([POP, POP, PUSH], (1,), 2.9, 4.2),
     "lone-writers": Row([INCR], (1,), 1.65, 1.8),
 }
@@ -42,10 +48,34 @@ ROWS = {
 @pytest.mark.parametrize("name", ROWS)
 def test_operations_take_few_rounds(name: str) -> None:
     row = ROWS[name]
-    costs = measure(Load(tuple(row.clients), row.leaders, warm_up_rounds=33, measured_rounds=50))
-    print(f"{name}: {costs.rounds:.2f} rounds, and {costs.slowest_rounds:.2f} for the slowest client")
-    assert costs.rounds <= row.mean_max
-    assert costs.slowest_rounds <= row.slowest_max
+    load = Load(tuple(row.clients), row.leaders, warm_up_rounds=33, measured_rounds=50)
+    runs = [measure(load, seed) for seed in range(1, row.seeds + 1)]
+    rounds, slowest_rounds = mean(each.rounds for each in runs), mean(each.slowest_rounds for each in runs)
+    print(f"{name}: {rounds:.2f} rounds, and {slowest_rounds:.2f} for the slowest client")
+    assert rounds <= row.mean_max
+    assert slowest_rounds <= row.slowest_max
+
+
+def _rounds_until_job(stage: Stage, load: Load, worker: int, pusher: int) -> float:
+    events, queue = stage.cluster.events, b"queue" + tags_of_group(stage.cluster, 1)[0]
+    stage.transfer(1, 1)
+    for node in load.nodes * 3:
+        stage.call(node, [b"SET", b"warm", b"up"])
+    served_us: list[int] = []
+    session = stage.process(worker).server.session()
+    session.send([[b"BRPOP", queue, b"0"]], lambda _replies: served_us.append(events.now_us))
+    stage.wait(150)
+    pushed_us = events.now_us
+    stage.call(pusher, [b"LPUSH", queue, b"job"])
+    stage.until(lambda: served_us, "the job")
+    return (served_us[0] - pushed_us) / load.round_us
+
+
+@pytest.mark.parametrize(
+    ("worker", "rounds_max"), [(1, 1.2), (2, 2.2)], ids=["at-the-leader", "at-a-follower"]
+)
+def test_waiting_worker_is_woken_before_the_push_commits(worker, rounds_max) -> None:
+    assert on_stage(Load((), (1,)), partial(_rounds_until_job, worker=worker, pusher=1)) <= rounds_max
 
 
 @pytest.mark.parametrize("seed", [1, 2])

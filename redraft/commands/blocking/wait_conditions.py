@@ -120,6 +120,13 @@ class BlockingCommand:
         if row.kind is CommandKind.WRITE:
             self.written = keys if self.destination is None or blocks.moves else [*keys, self.destination]
 
+    @property
+    def push_behind(self) -> bytes:
+        """The push command that can't change which element the request takes, or b"" if there is none."""
+        if self.blocks.moves:  # BRPOPLPUSH has no direction among its words.
+            return b"rpush" if len(self.words) > 4 and self.words[3].lower() == b"left" else b"lpush"
+        return self.blocks.push_behind if self.destination is None else b""
+
     def with_keys(self, numbers: Sequence[int]) -> BlockingCommand:
         """Return a copy of the request that waits only on the keys with the given zero-based indexes."""
         words, count, keys = self.words, len(self.keys), [self.keys[at] for at in numbers]

@@ -176,14 +176,14 @@ class BlockedKeys:
             if route is not None and group in self._by_group and self._context.semantics >= WAITING_LISTS:
                 self._send(route.leader, group, Waiting(list(self._by_group[group])), self.on_waiting)
 
-    def on_wake(self, peer: int, group: int, message: Wake | Reserved, *, is_ahead: bool = False) -> None:
+    def on_wake(self, peer: int, group: int, message: Wake | Reserved) -> None:
         """Wake a local blocked request, or cancel its ticket if it has ended or the node is stopping."""
         blocked = self._by_group.get(group, {}).get(message.ticket)
         if blocked is None or self._context.stopping:
             self._send(peer, group, CancelWait(message.ticket), self.on_cancel_wait)
         elif not blocked.woken:
             blocked.woken, blocked.is_reserved = True, isinstance(message, Reserved)
-            blocked.is_ahead = is_ahead
+            blocked.is_ahead = isinstance(message, Reserved) and message.is_ahead
             blocked.wake(blocked)
 
     # ---- at the leaders ----
@@ -201,7 +201,7 @@ class BlockedKeys:
             self.wait_queues[group] = WaitQueue(
                 self._context.now_ms,
                 self._context.node_id,
-                partial(self._send_wake, group),
+                partial(self._wake_ahead, group),
                 partial(self._group_ms, group),
             )
         queue = replica.wait_queue = self.wait_queues[group]
@@ -279,12 +279,23 @@ class BlockedKeys:
                 del self.wait_queues[group]
                 replica.wait_queue = None
 
+    def _wake_ahead(self, group: int, waiter: Waiter) -> None:
+        """Wake a request before its push is proposed.
+
+        A remote one is retried in a later entry, so its hold must precede all replies from this entry.
+        """
+        if is_remote := waiter.ticket[0] != self._context.node_id:
+            replicas = self._replicas[group].raft.progress
+            self.reservations.woken(group, replicas, {waiter.ticket: waiter.command})
+        self._send_wake(group, waiter)
+        waiter.is_ahead = not is_remote  # `WaitQueue.take_late` must not place a second hold.
+
     def _send_wake(self, group: int, waiter: Waiter) -> None:
         (node_id, ticket), condition = waiter.ticket, waiter.woken_for
         assert condition is not None
         is_reserved = waiter.has_claim and self._context.semantics >= KEY_RESERVATIONS
-        message = Reserved(ticket, condition.key) if is_reserved else Wake(ticket)
-        self._send(node_id, group, message, partial(self.on_wake, is_ahead=waiter.is_ahead))
+        message = Reserved(ticket, condition.key, waiter.is_ahead) if is_reserved else Wake(ticket)
+        self._send(node_id, group, message, self.on_wake)
 
     def sweep(self) -> None:
         """Check wait queues for changes that no entry reported, and drop them where leadership was lost."""

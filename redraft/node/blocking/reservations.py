@@ -14,9 +14,9 @@ three questions:
 
 - *May a new command start?*  (`holding`, `after`)  Along with its reply to the push, a leader that wakes
   clients sends all nodes a *hold*: a notice to delay new commands on the keys that those clients will write.
-  Any client that knows of the push therefore finds the element at the destination of a BLMOVE.  BLPOP, BRPOP
-  and pushes to the other end of the list are exempt, because they can't change what a woken client gets.  No
-  hold is needed if the retry is in the same entry as the push.
+  Any client that knows of the push therefore finds the element at the destination of a BLMOVE.  On the
+  source, BLPOP, BRPOP and pushes to the other end are exempt, because they can't change what a woken client
+  gets.  No hold is needed if the retry is in the same entry as the push.
 - *When is a rejected command resent?*  (`refused`, `is_released`, `done`)  It is resent when the leader's
   holds on its keys have ended.  A busy queue is never without a hold, so a command that is rejected twice
   places a hold of its own.
@@ -147,10 +147,12 @@ class Reservations:
 
     def is_released(self, keys: Collection[bytes]) -> bool:
         """Return whether no woken client is about to use any of these keys."""
-        return all(
-            number < 0 or held.names.isdisjoint(map(name_of, keys))
-            for (_, number), held in self.holds.items()
-        )
+        return not self.for_woken(keys)
+
+    def for_woken(self, keys: Collection[bytes]) -> list[HoldId]:
+        """Return the holds for the woken clients that are about to use any of these keys."""
+        holds = self.holds.items()
+        return [hold for hold, held in holds if hold[1] > 0 and not held.names.isdisjoint(map(name_of, keys))]
 
     def done(self, request: Hashable) -> None:
         """Forget an answered request, and release any hold that it placed on its keys."""
@@ -210,15 +212,18 @@ class Reservations:
                 for ticket, each in requests.items():
                     if any(condition.key in moved_to for condition in each.conditions):
                         earlier.requests[ticket] = each
-        keys = [key for each in requests.values() for key in each.written]
-        pushes = {each.blocks.push_behind if each.destination is None else b"" for each in requests.values()}
-        hold = self._new_hold(1, keys, pushes.pop() if len(pushes) == 1 else b"")
+        sources = [each.key for command in requests.values() for each in command.conditions]
+        pushes = {each.push_behind for each in requests.values()}
+        holds = [self._new_hold(1, sources, pushes.pop() if len(pushes) == 1 else b"")]
+        if destinations := [each.destination for each in requests.values() if each.destination is not None]:
+            holds.append(self._new_hold(1, destinations))
         is_refused = all(each.destination is None and len(each.keys) == 1 for each in requests.values())
         # From release 0.3 on, a node with blocked clients contacts the group every second.
         knows_callers = self._context.semantics >= WAITING_LISTS
         peers = {*replicas, *self._callers(group)} if is_refused and knows_callers else None
-        self._tell(hold, peers)
-        self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)
+        for hold in holds:
+            self._tell(hold, peers)
+            self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)
 
     def tried(self, ticket: Ticket) -> None:
         """Record that a woken request was retried or canceled, and end the holds that waited only for it."""

@@ -74,6 +74,8 @@ class Reserved(msgspec.Struct, array_like=True):
 
     ticket: int
     key: bytes
+    is_ahead: bool = False
+    """Whether the push is not applied yet, and may fail.  Releases before 0.6 ignore this field."""
 
 
 class Waiting(msgspec.Struct, array_like=True):

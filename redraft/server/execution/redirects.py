@@ -222,7 +222,13 @@ class _Redirection(LightTask):
         if not has_moved():
             self._redirects.paused[self] = has_moved, is_released if is_locked or may_be_reserved else None
             delay_ms_max = LOCKED_RETRY_MS_MAX if is_locked else REDIRECT_RETRY_MS_MAX
+            holds = reservations.for_woken(keys) if may_be_reserved and keys and not is_locked else ()
             yield min(max(REDIRECT_RETRY_MS, self._waited_ms() / 2), delay_ms_max)
+            # Until these holds end, the command would be refused again, or overtake a chain of moves.
+            while self._waited_ms() <= RESERVED_MS_MAX and not (
+                reservations.holds.keys().isdisjoint(holds) or has_moved()
+            ):
+                yield REDIRECT_RETRY_MS
             del self._redirects.paused[self]
 
     def _route(self, pending: list[_Command], proto: int) -> dict[int, list[_Command]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from redraft.base.configuration.config import Config
 from redraft.base.long_reply import Reply
@@ -27,7 +27,6 @@ from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.request_batch import RequestBatch
 from redraft.replica.sessions import Session, Sessions
-from redraft.replica.wait_queue import Waiter, WaitQueue
 from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -236,11 +235,10 @@ def locked_taken_for_empty() -> Iterator[None]:
 
 @mutation("only a lock on its own keys keeps a blocked client from being woken")
 def slot_lock_starves_wake_up() -> Iterator[None]:
-    def may_try(_queue: WaitQueue, waiter: Waiter, keyspace: Keyspace, _now_ms: float) -> bool:
-        slots = waiter.command.slots
-        return keyspace.foreign.isdisjoint(slots) and keyspace.transactions.locked.isdisjoint(slots)
+    def is_locked(keyspace: Keyspace, slots: Collection[int], _keys: Iterable[bytes]) -> bool:
+        return not keyspace.transactions.locked.isdisjoint(slots)
 
-    with replaced(WaitQueue, _may_try=may_try):
+    with replaced(wait_queue, _is_locked=is_locked, RESERVED_MS_MAX=math.inf):
         yield
 
 

@@ -206,9 +206,10 @@ def test_a_consumer_reads_its_pending_entries_while_a_new_one_is_reserved(site, 
     assert clients[2].next() == [["c", []]]
 
 
-def test_only_a_push_to_the_other_end_passes_a_woken_client(site, clients, monkeypatch):
+@pytest.mark.parametrize("wait", ["BLPOP b 0", "BLMOVE b {b}to LEFT LEFT 0"])
+def test_only_a_push_to_the_other_end_passes_a_woken_client(site, clients, monkeypatch, wait):
     waiter, pusher, other = clients
-    post(waiter, "BLPOP b 0")
+    post(waiter, wait)
     site.run(40)
     with monkeypatch.context() as patch:
         patch.setattr(BlockedClient, "_try", never_sent)
@@ -267,6 +268,42 @@ def test_a_job_for_an_idle_worker_at_the_leader_takes_one_entry(site, clients, w
     post(pusher, push)
     assert "job" in str(waiter.next())
     assert log.last_index == before + 1
+
+
+def test_a_push_to_the_destination_waits_for_a_woken_move(site, clients, monkeypatch):
+    waiter, pusher, _other = clients
+    post(waiter, "BRPOPLPUSH b {b}to 0")
+    site.run(40)
+    with monkeypatch.context() as patch:
+        patch.setattr(BlockedClient, "_try", never_sent)
+        assert [pusher.call("LPUSH", "b", each) for each in (1, 2)] == [1, 2]
+        pusher.post("LPUSH", "{b}to", 0)
+        site.run(40)
+        assert not pusher.read()
+    assert pusher.next() == 1
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+def test_a_worker_at_a_follower_is_woken_before_the_push_is_committed(
+    site, clients, monkeypatch, is_upgraded
+):
+    leader = site.cluster.leader(1)
+    waiter, pusher, node = site.client(leader % 3 + 1), site.client(leader), site.cluster.nodes[leader]
+    post(waiter, "BLPOP b 0")
+    site.run(int(FIRST_TRY_MS) + 40)
+    raft, send, uncommitted = node.replicas[1].raft, Link.send, []
+    before = raft.commit_index
+
+    def note(link, group, message):
+        if type(message) is Reserved:
+            uncommitted.append(raft.commit_index == before)
+        send(link, group, message)
+
+    monkeypatch.setattr(Link, "send", note)
+    if not is_upgraded:
+        monkeypatch.setattr("redraft.replica.replica.REMOTE_WAKING_AHEAD", semantics.NEWEST + 1)
+    assert (pusher.call("RPUSH", "b", "job"), waiter.next()) == (1, ["b", "job"])
+    assert uncommitted == [is_upgraded]
 
 
 def test_the_oldest_worker_is_first_although_a_younger_one_is_at_the_leader(site, clients):
@@ -581,3 +618,19 @@ def test_a_push_that_is_not_executed_gives_nobody_the_element_of_an_older_worker
     assert watcher.next() is None
     assert not younger.read()
     assert older.next() == ["b", "1"]
+
+
+def test_a_worker_whose_try_came_too_soon_stays_ahead_of_the_next_one(site, clients):
+    """It is woken by a push that adds nothing, and a real push follows its try into the log."""
+    cluster, leader = site.cluster, site.cluster.leader(1)
+    other, raft = leader % 3 + 1, cluster.nodes[leader].replicas[1].raft
+    older, younger = site.client(other), site.client(other)
+    for waiter in (older, younger):
+        post(waiter, "BZPOPMIN b 0")
+        site.run(int(FIRST_TRY_MS) + 40)
+    try_index = raft.last_index + 2
+    cluster.ask(leader, b"ZADD b XX 1 nothing".split(), write=True)
+    assert cluster.catch(100, lambda: raft.last_index >= try_index)
+    cluster.ask(leader, b"ZADD b 1 job".split(), write=True)
+    site.run(200)
+    assert (older.read() != b"", younger.read()) == (True, b"")
