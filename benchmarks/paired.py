@@ -343,10 +343,10 @@ class Plan:
     warmup: int
     only: str
     groups: tuple[int, ...]
-    local_reads: bool
     before: Path | None
     json_path: Path | None
     parent: Path
+    local_reads: bool = False
 
 
 def plan_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -236,7 +236,8 @@ def test_a_hold_goes_to_the_nodes_that_use_the_group_unless_it_has_several_keys(
             served.run(pause_ms)
             pusher.call("RPUSH", "b", "job")
             assert waiter.next() in ("job", ["b", "job"])
-            assert served.take("Hold") == dict.fromkeys(nodes, 2)
+            holds = 2 if words[0] == "BLMOVE" else 1  # The destination has a hold of its own.
+            assert served.take("Hold") == dict.fromkeys(nodes, 2 * holds)
 
 
 @pytest.mark.parametrize(("command", "reply"), [("LLEN", 0), ("LPOP", None)])
