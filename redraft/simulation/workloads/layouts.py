@@ -26,6 +26,7 @@ from redraft.commands.gates import ADAPTIVE_LAYOUT, LEADERS_FOLLOW_CLIENTS
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
+from redraft.node.control.cluster_stats import TRAFFIC_MS
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -40,6 +41,8 @@ ADAPTED_MS: Final = 20_000
 
 It is long because a failed leadership transfer is retried only after seconds.
 """
+AGED_MS: Final = int(TRAFFIC_MS)
+"""The time after which the controller ignores a load report."""
 CALM_MS: Final = 500
 """The time for which the layout must remain unchanged once it has adapted."""
 CLUSTER_CLIENTS: Final = 0
@@ -134,13 +137,14 @@ class Layouts:
         node, cluster = self._node, self._cluster
         if node is None:
             return
-        cluster.events.run(10 * REPORT_MS * MS)  # Let earlier load reports age out.
+        # A node that becomes the controller again uses the reports from its last turn until they age out.
+        cluster.events.run(AGED_MS * MS)
 
         def is_done() -> bool:
             topology = cluster.topology()
             return topology is not None and (not self._can_adapt(topology) or is_adapted(topology, node))
 
-        has_adapted = cluster.events.run(ADAPTED_MS * MS, is_done, every_us=20 * MS)
+        has_adapted = cluster.events.run((ADAPTED_MS - AGED_MS) * MS, is_done, every_us=20 * MS)
         Checker.LAYOUT.require(has_adapted, f"the layout is not that for clients at node {node or 'any'}")
         before = cluster.topology()
         assert before is not None
