@@ -22,6 +22,16 @@ class Contacts:
         self._expected: dict[tuple[int, int], tuple[tuple[int, bool], int]] = {}
         """Maps (node, peer) to the true (link id, is responsive), and the time since which that holds."""
         cluster.events.after(0, self._watch)
+        cluster.on_message.append(self._note_brief_contact)
+
+    def _note_brief_contact(self, sender: int, receiver: int, _group: int, _message: object) -> None:
+        """Start over if a silence has ended, because the next may begin before `_watch` runs."""
+        machines = self._cluster.machines
+        for pair in ((sender, receiver), (receiver, sender)):
+            if (expected := self._expected.get(pair)) is not None and not expected[0][1]:
+                process, peer = (machines[number].process for number in pair)
+                if process is not None and peer is not None and self._truth(process, peer) != expected[0]:
+                    del self._expected[pair]
 
     def _watch(self) -> None:
         cluster, now_us = self._cluster, self._cluster.events.now_us
