@@ -63,6 +63,8 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
             return RuleResult([change])
         held = [f"{change.reason}, but the layout changed only {_age_ms(cluster) / 1000:.0f} s ago."]
     home = cluster.by_id.get(cluster.layout.home)
+    if home is None and cluster.layout.spreading:  # An operator has dropped the group.
+        return RuleResult([_end_spreading(cluster)], held)
     if home is None or not _can_move_slots(cluster):
         return RuleResult((), held)
     steps = _spread_slots(cluster, home) if cluster.layout.spreading else _gather_slots(cluster, home)
@@ -386,8 +388,14 @@ def _spread_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
     if shares and keeps_slots and cluster.facts.may_gather and not cluster.is_large and _has_room(cluster):
         yield from (_migration(kind, slots, home, record) for record, slots in shares.items())
     else:
-        ended = SetGathering(replace(cluster.layout, home=0, spreading=False))
-        yield Decision(kind, ended, f"the slots are no longer kept in group {home.group_id}")
+        yield _end_spreading(cluster)
+
+
+def _end_spreading(cluster: ClusterState) -> Decision:
+    ended = SetGathering(replace(cluster.layout, home=0, spreading=False))
+    return Decision(
+        DecisionKind.SPREAD, ended, f"the slots are no longer kept in group {cluster.layout.home}"
+    )
 
 
 def _migration(

@@ -267,6 +267,13 @@ def test_many_nodes_share_a_leader_only_while_one_has_the_clients() -> None:
     assert model.leaders() == [1, 2, 3, 4, 5]
 
 
+def test_spreading_ends_if_its_group_was_dropped() -> None:
+    model = Model()
+    model.do(SetGathering(Gathering(home=9, spreading=True)))
+    model.run(1, everywhere(cluster=1.0))
+    assert (model.topology.gathering.home, model.topology.gathering.spreading) == (0, False)
+
+
 def test_slots_are_spread_to_their_first_ranges() -> None:
     model = gathered()
     assert "node 1 is busy 90% of the time" in model.run(4, everywhere(cluster=1.0))[0].reason
